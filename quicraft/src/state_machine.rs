@@ -32,6 +32,15 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     ///
     /// A panic stops the shard, and is reported by [`Node::failed`](crate::Node::failed).
     fn apply(&mut self, command: Self::Command) -> Self::Response;
+
+    /// Returns whether `command` deletes data and adds none. Only such commands are accepted while
+    /// a node is low on disk space. Defaults to `false`.
+    ///
+    /// This is called only on the node that proposes the command, so a new release may change it.
+    fn frees_space(command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
 }
 
 /// A replicated state that is too large for memory, and whose snapshots are streamed. Every
@@ -71,7 +80,14 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     /// An error stops the shard on this node. To refuse a command, return a response that says so.
     fn apply(&mut self, command: Self::Command) -> io::Result<Self::Response>;
 
-    /// Captures the current state for a snapshot. Commands wait until this method returns.
+    /// Returns whether `command` is accepted on a low disk. See [`StateMachine::frees_space`].
+    fn frees_space(command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Captures the current state for a snapshot, or to measure the size that a snapshot would
+    /// have. Commands wait until this method returns.
     ///
     /// # Errors
     ///
@@ -109,6 +125,10 @@ impl<S: StateMachine> StreamingStateMachine for S {
 
     fn apply(&mut self, command: S::Command) -> io::Result<S::Response> {
         Ok(StateMachine::apply(self, command))
+    }
+
+    fn frees_space(command: &S::Command) -> bool {
+        <S as StateMachine>::frees_space(command)
     }
 
     fn checkpoint(&self) -> io::Result<LargeValue<S>> {

@@ -47,6 +47,19 @@ struct Shared {
     state: Mutex<State>,
 }
 
+impl Shared {
+    /// Measures the space, less what the buffers will need. This function blocks.
+    fn space(&self) -> io::Result<DiskSpace> {
+        // The buffers come first, so that data which is written meanwhile is not missed.
+        let buffered: u64 = lock(&self.buffers).iter().map(|bytes| bytes()).sum();
+        let space = (self.measure)()?;
+        Ok(DiskSpace::new(
+            space.free.saturating_sub(buffered),
+            space.total,
+        ))
+    }
+}
+
 #[derive(Default)]
 struct State {
     /// The running operations and their start times, oldest first.
@@ -90,12 +103,12 @@ impl DiskLevel {
         to_fill.clamp(SPACE_INTERVAL_MIN, SPACE_INTERVAL_MAX)
     }
 
-    /// Returns whether a file of `bytes` bytes may be written.
+    /// Returns whether `bytes` more bytes may be written to a file, which then has `size` bytes.
     ///
     /// A large file must leave half of the reserve free. A small file needs a smaller margin,
     /// because otherwise a nearly full disk could never write the snapshots that free it.
-    fn has_room_for(self, bytes: u64) -> bool {
-        let margin = (self.reserve / 2).min(bytes.saturating_mul(4));
+    fn has_room_for(self, bytes: u64, size: u64) -> bool {
+        let margin = (self.reserve / 2).min(size.saturating_mul(4));
         self.free >= bytes.saturating_add(margin)
     }
 }
@@ -191,31 +204,34 @@ impl DiskWatch {
     pub async fn claim(&self, bytes: u64) -> Option<SpaceClaim> {
         // A file that is completed during the measurement may be missing from the result.
         let claimed = lock(&self.0.state).claimed;
-        let free = self.measure().await.map_or(u64::MAX, |space| space.free);
+        self.claim_in(self.measure().await, claimed, bytes, bytes)
+    }
+
+    /// Claims `bytes` bytes for the end of a file that will have `size` bytes. `claimed` is the
+    /// total of all claims from before `space` was measured.
+    fn claim_in(
+        &self,
+        space: io::Result<DiskSpace>,
+        claimed: u64,
+        bytes: u64,
+        size: u64,
+    ) -> Option<SpaceClaim> {
+        let free = space.map_or(u64::MAX, |space| space.free);
         let mut state = lock(&self.0.state);
         let level = DiskLevel {
             free: free.saturating_sub(claimed.max(state.claimed)),
             reserve: state.level.map_or(0, |level| level.reserve),
         };
-        level.has_room_for(bytes).then(|| {
+        level.has_room_for(bytes, size).then(|| {
             state.claimed += bytes;
             let disk = self.clone();
-            SpaceClaim { disk, bytes }
+            SpaceClaim { disk, bytes, size }
         })
     }
 
     async fn measure(&self) -> io::Result<DiskSpace> {
         let shared = Arc::clone(&self.0);
-        let measure = move || {
-            // The buffers come first, so that data which is written meanwhile is not missed.
-            let buffered: u64 = lock(&shared.buffers).iter().map(|bytes| bytes()).sum();
-            let space = (shared.measure)()?;
-            Ok(DiskSpace::new(
-                space.free.saturating_sub(buffered),
-                space.total,
-            ))
-        };
-        quicraft_transport::task::spawn_blocking(measure).await?
+        quicraft_transport::task::spawn_blocking(move || shared.space()).await?
     }
 
     /// Measures the free space, and returns how long the next measurement can wait. `reserve` is
@@ -274,6 +290,28 @@ impl Drop for DiskOperation {
 pub struct SpaceClaim {
     disk: DiskWatch,
     bytes: u64,
+    /// The size up to which the file may grow.
+    size: u64,
+}
+
+impl SpaceClaim {
+    /// Extends the claim if necessary, so that a file of `written` bytes can grow by `bytes`.
+    /// Returns `false` if that might fill the disk. This function blocks.
+    pub(crate) fn extend(&mut self, written: u64, bytes: u64) -> bool {
+        let size = written.saturating_add(bytes);
+        if size <= self.size {
+            return true;
+        }
+        // The measurement includes the part of the file that has been written.
+        let mut state = lock(&self.disk.0.state);
+        state.claimed -= std::mem::take(&mut self.bytes);
+        let claimed = state.claimed;
+        drop(state);
+        let claim = self
+            .disk
+            .claim_in(self.disk.0.space(), claimed, bytes, size);
+        claim.map(|claim| *self = claim).is_some()
+    }
 }
 
 impl Drop for SpaceClaim {
@@ -323,6 +361,20 @@ mod tests {
         free.store(50, Ordering::Relaxed);
         assert!(disk.claim(11).await.is_none());
         assert!(disk.claim(10).await.is_some(), "a small file still fits");
+    }
+
+    #[tokio::test]
+    async fn growing_file_stops_at_half_of_the_reserve() {
+        let (disk, free) = disk(1_000);
+        disk.update(None).await.unwrap();
+        let mut claim = disk.claim(100).await.unwrap();
+        for written in (0..600).step_by(100) {
+            assert!(claim.extend(written, 100), "{written}");
+            free.fetch_sub(100, Ordering::Relaxed);
+        }
+        assert!(!claim.extend(600, 1));
+        drop(claim);
+        assert_eq!(lock(&disk.0.state).claimed, 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -63,12 +63,13 @@ impl Client {
     pub(super) fn propose<'a>(
         &'a self,
         value: &'a [u8],
+        frees_space: bool,
         progress: &'a mut Progress,
     ) -> BoxFuture<'a, Result<Payload, Error>> {
         let deadline = Instant::now() + self.timeout;
         async move {
             // A low disk must not prevent a caller from learning the outcome.
-            if matches!(progress, Progress::NotApplied) {
+            if matches!(progress, Progress::NotApplied) && !frees_space {
                 self.scope.node.manager().check_space(&self.slot().name)?;
             }
             loop {

@@ -10,18 +10,19 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
-use openraft::{Config, Raft, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy};
 use quicraft_manager::recovery::{RecoveryStorage, ScratchGroup};
 use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager, StoredGroup};
 use quicraft_storage::Storage;
 use quicraft_transport::GroupId;
 use quicraft_transport::task::spawn_blocking;
-use tokio::sync::{SetOnce, watch};
+use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Types;
 use super::family::{Declaration, Family};
 use super::slot::{Local, Replica, ShardMachine, Slot};
+use super::snapshots::Schedule;
 use super::state::{Settings, ShardState, remove_directory};
 use crate::Error;
 use crate::error::Problem;
@@ -70,6 +71,8 @@ pub(crate) struct Host {
     pub(crate) failure: SetOnce<Error>,
     /// The reason why the whole node has stopped.
     pub(crate) stopped: SetOnce<Error>,
+    /// The permit to measure the size of a state.
+    measuring: Semaphore,
     raft: Arc<Config>,
     /// The parent of the directories of streaming state machines.
     directory: PathBuf,
@@ -96,6 +99,7 @@ impl Host {
             settings,
             failure: SetOnce::new(),
             stopped: SetOnce::new(),
+            measuring: Semaphore::new(1),
             raft,
             directory,
         })
@@ -184,6 +188,7 @@ impl Host {
             Err(error) if is_transient(&error) => return Err(error.into()),
             Err(error) => return Err(self.fail(slot, error).into()),
         };
+        let log = spec.log.sizes();
         let (machine, failed) = (spec.machine.clone(), |source| {
             let shard = name.clone();
             self.fail(slot, Problem::ShardFailed { shard, source }.into())
@@ -196,8 +201,14 @@ impl Host {
                 None => return Err(error.into()),
             },
         };
-        let (raft, supervised) = (group.raft().clone(), Arc::clone(slot));
-        let task = Arc::clone(&self).supervise(supervised, raft, machine.clone(), applied_bytes);
+        let schedule = Schedule {
+            id,
+            raft: group.raft().clone(),
+            machine: machine.clone(),
+            log,
+            applied_bytes,
+        };
+        let task = Arc::clone(&self).supervise(Arc::clone(slot), schedule);
         slot.set(Local::Running(Arc::new(Replica {
             group,
             machine,
@@ -208,17 +219,12 @@ impl Host {
 
     /// Triggers a replica's snapshots until its Raft stops, and reports the cause if that is a
     /// failure.
-    async fn supervise(
-        self: Arc<Self>,
-        slot: Arc<Slot>,
-        raft: Raft<Types, ShardMachine>,
-        machine: ShardMachine,
-        applied_bytes: watch::Receiver<u64>,
-    ) {
+    async fn supervise(self: Arc<Self>, slot: Arc<Slot>, schedule: Schedule) {
+        let Schedule { raft, machine, .. } = &schedule;
         // These metrics change rarely, and their channel closes when the Raft stops.
         let mut changes = raft.server_metrics();
         let stopped = async { while changes.changed().await.is_ok() {} };
-        let snapshots = take_snapshots(&raft, &machine, applied_bytes).then(|()| pending());
+        let snapshots = schedule.run(&self.measuring).then(|()| pending());
         tokio::select! {
             _ = machine.failed() => {}
             () = stopped => {}
@@ -263,26 +269,6 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     spawn_blocking(work).await?
-}
-
-/// Triggers a snapshot whenever the commands since the last trigger are as large as the current
-/// snapshot. The cost of snapshots is then proportional to the writes, whatever the size of the
-/// state. Returns when the Raft has stopped.
-async fn take_snapshots(
-    raft: &Raft<Types, ShardMachine>,
-    machine: &ShardMachine,
-    mut applied_bytes: watch::Receiver<u64>,
-) {
-    let mut covered = 0;
-    while applied_bytes.changed().await.is_ok() {
-        let applied = *applied_bytes.borrow_and_update();
-        if applied - covered >= machine.snapshot_bytes() {
-            covered = applied;
-            if raft.trigger().snapshot().await.is_err() {
-                return;
-            }
-        }
-    }
 }
 
 /// The manager's handle to the host.

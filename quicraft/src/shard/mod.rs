@@ -8,6 +8,7 @@ mod payload;
 mod proposal;
 mod session;
 mod slot;
+mod snapshots;
 mod state;
 
 use std::fmt;
@@ -140,8 +141,10 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// If the future is dropped, the command is applied at most once.
     pub async fn propose(&self, command: S::Command) -> Result<S::Response, Error> {
         let (encoded, mut progress) = (self.encode(&command)?, Progress::NotApplied);
+        let frees_space = S::frees_space(&command);
         drop(command);
-        self.decode(&self.client.propose(&encoded, &mut progress).await?)
+        let response = self.client.propose(&encoded, frees_space, &mut progress);
+        self.decode(&response.await?)
     }
 
     /// Encodes a command, and returns a [`Proposal`] that can be sent repeatedly without applying
@@ -153,7 +156,8 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// [limits](Shard::propose).
     #[expect(clippy::needless_pass_by_value, reason = "this matches `propose`")]
     pub fn prepare(&self, command: S::Command) -> Result<Proposal<S>, Error> {
-        Ok(Proposal::new(self.clone(), self.encode(&command)?))
+        let (encoded, frees_space) = (self.encode(&command)?, S::frees_space(&command));
+        Ok(Proposal::new(self.clone(), encoded, frees_space))
     }
 
     fn decode(&self, response: &[u8]) -> Result<S::Response, Error> {

@@ -39,16 +39,18 @@ use crate::{Error, StreamingStateMachine};
 pub struct Proposal<S> {
     shard: Shard<S>,
     command: Payload,
+    frees_space: bool,
     progress: Progress,
     /// The shard's response, once `progress` is finished.
     result: Option<Result<Payload, Error>>,
 }
 
 impl<S: StreamingStateMachine> Proposal<S> {
-    pub(super) const fn new(shard: Shard<S>, command: Payload) -> Self {
+    pub(super) const fn new(shard: Shard<S>, command: Payload, frees_space: bool) -> Self {
         Self {
             shard,
             command,
+            frees_space,
             progress: Progress::NotApplied,
             result: None,
         }
@@ -79,7 +81,13 @@ impl<S: StreamingStateMachine> Proposal<S> {
     pub async fn send(&mut self) -> Result<S::Response, Error> {
         let result = match &self.result {
             Some(result) => result.clone(),
-            None => (self.shard.client.propose(&self.command, &mut self.progress)).await,
+            None => {
+                (self
+                    .shard
+                    .client
+                    .propose(&self.command, self.frees_space, &mut self.progress))
+                .await
+            }
         };
         match (&self.progress, result) {
             (Progress::Unknown(_), Err(source)) if !source.is_outcome_unknown() => {

@@ -5,6 +5,7 @@
 mod administration;
 mod bad_shards;
 mod configuration;
+mod disk_space;
 mod failures;
 mod file_state;
 mod limits;

@@ -14,7 +14,48 @@ use crate::lock::lock;
 use crate::snapshot::OnUnreadable;
 use crate::{SnapshotData, StorageError};
 
+/// A writer that discards a limited number of bytes. It holds the number that it still accepts, or
+/// `None` once the limit has been exceeded.
+struct Room(Option<u64>);
+
+impl io::Write for Room {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 = self.0.and_then(|room| room.checked_sub(bytes.len() as u64));
+        self.0
+            .map(|_| bytes.len())
+            .ok_or_else(|| io::ErrorKind::FileTooLarge.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl<C: RaftTypeConfig, S: State> Machine<C, S> {
+    /// Returns whether a snapshot of the current state would have at most `bytes` bytes. Returns
+    /// `false` if the state cannot be saved.
+    ///
+    /// This writes nothing to the disk, but otherwise costs up to as much as building a snapshot.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn fits_in(&self, bytes: u64) -> bool {
+        let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
+        let applied = Arc::clone(&self.0.applied).read_owned().await;
+        if self.check().is_err() {
+            return false;
+        }
+        let measure = move || {
+            let (_turn, checkpoint) = (turn, applied.state.checkpoint()?);
+            drop(applied);
+            let mut room = Room(Some(bytes));
+            checkpoint(&mut room).map(|()| room.0.is_some())
+        };
+        let fits = self.0.snapshots.runner().run(measure).await;
+        fits.unwrap_or(false)
+    }
+
     /// Builds a snapshot. Returns `None` if that fails, after recording and logging the error.
     async fn build(&self) -> Option<SnapshotOf<C, SnapshotData>> {
         let built = self.write_snapshot().await;
@@ -32,7 +73,11 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
 
     async fn write_snapshot(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
         let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
-        let mut draft = self.0.snapshots.draft(self.snapshot_bytes()).await?;
+        let mut draft = self
+            .0
+            .snapshots
+            .growing_draft(self.snapshot_bytes())
+            .await?;
         let applied = Arc::clone(&self.0.applied).read_owned().await;
         self.check()?;
         let (this, runner) = (self.clone(), self.0.snapshots.runner());

@@ -13,9 +13,11 @@ use tempfile::TempDir;
 use tokio::io::AsyncReadExt as _;
 
 use super::*;
-use crate::Storage;
 use crate::disk::simulated::{Crash, Simulated};
 use crate::log_store::{GroupLog, LogStoreError, LogStoreOptions};
+use crate::runner::Runner;
+use crate::snapshot::SnapshotDirectory;
+use crate::{DiskSpace, DiskWatch, Storage};
 
 openraft::declare_raft_types!(Types: D = String, R = u64);
 
@@ -191,6 +193,39 @@ async fn unreadable_snapshot_is_rebuilt_from_memory() {
         assert!(!message.contains("replace this node"), "{message}");
         drop(group.machine.0.rebuild_turn.lock().await);
         assert_eq!(read(&mut group.machine).await.unwrap(), "abc");
+    }
+}
+
+#[tokio::test]
+async fn state_is_measured_without_writing_a_snapshot() {
+    let directory = stored().await;
+    let mut group = Group::open(&open(directory.path())).await.unwrap();
+    group.apply("c").await.unwrap();
+    assert!(group.machine.fits_in(3).await);
+    assert!(!group.machine.fits_in(2).await);
+    assert_eq!(group.machine.snapshot_bytes(), 2);
+}
+
+#[tokio::test]
+async fn snapshot_needs_room_for_its_own_size_and_not_for_the_previous_size() {
+    let watch = DiskWatch::measured_by("disk", || Ok(DiskSpace::new(100, 100)));
+    let disk = Arc::new(Simulated::default());
+    let directory = Arc::new(SnapshotDirectory::new(
+        disk,
+        watch,
+        Runner::BlockingPool,
+        None,
+    ));
+    let mut machine = Machine::<Types, _>::new(GROUP, Text::default(), directory.group(GROUP));
+    for (previous, size, fits) in [(1_000, 100, true), (10, 101, false)] {
+        *lock(&machine.0.snapshot_bytes) = Some(previous);
+        machine.0.applied.write().await.state.0 = "x".repeat(size);
+        machine.build_snapshot().await.unwrap();
+        let error = machine.snapshot_error().map(|error| error.in_full());
+        assert_eq!(
+            error.map(|it| it.contains("no room")),
+            (!fits).then_some(true)
+        );
     }
 }
 

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 
 use quicraft_transport::GroupId;
 use quicraft_transport::folder_lock::FolderLock;
+use tokio::sync::OwnedMutexGuard;
 
-use super::file::{Contents, FileWriter};
+use super::file::{Contents, FileWriter, no_room};
 use crate::disk::Disk;
 use crate::lock::lock;
 use crate::runner::Runner;
@@ -24,6 +25,8 @@ pub(crate) struct SnapshotDirectory {
     watch: DiskWatch,
     runner: Runner,
     owners: Mutex<Owners>,
+    /// Held while a snapshot is written whose expected size does not fit on the disk.
+    low_space_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Records which handle may replace each group's snapshot.
@@ -56,6 +59,7 @@ impl SnapshotDirectory {
             watch,
             runner,
             owners,
+            low_space_turn: Arc::default(),
         }
     }
 
@@ -164,21 +168,44 @@ impl Snapshots {
         self.runner().run(open).await
     }
 
-    /// Starts a new snapshot of about `bytes` bytes.
+    /// Starts a new snapshot of `bytes` bytes.
     pub(crate) async fn draft(&self, bytes: u64) -> io::Result<Draft> {
-        let claim = self.directory.watch.claim(bytes).await.ok_or_else(|| {
-            let message = format!("the disk has no room for a snapshot of {bytes} bytes");
-            io::Error::new(io::ErrorKind::StorageFull, message)
-        })?;
+        let claim = self.directory.watch.claim(bytes).await;
+        self.create(claim.ok_or_else(|| no_room(bytes))?, None)
+            .await
+    }
+
+    /// Starts a new snapshot whose size is unknown, but is expected to be about `bytes` bytes.
+    ///
+    /// If the disk lacks that room, the snapshot may still be small enough, because data may have
+    /// been deleted. Such snapshots take turns, so that they do not fail because of each other.
+    pub(crate) async fn growing_draft(&self, bytes: u64) -> io::Result<Draft> {
+        if let Some(claim) = self.directory.watch.claim(bytes).await {
+            return self.create(claim, None).await;
+        }
+        let turn = Arc::clone(&self.directory.low_space_turn)
+            .lock_owned()
+            .await;
+        let claim = self.directory.watch.claim(0).await;
+        self.create(claim.ok_or_else(|| no_room(0))?, Some(turn))
+            .await
+    }
+
+    async fn create(
+        &self,
+        claim: SpaceClaim,
+        turn: Option<OwnedMutexGuard<()>>,
+    ) -> io::Result<Draft> {
         let (group, random) = (self.group.get(), rand::random::<u64>());
         let file = TemporaryFile {
             snapshots: self.clone(),
             name: Some(format!("{group}-{random:016x}{TEMPORARY}")),
-            _claim: claim,
+            _turn: turn,
         };
         let create = move || {
             let created = file.snapshots.directory.disk.create(file.name())?;
-            let writer = FileWriter::new(created, file.snapshots.path())?;
+            let mut writer = FileWriter::new(created, file.snapshots.path())?;
+            writer.claim = Some(claim);
             Ok(Draft { writer, file })
         };
         self.runner().run(create).await
@@ -245,7 +272,7 @@ struct TemporaryFile {
     snapshots: Snapshots,
     /// The file's name, until the file is renamed.
     name: Option<String>,
-    _claim: SpaceClaim,
+    _turn: Option<OwnedMutexGuard<()>>,
 }
 
 impl TemporaryFile {

@@ -9,6 +9,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::limits::CODEC_INPUT_BYTES_MAX;
 
+use crate::SpaceClaim;
 use crate::disk::DiskFile;
 use crate::error::Damage;
 use crate::limits::SNAPSHOT_SYNC_BYTES;
@@ -35,6 +36,15 @@ fn block_checksum(position: u64, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
     hasher.finalize().to_le_bytes()
 }
 
+/// Returns the error for a snapshot of at least `bytes` bytes that might fill the disk.
+pub(super) fn no_room(bytes: u64) -> io::Error {
+    let message = format!(
+        "the disk has no room for a snapshot of {bytes} bytes or more; delete data or enlarge the \
+         disk"
+    );
+    io::Error::new(io::ErrorKind::StorageFull, message)
+}
+
 /// Writes the data of a snapshot to an empty file.
 #[derive(Debug)]
 pub(super) struct FileWriter {
@@ -43,6 +53,8 @@ pub(super) struct FileWriter {
     /// The number of data bytes in the file.
     written: u64,
     block: Vec<u8>,
+    /// The space that is set aside for the data, which is extended as the data grows.
+    pub(super) claim: Option<SpaceClaim>,
     /// The first write error. The state machine may ignore an error, as `BufWriter` does when it is
     /// dropped, and the snapshot would then lack data.
     failure: Option<Arc<io::Error>>,
@@ -56,6 +68,7 @@ impl FileWriter {
             path,
             written: 0,
             block: Vec::new(),
+            claim: None,
             failure: None,
         })
     }
@@ -75,6 +88,11 @@ impl FileWriter {
         let length = self.block.len();
         if length == 0 {
             return Ok(());
+        }
+        if let Some(claim) = &mut self.claim
+            && !claim.extend(self.written, length as u64)
+        {
+            return Err(no_room(self.written + length as u64));
         }
         self.block.extend(block_checksum(self.written, &self.block));
         self.file.write(offset_after(self.written), &self.block)?;

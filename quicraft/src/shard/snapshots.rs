@@ -1,0 +1,176 @@
+//! Decides when a replica takes a snapshot.
+//!
+//! A snapshot is due when the log has grown as large as the last snapshot, when it would release
+//! disk space, and when the last attempt has failed. Quicraft cannot see what a command deletes, so
+//! it measures the state from time to time. All shards of a node share one budget for that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::{LogIdOptionExt as _, Raft};
+use quicraft_storage::LogSizes;
+use quicraft_transport::GroupId;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
+
+use super::entry::Types;
+use super::slot::ShardMachine;
+
+/// The size of the smallest snapshot that is worth shrinking while the disk has enough space.
+const SHRINK_BYTES_MIN: u64 = 1 << 20;
+
+/// The first and the longest pause before a failed snapshot is attempted again.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
+
+/// How eagerly a node looks for disk space to release.
+#[derive(Clone, Copy, Debug)]
+struct Urgency {
+    /// The time between a command and the measurement of the shard's state.
+    delay: Duration,
+    /// The node's pause after a measurement, as a multiple of the measurement's duration.
+    pause_factor: u32,
+    /// A snapshot must release the stored bytes divided by this value.
+    gain_divisor: u64,
+}
+
+impl Urgency {
+    /// Measuring takes 2 % of one core, and rewriting a state releases at least as much as it writes.
+    const NORMAL: Self = Self {
+        delay: Duration::from_secs(5),
+        pause_factor: 50,
+        gain_divisor: 2,
+    };
+
+    /// New data is being refused, so even a small gain is worth a fifth of one core.
+    const LOW_DISK: Self = Self {
+        delay: Duration::from_secs(1),
+        pause_factor: 4,
+        gain_divisor: 16,
+    };
+
+    /// Returns the size up to which a new snapshot is worthwhile, if it replaces `stored` bytes.
+    const fn worthwhile_bytes(self, stored: u64) -> u64 {
+        stored - stored / self.gain_divisor
+    }
+}
+
+/// Triggers the snapshots of one replica.
+pub(super) struct Schedule {
+    pub(super) id: GroupId,
+    pub(super) raft: Raft<Types, ShardMachine>,
+    pub(super) machine: ShardMachine,
+    pub(super) log: Arc<dyn LogSizes>,
+    /// The total cost in bytes of the applied commands.
+    pub(super) applied_bytes: watch::Receiver<u64>,
+}
+
+impl Schedule {
+    /// Triggers snapshots until the Raft has stopped. `measuring` has one permit for the whole node.
+    pub(super) async fn run(&self, measuring: &Semaphore) {
+        tokio::select! {
+            biased;
+            _ = self.limit_log() => {}
+            _ = self.release_space(measuring) => {}
+            _ = self.retry() => {}
+        }
+    }
+
+    /// Asks openraft for a snapshot. Returns `None` if the Raft has stopped.
+    async fn trigger(&self) -> Option<()> {
+        // Boxed, because this future is large and an idle shard would hold three of them.
+        Box::pin(self.raft.trigger().snapshot()).await.ok()
+    }
+
+    /// Triggers a snapshot whenever the commands since the last trigger are as large as the current
+    /// snapshot. The cost of snapshots is then proportional to the writes, whatever the size of the
+    /// state.
+    async fn limit_log(&self) -> Option<()> {
+        let (mut applied_bytes, mut covered) = (self.applied_bytes.clone(), 0);
+        loop {
+            applied_bytes.changed().await.ok()?;
+            let applied = *applied_bytes.borrow_and_update();
+            if applied - covered >= self.machine.snapshot_bytes() {
+                covered = applied;
+                self.trigger().await?;
+            }
+        }
+    }
+
+    /// Triggers a snapshot whenever it would be much smaller than the snapshot and log it replaces.
+    async fn release_space(&self, measuring: &Semaphore) -> Option<()> {
+        let (disk, mut applies) = (self.log.disk(), self.raft.watch_apply_progress());
+        loop {
+            tokio::select! {
+                biased;
+                () = disk.wait_until_low() => sleep(Urgency::LOW_DISK.delay).await,
+                () = sleep(Urgency::NORMAL.delay) => {}
+            }
+            let (was_low, applied) = (disk.is_low(), applies.get());
+            if was_low || self.machine.snapshot_bytes() >= SHRINK_BYTES_MIN {
+                let is_triggered = Box::pin(self.shrink(measuring)).await?;
+                // openraft ignores a trigger while it builds an earlier snapshot, so check again.
+                if is_triggered && self.machine.snapshot_error().is_none() {
+                    continue;
+                }
+            }
+            while applies.get() == applied {
+                tokio::select! {
+                    biased;
+                    () = disk.wait_until_low(), if !was_low => break,
+                    changed = applies.changed() => changed.ok()?,
+                }
+            }
+        }
+    }
+
+    /// Measures the state, and returns whether that has led to a snapshot being triggered.
+    async fn shrink(&self, measuring: &Semaphore) -> Option<bool> {
+        let _permit = measuring.acquire().await.ok()?;
+        let uncovered = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.snapshot.next_index()..metrics.last_applied.next_index()
+        };
+        if uncovered.is_empty() {
+            return Some(false);
+        }
+        let (disk, began) = (self.log.disk(), Instant::now());
+        let is_low = disk.is_low();
+        let urgency = if is_low {
+            Urgency::LOW_DISK
+        } else {
+            Urgency::NORMAL
+        };
+        let stored = self.machine.snapshot_bytes() + self.log.bytes(uncovered);
+        let is_worthwhile = self.machine.fits_in(urgency.worthwhile_bytes(stored)).await;
+        let pause = began.elapsed() * urgency.pause_factor;
+        if is_worthwhile {
+            self.trigger().await?;
+        }
+        tokio::select! {
+            biased;
+            () = disk.wait_until_low(), if !is_low => {}
+            () = sleep(pause) => {}
+        }
+        Some(is_worthwhile)
+    }
+
+    /// Repeats a failed snapshot, which may succeed once the disk has more room. Otherwise an idle
+    /// shard would report the failure forever.
+    async fn retry(&self) -> Option<()> {
+        loop {
+            let failure = self.log.disk().snapshot_errors().next(self.id);
+            if self.machine.snapshot_error().is_none() {
+                failure.await;
+            }
+            let (mut pause, longest) = RETRY_PAUSES;
+            sleep(pause).await;
+            while self.machine.snapshot_error().is_some() {
+                self.trigger().await?;
+                pause = longest.min(2 * pause);
+                sleep(pause).await;
+            }
+        }
+    }
+}

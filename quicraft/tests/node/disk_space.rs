@@ -1,0 +1,94 @@
+//! Deleting data releases disk space.
+
+use std::fs;
+use std::time::Duration;
+
+use quicraft::testing::TestCluster;
+use quicraft::{ErrorKind, NodeBuilder, Shard, StateMachine};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{PATIENCE, assert_error, snapshot};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Text(String);
+
+#[derive(Serialize, Deserialize)]
+enum Change {
+    Append(usize),
+    Truncate(usize),
+}
+
+impl StateMachine for Text {
+    type Command = Change;
+    type Response = ();
+
+    fn apply(&mut self, change: Change) {
+        match change {
+            Change::Append(bytes) => self.0.push_str(&"x".repeat(bytes)),
+            Change::Truncate(bytes) => self.0.truncate(bytes),
+        }
+    }
+
+    fn frees_space(change: &Change) -> bool {
+        matches!(change, Change::Truncate(_))
+    }
+}
+
+fn text(node: NodeBuilder) -> NodeBuilder {
+    node.shards::<Text>("text", 1)
+}
+
+fn shard(cluster: &TestCluster) -> Shard<Text> {
+    let shards = cluster.node(1).shards::<Text>("text").unwrap();
+    shards.for_key("").with_timeout(PATIENCE)
+}
+
+/// Returns a cluster whose snapshot holds `bytes` bytes.
+async fn filled(bytes: usize) -> TestCluster {
+    let cluster = TestCluster::start(1, text).await.unwrap();
+    shard(&cluster)
+        .propose(Change::Append(bytes))
+        .await
+        .unwrap();
+    snapshot(cluster.node(1)).await;
+    cluster
+}
+
+async fn wait_for_snapshot_below(cluster: &TestCluster, bytes: u64) {
+    let file = cluster.directory(1).join("raft/snapshots/2.snapshot");
+    let deadline = Instant::now() + PATIENCE;
+    // No event announces a new snapshot.
+    while fs::metadata(&file).unwrap().len() >= bytes {
+        assert!(Instant::now() < deadline, "the snapshot has not shrunk");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_shrinks_after_a_small_command_deletes_most_of_the_state() {
+    let cluster = filled(1 << 20).await;
+    shard(&cluster).propose(Change::Truncate(10)).await.unwrap();
+    wait_for_snapshot_below(&cluster, 1_000).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn low_disk_accepts_a_delete_and_releases_even_a_little_space() {
+    let mut cluster = filled(100_000).await;
+    cluster.reconfigure(|node| {
+        text(node).configure_manager(|config| config.disk_reserve_bytes = Some(u64::MAX))
+    });
+    cluster.restart(1).await.unwrap();
+    let (manager, shard) = (cluster.node(1).manager(), shard(&cluster));
+    let mut events = manager.events();
+    shard.read(|_| ()).await.unwrap();
+    while manager.check_space(shard.name()).is_ok() {
+        drop(timeout(PATIENCE, events.recv()).await.unwrap());
+    }
+    let error = shard.propose(Change::Append(1)).await.unwrap_err();
+    assert_error(&error, ErrorKind::Unavailable, "low on disk space");
+    shard.propose(Change::Truncate(90_000)).await.unwrap();
+    wait_for_snapshot_below(&cluster, 91_000).await;
+    cluster.shutdown().await.unwrap();
+}
