@@ -25,7 +25,7 @@ enum Route {
     Remote(RemoteGroup<Types>),
 }
 
-/// What is known about one command.
+/// The known outcome of one command.
 #[derive(Debug)]
 pub(super) enum Progress {
     /// No copy of the command has been applied, or ever will be.

@@ -23,7 +23,7 @@ const SHRINK_BYTES_MIN: u64 = 1 << 20;
 /// The first and the longest pause before a failed snapshot is attempted again.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
 
-/// How eagerly a node looks for disk space to release.
+/// The settings that determine how eagerly a node releases disk space.
 #[derive(Clone, Copy, Debug)]
 struct Urgency {
     /// The time between a command and the measurement of the shard's state.
