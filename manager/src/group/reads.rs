@@ -27,10 +27,18 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
     /// Returns the log entry that a state machine must have applied before it serves a linearizable
     /// read. Fails unless the local Raft is the leader.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
-        let policy = match policy {
-            ReadPolicy::LeaseRead if !self.leases.is_granted(&self.raft) => ReadPolicy::ReadIndex,
-            policy => policy,
-        };
+        if policy == ReadPolicy::LeaseRead && self.leases.is_granted(&self.raft) {
+            let point = self.ask_raft(ReadPolicy::LeaseRead).await?;
+            // The lease may rest on an acknowledgement that arrived after the first check, from a
+            // voter whose lease duration is unknown.
+            if self.leases.is_granted(&self.raft) {
+                return Ok(point);
+            }
+        }
+        self.ask_raft(ReadPolicy::ReadIndex).await
+    }
+
+    async fn ask_raft(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
         let option = linearizer_option(self.raft.config(), policy, self.raft.silence());
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().clone()),
