@@ -140,7 +140,13 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for GroupLogReader<C> {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<EntryOf<C>>> {
-        Ok(self.read(start..end, READ_BYTES).await?)
+        let mut entries = self.read(start..end, READ_BYTES).await?;
+        // After a follower's log has gone back, openraft can ask for entries that it has purged. It
+        // tolerates an empty result, but would send later entries as if they began at `start`.
+        if entries.first().is_some_and(|first| first.index() != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 
     /// Returns a stream of the entries in `range`. The entries are read in chunks, so that a group

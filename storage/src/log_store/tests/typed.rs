@@ -109,6 +109,8 @@ async fn log_with_custom_types_survives_a_restart() {
     assert_eq!(reader.read_vote().await.unwrap(), Some(vote));
     let entries = reader.limited_get_log_entries(5, 6).await.unwrap();
     assert_eq!(entries, [transfer(5)]);
+    let from_purged = reader.limited_get_log_entries(2, 6).await.unwrap();
+    assert_eq!(from_purged, []);
 }
 
 #[tokio::test]

@@ -25,11 +25,11 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, Stream};
-use openraft::RaftTypeConfig;
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::LogIdOf;
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 
 use self::gathering::{Gathering, Next};
 use self::in_flight::InFlight;
@@ -189,6 +189,7 @@ where
             // another method.
             return Err(RaftCallError::SessionEnded(route).into());
         }
+        let first_index = request.prev_log_id.next_index();
         let mut frames = AppendSplitter::new(request, limits);
         while let Some(frame) = frames
             .at_most(outage.entries_max())
@@ -207,7 +208,11 @@ where
             (context.on_unsendable)(entry);
             return Err(route.unsendable(entry.clone()).into());
         }
-        if let (Some(log), Some(index)) = (&mut log, in_flight.last_entry()) {
+        let Some(log) = &mut log else { continue };
+        if log.has_purged(first_index) {
+            return Ok(());
+        }
+        if let Some(index) = in_flight.last_entry() {
             // A commit update would now supersede the frame that was just sent.
             tokio::select! {
                 biased;

@@ -7,7 +7,8 @@
 //! commit. While uncommitted entries are the last thing in flight, the stream therefore waits for
 //! more entries, or for their commit, before it asks.
 //!
-//! This is only an optimisation. A stream that cannot follow the log is slower, but just as safe.
+//! The stream also ends when it has fallen behind the start of the log (see [`OwnLog::has_purged`]).
+//! A stream that cannot follow the log is slower, but just as safe.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -23,10 +24,19 @@ use crate::link::lock;
 
 type Metrics<C> = WatchReceiverOf<C, RaftDataMetrics<C>>;
 
-/// Follows the end and the commit index of one local Raft's log.
-pub(crate) struct OwnLog<C: RaftTypeConfig>(Metrics<C>);
+/// Follows the start, the end and the commit index of one local Raft's log.
+pub(crate) struct OwnLog<C: RaftTypeConfig>(pub(super) Metrics<C>);
 
 impl<C: RaftTypeConfig> OwnLog<C> {
+    /// Returns whether the entry at `index` has been purged.
+    ///
+    /// openraft never purges an entry that a stream still needs. But if a follower's log goes back,
+    /// openraft switches to a snapshot without stopping the stream. That stream would then send empty
+    /// requests for as long as the follower accepts them, instead of the entries after the snapshot.
+    pub(super) fn has_purged(&self, index: u64) -> bool {
+        self.0.borrow_watched().purged.index() >= Some(index)
+    }
+
     /// Waits until the entry at `index` is committed or followed by another entry, or until the Raft
     /// has stopped.
     ///

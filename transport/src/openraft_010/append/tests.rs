@@ -6,6 +6,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
+use openraft::metrics::RaftDataMetrics;
+use openraft::type_config::TypeConfigExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
@@ -81,6 +83,10 @@ struct Played {
 
 impl Played {
     fn start(window: usize, limits: FrameLimits) -> Self {
+        Self::with_log(window, limits, None)
+    }
+
+    fn with_log(window: usize, limits: FrameLimits, log: Option<OwnLog<TestConfig>>) -> Self {
         let (sender, receiver, frames, replies) = played_session(window);
         let (requests, mut input) = mpsc::channel(64);
         let input = futures_util::stream::poll_fn(move |cx| input.poll_recv(cx));
@@ -106,7 +112,7 @@ impl Played {
         let dropped = Dropped::default();
         let sender = Half(sender, "sender", Arc::clone(&dropped));
         let receiver = Half(receiver, "receiver", Arc::clone(&dropped));
-        let output = pipeline(input, sender, receiver, None, context);
+        let output = pipeline(input, sender, receiver, log, context);
         Self {
             requests,
             frames,
@@ -201,6 +207,22 @@ async fn requests_are_pipelined_and_responses_stay_in_order() {
         assert_eq!(acknowledged(played.next().await), index);
         assert!(played.poll().await.is_none());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_ends_once_it_is_behind_the_start_of_the_log() {
+    let (_sender, metrics) = TestConfig::watch_channel(RaftDataMetrics {
+        purged: Some(log_id(3, 1, 5)),
+        ..RaftDataMetrics::default()
+    });
+    let mut played = Played::with_log(64, WIDE, Some(OwnLog(metrics)));
+    for last in [5, 4] {
+        played.ask(request(last + 1, last + 1, 1)).await;
+        assert!(played.poll().await.is_none());
+        played.reply(matched(last)).await;
+        assert_eq!(acknowledged(played.next().await), last);
+    }
+    played.assert_over().await;
 }
 
 #[tokio::test(start_paused = true)]
