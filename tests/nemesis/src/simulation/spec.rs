@@ -97,6 +97,12 @@ impl Kind {
         matches!(self, Self::Protocols | Self::Rollbacks)
     }
 
+    /// Returns whether one node is never upgraded in the run for `seed`. A node that is stuck on an
+    /// entry that it cannot decode would otherwise recover at its upgrade, which hides the bug.
+    pub(super) const fn keeps_an_old_node(self, seed: u64) -> bool {
+        matches!(self, Self::Protocols) && (seed / 20) % 3 != 1
+    }
+
     /// Returns the longest interval between the starts of two faults.
     pub(super) const fn rest_max(self) -> Duration {
         match self {

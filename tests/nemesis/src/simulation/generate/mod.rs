@@ -51,6 +51,8 @@ struct Generator {
     slow: BTreeSet<u64>,
     /// Whether the groups were taken over.
     is_taken_over: bool,
+    /// The node that keeps the oldest protocol version for the whole run.
+    never_upgraded: Option<u64>,
 }
 
 impl Schedule {
@@ -70,6 +72,7 @@ impl Schedule {
             removed: BTreeSet::new(),
             slow: (1..=spec.nodes).collect(),
             is_taken_over: spec.kind.starts_unmanaged(seed),
+            never_upgraded: spec.kind.keeps_an_old_node(seed).then_some(1),
         };
         match spec.kind {
             Kind::Takeovers => {}

@@ -63,7 +63,7 @@ impl Generator {
     pub(super) fn upgrade_protocol(&mut self) {
         let (node, lasts) = (self.node(), self.milliseconds(0, 1_000));
         let back = self.kind == Kind::Rollbacks && self.rng.random_bool(0.3);
-        let protocol = if back {
+        let protocol = if back || self.never_upgraded == Some(node) {
             Protocol::Oldest
         } else {
             Protocol::Current
