@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::app::{Hosted, TestApp};
-use crate::cluster::ServingNodes;
+use crate::cluster::{ClientAccess, ServingNodes};
 use crate::lock;
 use crate::raft::Command;
 use crate::sim::MS;
@@ -27,7 +27,8 @@ pub struct Requests {
     /// Descriptions of writes that failed although the node stayed alive, including `Unknown`
     /// errors.
     pub failed_writes: Vec<String>,
-    /// The number of requests whose node crashed while they were in flight. Any outcome is valid.
+    /// The number of requests whose node crashed, and of reads whose node left the group, while they
+    /// were in flight. Any outcome is valid.
     pub cut: u64,
     /// The number of reads that saw all previously acknowledged writes.
     pub reads: u64,
@@ -186,9 +187,19 @@ impl Client {
                     let stale = format!("{}: no {last:?} at {at}", self.group);
                     requests.stale_reads.push(stale);
                 }
+                Some(Err(RequestError::Stopped { .. })) if self.has_left(&access) => {
+                    requests.cut += 1;
+                }
                 Some(Err(error)) => requests.failed_reads.push(describe("a read", &error)),
             }
         }
+    }
+
+    /// Returns whether the cluster state no longer assigns the group to the node.
+    fn has_left(&self, access: &ClientAccess<TestApp>) -> bool {
+        let state = access.app.state();
+        let group = state.groups.get(&self.group);
+        group.is_some_and(|group| group.role(access.node).is_none())
     }
 }
 
