@@ -12,19 +12,19 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::VoteOf;
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{ChangeMembers, RaftTypeConfig, ReadPolicy};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::errors;
 use super::leader::LeaderState;
 use super::local_raft::{LocalRaft, matched};
-use super::plan::{Aim, next_step};
+use super::plan::{Aim, View, next_step};
 use super::reads::Reader;
 use super::transfer::Transfer;
 use crate::forward::{Changed, GroupGoal, GroupRefusal, GroupStep, MemberError};
 use crate::meta::ClusterNode;
 
-/// How long one step of a membership change waits for a learner to reach the end of the leader's
-/// log. A healthy learner needs one round trip and one disk write. It needs a few of each if it is
+/// How long one step of a membership change waits for members to reach the end of the leader's
+/// log. A healthy member needs one round trip and one disk write. It needs a few of each if it is
 /// `promote_lag_max` entries behind.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
@@ -79,11 +79,16 @@ where
             same: known == Some(&node),
         };
         let view = state.view();
+        let votes = view.votes(aim.node);
         let step = match next_step(&view, aim)? {
             GroupStep::Promote => self.confirm_promotion(&id, metrics, deadline).await,
+            GroupStep::Demote | GroupStep::Remove | GroupStep::MoveLeader { .. }
+                if votes && !goal.dry =>
+            {
+                self.confirm_demotion(&view, aim, deadline).await?
+            }
             step => step,
         };
-        let votes = view.votes(aim.node);
         let (mut leader, mut changed) = (view.me, None);
         let change = change_of(step, id, votes, node).filter(|_| !goal.dry);
         if let Some((members, retain)) = change {
@@ -146,14 +151,64 @@ where
                 }
             }
         };
-        // Leave half of the caller's time for the rest of the step.
-        let left = deadline.saturating_duration_since(Instant::now());
-        drop(timeout(CATCH_UP_MAX.min(left / 2), catching_up).await);
+        drop(timeout_at(catch_up_by(deadline), catching_up).await);
         match entries {
             Some(0) => GroupStep::Promote,
             entries => GroupStep::AwaitLag { entries },
         }
     }
+
+    /// Writes a blank entry, and plans the step that takes a node's vote again, counting only on
+    /// the members that store this entry in time.
+    ///
+    /// In a quiet group, a voter whose disk hangs responds to heartbeats and lacks no entry. A
+    /// change that needed that voter could neither commit nor be rolled back.
+    async fn confirm_demotion(
+        &self,
+        planned: &View,
+        aim: Aim,
+        deadline: Instant,
+    ) -> Result<GroupStep, MemberError> {
+        let (raft, until) = (&*self.raft, catch_up_by(deadline));
+        // A step that is repeated while a disk hangs must not write another entry each time.
+        let last = raft.now.borrow_watched().last_log_index;
+        self.plan_once_stored(last, planned, aim, until).await?;
+        raft.timers.check_quorum()?;
+        let written = raft.write_blank().await;
+        let blank = written.map_err(|it| errors::of_write(raft, it))?.log_id;
+        self.plan_once_stored(Some(blank.index()), planned, aim, until)
+            .await
+    }
+
+    /// Plans the next step as if the members that lack the entry `index` were silent. If no step is
+    /// possible without them, waits for them `until` the given time.
+    async fn plan_once_stored(
+        &self,
+        index: Option<u64>,
+        planned: &View,
+        aim: Aim,
+        until: Instant,
+    ) -> Result<GroupStep, MemberError> {
+        let (raft, mut changes) = (&*self.raft, self.raft.metrics());
+        loop {
+            let metrics = LeaderState::of(raft)?.metrics;
+            let has_entry = |id| matched(&metrics, &id) >= index;
+            let mut view = planned.clone();
+            view.lag
+                .retain(|&node, _| raft.id_of(node).is_ok_and(has_entry));
+            let step = next_step(&view, aim);
+            if step.is_ok() || !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(()))) {
+                return step;
+            }
+        }
+    }
+}
+
+/// Returns the time until which a step waits for members to store entries. This leaves half of the
+/// time until `deadline` for the rest of the step.
+fn catch_up_by(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + CATCH_UP_MAX.min(deadline.saturating_duration_since(now) / 2)
 }
 
 /// Checks that `point` confirms the leadership under which a membership was seen, which is `seen`.

@@ -8,8 +8,8 @@
 //! because a partitioned leader may see an outdated membership.
 //!
 //! A voter is removed only if the remaining voters can continue without it. The joint configuration
-//! needs a majority of the remaining voters. If too many of them were unresponsive, neither the
-//! change nor its rollback could ever commit.
+//! needs a majority of the remaining voters. If too many of them could not store entries, neither
+//! the change nor its rollback could ever commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -139,8 +139,8 @@ fn without(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberE
     let absent: Vec<_> = absent.map(|voter| format!("node {voter}")).collect();
     if absent.len() * 2 >= left.len() {
         return Err(not_now(format!(
-            "it needs the vote of node {node} while other voters are silent or far behind ({}): start \
-             these again and let them catch up, or remove them first",
+            "it needs the vote of node {node} while other voters are silent, unable to store entries \
+             or far behind ({}): repair these and let them catch up, or remove them first",
             absent.join(", ")
         )));
     }

@@ -10,7 +10,7 @@ use quicraft_manager::health::{DiskSpace, DiskWatch, Health, Reason};
 use quicraft_manager::{ChangeOptions, Timing};
 use quicraft_tests::managed::{ManagedCluster, ManagedSpec, orders};
 use quicraft_tests::sim::{LIMIT, MS};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The time within which readiness must follow a failure or a recovery.
 const PROMPTLY: Duration = Duration::from_secs(5);
@@ -231,6 +231,40 @@ async fn node_with_a_stalled_disk_gives_up_its_leaderships_and_later_fails_liven
     assert!(!health(&cluster, 1).is_live());
     drop(operation);
     assert_eq!(health(&cluster, 1).reasons, []);
+}
+
+/// In a quiet cluster, node 3 responds to heartbeats and lacks no entry.
+#[tokio::test(start_paused = true)]
+async fn healthy_voter_is_not_removed_while_the_disk_of_another_hangs() {
+    for leader in [1, 2] {
+        let cluster = ready(1..=3, Timing::Adaptive).await;
+        lead_all(&cluster, leader).await;
+        stay_ready(&cluster, &[1, 2, 3], PROMPTLY).await;
+        let manager = &cluster.node(1).manager;
+        for group in (0..GROUPS).map(|shard| cluster.members(&orders(shard)).remove(&3)) {
+            let log = cluster.node(3).log(group.expect("open").group.id());
+            log.set_flush_delay(1_000 * LIMIT);
+        }
+        let options = || ChangeOptions::until(Instant::now() + 4 * PROMPTLY);
+        let error = manager.remove_node(2, &options()).await;
+        let error = error.expect_err("node 2 is needed").to_string();
+        assert!(
+            error.contains("store entries or far behind (node 3)"),
+            "{error}"
+        );
+        for shard in 0..GROUPS {
+            let group = cluster
+                .node(leader)
+                .opened
+                .get(&orders(shard))
+                .expect("open")
+                .group;
+            let written = timeout(PROMPTLY, group.raft().write_blank()).await;
+            written.expect("in time").expect("committed");
+        }
+        let removed = manager.remove_node(3, &options()).await;
+        removed.expect("the stalled node can be removed");
+    }
 }
 
 #[tokio::test(start_paused = true)]
