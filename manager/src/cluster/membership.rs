@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::Cluster;
 use super::change::{Change, ChangeOptions, ChangeReport, ChangeStep, Spreader};
 use super::error::ClusterError;
 use super::replicas::Replicas;
 use super::spec::check_group_id;
+use super::{Cluster, at_most};
 use crate::GroupName;
 use crate::meta::{
     GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NewGroup, NodeRecord,
@@ -149,12 +149,13 @@ impl Membership {
     /// Creates a group, and waits until it is bootstrapped.
     pub(crate) async fn create_group(
         &self,
-        group: NewGroup,
+        mut group: NewGroup,
         deadline: Instant,
     ) -> Result<(), ClusterError> {
         let cluster = &self.cluster;
         check_group_id(&group)?;
         let (name, started) = (group.name.clone(), Instant::now());
+        group.founder = self.bootstrap_node(&group, deadline).await;
         let created = MetaCommand::CreateGroup(group);
         cluster.record(created, deadline).await?;
         let is_ready = |state: &MetaState| state.groups.get(&name).is_some_and(|it| it.founded);
@@ -162,6 +163,22 @@ impl Membership {
         ready
             .map(drop)
             .ok_or_else(|| cluster.progress.not_formed(started))
+    }
+
+    /// Returns the voter that should bootstrap `group`. This is the requested node, unless that is
+    /// down and another voter is up. Once the choice is recorded, no other node may take over.
+    async fn bootstrap_node(&self, group: &NewGroup, deadline: Instant) -> u64 {
+        let (voters, requested) = (&group.voters, group.founder);
+        // The meta group refuses a request for a node that is not a voter.
+        if voters.len() > 1 && voters.contains(&requested) {
+            for &node in voters.range(requested..).chain(voters.range(..requested)) {
+                let half = deadline.saturating_duration_since(Instant::now()) / 2;
+                if self.cluster.responds(node, at_most(deadline, half)).await {
+                    return node;
+                }
+            }
+        }
+        requested
     }
 
     /// Records that the group with this name is deleted.

@@ -70,6 +70,7 @@ pub(crate) use runtime::ClusterRuntime;
 pub use spec::{ClusterSpec, FactoryError, GroupFactory, group_factory};
 pub(crate) use zones::record_zones;
 
+use crate::control::wire::{Identity, method};
 use crate::local_groups::LocalGroups;
 use crate::many::{Scan, pause_after_scan};
 use crate::meta::{Meta, MetaCommand, MetaReply, MetaState};
@@ -220,6 +221,13 @@ impl Cluster {
     ) -> Result<A, String> {
         let response = control::ask(self.transport(), node, method, request, deadline);
         response.await.map_err(|error| error.to_string())
+    }
+
+    /// Returns whether `node` is this node, or responds to a control request by `deadline`.
+    async fn responds(&self, node: u64, deadline: Instant) -> bool {
+        let soon = at_most(deadline, self.config().ask_timeout);
+        let asked = self.ask::<Identity>(node, method::IDENTITY, &(), soon);
+        node == self.me() || asked.await.is_ok()
     }
 
     /// Sends a control request concurrently to every node in `nodes` except the local node, and

@@ -38,6 +38,8 @@ struct State {
     groups: Assessment,
     health: Health,
     was_ready: bool,
+    /// Whether any report since the start has been ready.
+    has_served: bool,
     /// The time until which callers get `health` instead of a new report.
     current_until: Instant,
     /// When this node and all its groups were last found to be formed, unless a later check failed.
@@ -58,6 +60,7 @@ impl Monitor {
                 groups: Assessment::default(),
                 health: Health::default(),
                 was_ready: false,
+                has_served: false,
                 current_until: Instant::now(),
                 formed_at: None,
             }),
@@ -177,7 +180,20 @@ impl Monitor {
         // A follower whose Raft is stuck seems to be at rest. Only its leader knows better.
         let awake = lock(&self.state).assessor.awake_elsewhere();
         let groups = table.active_and(awake.into_iter().map(GroupId::new));
+        let (formed_at, was_ready, has_served) = {
+            let state = lock(&self.state);
+            (state.formed_at, state.was_ready, state.has_served)
+        };
+        // A new group has no clients before it is bootstrapped. If its bootstrap node fails first,
+        // that must not take the other nodes out of service.
+        let meta = self.directory.state().filter(|_| has_served);
+        let is_exempt = |name: &GroupName| {
+            let group = meta.as_ref().and_then(|meta| meta.groups.get(name));
+            group.is_some_and(|group| !group.founded && group.founder != self.me)
+        };
         let samples = groups.into_iter().map(|group| group.sample());
+        let samples =
+            samples.filter(|it| it.status.failure.is_some() || !is_exempt(&it.status.name));
         let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
         let (counts, failed_snapshots) = (table.counts(), self.failed_snapshots());
         let of_node = match table.is_stopping() {
@@ -185,15 +201,11 @@ impl Monitor {
             false => membership(&self.directory, samples.len() + counts.resting),
         };
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
-        let (formed_at, was_ready) = {
-            let state = lock(&self.state);
-            (state.formed_at, state.was_ready)
-        };
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
         let pending = match (&of_node, formed_at) {
-            (None, None) if was_ready => pending_groups(&self.directory, usize::MAX),
+            (None, None) if was_ready => pending_groups(&self.directory, is_exempt, usize::MAX),
             // One pending group is enough to keep the node from becoming ready.
-            (None, None) => pending_groups(&self.directory, 1),
+            (None, None) => pending_groups(&self.directory, is_exempt, 1),
             _ => BTreeMap::new(),
         };
         let mut state = lock(&self.state);
@@ -289,6 +301,7 @@ impl State {
             local.raise(Event::HealthChanged { reasons });
         }
         self.was_ready = health.is_ready();
+        self.has_served |= self.was_ready;
         (self.groups, self.health) = (groups, health.clone());
     }
 }
@@ -320,13 +333,20 @@ fn membership(directory: &Directory, running: usize) -> Option<Reason> {
     }
 }
 
-/// Returns the first `count` groups whose formation is incomplete, each with the cause.
-fn pending_groups(directory: &Directory, count: usize) -> BTreeMap<GroupName, String> {
+/// Returns the first `count` groups whose formation is incomplete and that are not exempt, each with
+/// the cause.
+fn pending_groups(
+    directory: &Directory,
+    is_exempt: impl Fn(&GroupName) -> bool,
+    count: usize,
+) -> BTreeMap<GroupName, String> {
     let Some(cluster) = directory.cluster() else {
         return BTreeMap::new();
     };
     let state = cluster.meta.state();
-    let groups = cluster.group_states(&state);
+    let groups = cluster
+        .group_states(&state)
+        .filter(|(name, _)| !is_exempt(name));
     let pending = groups.filter_map(|(name, state)| match state {
         FormationState::Done => None,
         FormationState::Pending(cause) | FormationState::Failed(cause) => {

@@ -328,7 +328,8 @@ impl RaftManager {
     }
 
     /// Creates a group and waits until it is bootstrapped. Each member node opens its replica
-    /// through its group factory.
+    /// through its group factory. If the group's [bootstrap node](NewGroup::bootstrapped_by) does
+    /// not respond, the next voter that responds bootstraps the group instead.
     ///
     /// # Errors
     ///

@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::ReadPolicy;
 use quicraft_manager::health::limits::DISK_STALL_MAX;
 use quicraft_manager::health::{DiskSpace, DiskWatch, Health, Reason};
-use quicraft_manager::{ChangeOptions, Timing};
+use quicraft_manager::{ChangeOptions, NewGroup, Timing};
 use quicraft_tests::managed::{ManagedCluster, ManagedSpec, orders};
 use quicraft_tests::sim::{LIMIT, MS};
 use tokio::time::{Instant, sleep, timeout};
@@ -265,6 +265,29 @@ async fn healthy_voter_is_not_removed_while_the_disk_of_another_hangs() {
         let removed = manager.remove_node(3, &options()).await;
         removed.expect("the stalled node can be removed");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_is_created_while_its_bootstrap_node_is_down() {
+    let mut cluster = ready(1..=3, Timing::Adaptive).await;
+    cluster.crash(3);
+    let group = NewGroup::new(orders(GROUPS), 1..=3).bootstrapped_by(3);
+    let manager = &cluster.node(2).manager;
+    let created = manager.create_group(group, Instant::now() + 2 * PROMPTLY);
+    created.await.expect("node 1 bootstraps the group");
+    stay_ready(&cluster, &[1, 2], 3 * PROMPTLY).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_stay_ready_if_the_bootstrap_node_of_a_new_group_fails() {
+    let mut cluster = ready(1..=3, Timing::Adaptive).await;
+    cluster.node(3).opened.refuse(&orders(GROUPS));
+    let group = NewGroup::new(orders(GROUPS), 1..=3).bootstrapped_by(3);
+    let manager = &cluster.node(2).manager;
+    let created = manager.create_group(group, Instant::now() + 500 * MS);
+    created.await.expect_err("node 3 cannot open the group");
+    cluster.crash(3);
+    stay_ready(&cluster, &[1, 2], 3 * PROMPTLY).await;
 }
 
 #[tokio::test(start_paused = true)]

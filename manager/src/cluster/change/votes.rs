@@ -12,7 +12,6 @@ use std::time::Duration;
 use super::ChangeStep;
 use super::drive::{Change, Target};
 use crate::cluster::{ClusterError, at_most};
-use crate::control::wire::{Identity, method};
 use crate::meta::{
     GroupRecord, GroupRole, GroupSelection, META_VOTERS_MAX, MetaCommand, MetaRefusal, MetaState,
 };
@@ -110,9 +109,7 @@ impl Change<'_> {
     /// failed.
     async fn try_promote(&self, node: u64) -> bool {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
-        let soon = at_most(deadline, cluster.config().ask_timeout);
-        let asked = cluster.ask::<Identity>(node, method::IDENTITY, &(), soon);
-        if node != cluster.me() && asked.await.is_err() {
+        if !cluster.responds(node, deadline).await {
             return false;
         }
         let mut options = self.options.clone();
