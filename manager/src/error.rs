@@ -57,12 +57,13 @@ pub enum RequestError {
         /// The error of the last attempt.
         last: String,
     },
-    /// The group has too many requests in flight. The request had no effect.
-    #[error("group {group}: {limit} requests are already in flight")]
+    /// The group has too many requests in flight, or cannot commit proposals as quickly as they
+    /// arrive. The request had no effect.
+    #[error("group {group} is overloaded (requests in flight: {limit}); retry at a lower rate")]
     Overloaded {
         /// The group's name.
         group: GroupName,
-        /// The maximum number of in-flight requests.
+        /// The number of in-flight requests at which this request was refused.
         limit: usize,
     },
     /// The command exceeds the size limit of a log entry or an RPC. The command had no effect.
@@ -259,7 +260,7 @@ pub enum OperationError {
         last: String,
     },
     /// The group has too many requests in flight.
-    #[error("group {group}: {limit} requests are already in flight")]
+    #[error("group {group} is overloaded (requests in flight: {limit}); retry at a lower rate")]
     Overloaded {
         /// The group's name.
         group: GroupName,

@@ -18,6 +18,7 @@ mod origin;
 mod remote_group;
 mod request;
 mod route;
+mod window;
 mod wire;
 
 pub use client::GroupClient;

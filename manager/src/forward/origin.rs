@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 use tokio::time::{Instant, timeout_at};
 
 use super::MemberError;
+use super::window::Window;
 use crate::config::RaftManagerConfig;
 use crate::lock::lock;
 use crate::watch::CommandMeter;
@@ -60,6 +61,7 @@ pub(crate) struct Origin {
     pub(crate) config: Arc<RaftManagerConfig>,
     pub(crate) meter: CommandMeter,
     requests: Semaphore,
+    pub(super) window: Window,
     /// Whether the application's proposals and reads are refused. Membership changes and leadership
     /// transfers are still allowed.
     refusing: AtomicBool,
@@ -78,6 +80,7 @@ impl Origin {
     ) -> Self {
         Self {
             requests: Semaphore::new(config.requests_max),
+            window: Window::new(),
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),
@@ -102,6 +105,21 @@ impl Origin {
                 limit: self.config.requests_max,
             },
         })
+    }
+
+    /// Returns the error for a proposal that found no room in the window. `leader` is the group's
+    /// leader, if one is known.
+    pub(super) fn no_room(&self, leader: Option<u64>, waited: Duration) -> RequestError {
+        // The window of a group that cannot commit fills up without any overload.
+        let has_concerns = leader.is_none() || !lock(&self.concerns.0).is_empty();
+        if has_concerns && !self.window.has_applied_within(waited) {
+            let last = "earlier proposals are still in flight".to_owned();
+            return self.no_leader(leader, waited, last);
+        }
+        RequestError::Overloaded {
+            group: self.name.clone(),
+            limit: self.window.proposals(),
+        }
     }
 
     /// Refuses all further proposals and reads from the application.

@@ -112,11 +112,16 @@ impl GroupClient {
         let checked = checked.map_err(|error| origin.error(me, error))?;
         let (command, size) = (&checked.command, checked.size);
         let _permit = origin.admit()?;
+        let in_flight = origin.window.admit(size, options.deadline).await;
+        let in_flight = in_flight.map_err(|waited| origin.no_room(self.guide.leader(), waited))?;
         // An idempotent proposal moves on when the leader is replaced, so it needs a route from the
         // start.
         if let Some(leader) = leader.filter(|_| !options.idempotent) {
             match (leader.propose)(command, size).await {
-                Ok(written) => return Ok((me, written, false)),
+                Ok(written) => {
+                    in_flight.applied(me);
+                    return Ok((me, written, false));
+                }
                 Err(MemberError::NotLeader(_) | MemberError::NotNow(_)) => {}
                 Err(error) => return Err(origin.error(me, error)),
             }
@@ -129,7 +134,9 @@ impl GroupClient {
             body: &|encoder| checked.body(origin.handle.config(), encoder),
         };
         // Boxed to keep the future small for proposals made on the leader.
-        Box::pin(self.answered(&question)).await
+        let (leader, written, was_repeated) = Box::pin(self.answered(&question)).await?;
+        in_flight.applied(leader);
+        Ok((leader, written, was_repeated))
     }
 
     /// Asks the leader for a read point, and returns the leader's ID together with the read point.

@@ -301,6 +301,10 @@ where
     /// Proposals that arrive while two batches are in flight are collected into the next batch.
     /// They wait for at most 1 ms, or 25 ms if the round trip to every voter is at most 1 ms.
     ///
+    /// The bytes that this node has in flight to the group are limited to what the group commits
+    /// promptly. A proposal beyond that limit waits for up to a third of its timeout, and then
+    /// fails with [`RequestError::Overloaded`].
+    ///
     /// # Errors
     ///
     /// Returns a [`RequestError`]. The command may have been applied only if the error is
