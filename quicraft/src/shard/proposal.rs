@@ -82,11 +82,9 @@ impl<S: StreamingStateMachine> Proposal<S> {
         let result = match &self.result {
             Some(result) => result.clone(),
             None => {
-                (self
-                    .shard
-                    .client
-                    .propose(&self.command, self.frees_space, &mut self.progress))
-                .await
+                let (client, progress) = (&self.shard.client, &mut self.progress);
+                let proposed = client.propose(&self.command, self.frees_space, progress);
+                proposed.await
             }
         };
         match (&self.progress, result) {
