@@ -192,6 +192,10 @@ where
         let (raft, mut changes) = (&*self.raft, self.raft.metrics());
         loop {
             let metrics = LeaderState::of(raft)?.metrics;
+            // A transfer to a node that has lost its vote would leave the group without a leader.
+            if raft.voter_sets(metrics.membership_config.membership()) != planned.configs {
+                return Err(MemberError::NotNow("its voters have changed".to_owned()));
+            }
             let has_entry = |id| matched(&metrics, &id) >= index;
             let mut view = planned.clone();
             view.lag
