@@ -153,7 +153,9 @@ impl Observer {
         let is_rested = |node: &&Node| node.started.max(healed).elapsed() > LINK_TIMEOUT;
         let rested: Vec<_> = cluster.nodes().filter(is_rested).collect();
         for node in &rested {
-            for link in node.transport.status() {
+            for mut link in node.transport.status() {
+                // This field holds an `Instant`, whose printed value differs between runs.
+                link.last_close = None;
                 let peer = link.peer.get();
                 let is_wanted = !matches!(link.state, LinkState::Up | LinkState::Idle);
                 if is_wanted && rested.iter().any(|rested| rested.id == peer) {
