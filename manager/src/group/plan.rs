@@ -443,10 +443,13 @@ mod tests {
                 match step {
                     Move::Plan(who) => {
                         let step = next_step(&model.view, aims[who]).ok();
-                        plans[who] = step.map(|step| (model.version, step));
+                        plans[who] = step.map(|step| (model.view.me, model.version, step));
                     }
                     Move::Take { who, stops } => {
-                        if let Some((version, step)) = plans[who].take() {
+                        // Only the node that planned a step applies it, and only while it leads.
+                        if let Some((leader, version, step)) = plans[who].take()
+                            && leader == model.view.me
+                        {
                             model.take(version, step, aims[who].node, stops);
                         }
                     }
