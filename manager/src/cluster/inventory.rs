@@ -47,7 +47,8 @@ pub(super) struct Record {
     epoch: u64,
     /// The groups for which the application may have data, by ID.
     pub(super) stored: BTreeMap<u64, GroupName>,
-    /// The groups that the node has left and not fully rejoined, by ID.
+    /// The groups that the node has left and not fully rejoined, by ID. Deleted groups stay in the
+    /// map, because a restart can replay a meta state from before the deletion.
     ///
     /// Each value is the encoded log entry that the node must reach to rejoin the group, or an
     /// empty string if that entry is not known yet.

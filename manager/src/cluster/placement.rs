@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::Cluster;
 use super::group_bootstrap::GroupBootstrap;
-use super::inventory::{Inventory, Record};
+use super::inventory::Inventory;
 use super::replicas::Replicas;
 use crate::GroupName;
 use crate::control::wire::Close;
@@ -48,10 +48,8 @@ impl Placement {
             } else if cluster.group().is_some() {
                 self.delete_unneeded(&state);
                 self.open_placed(&state).await;
-                // A failure is retried on the next change.
-                let exists = |group: &u64| !state.retired.contains(group);
-                let forget = |it: &mut Record| it.left.retain(|group, _| exists(group));
-                drop(self.inventory.update(forget).await);
+                // This repeats an earlier write that has failed.
+                drop(self.inventory.update(|_| {}).await);
                 bootstrapped = bootstrap.run(&state).await;
             }
             let groups = state.groups.len();

@@ -233,9 +233,8 @@ impl Replicas {
         });
     }
 
-    /// Returns whether this node may delete its data for a group. If so, and the group still
-    /// exists, this first records on disk that the node has left, because the node may open the
-    /// group again later.
+    /// Returns whether this node may delete its data for a group. If so, this first records on
+    /// disk that the node has left, because the node may open the group again later.
     ///
     /// Returns `false` and records nothing if the node has been assigned to the group again, or if
     /// the group may still rely on the node's log.
@@ -248,12 +247,9 @@ impl Replicas {
             let state = cluster.meta.state();
             let known = state.groups.get(name).is_some_and(|group| group.id == id);
             let stays = [NodeStanding::Joining, NodeStanding::Member].map(Some);
-            if !known {
-                return true;
-            }
-            if !stays.contains(&state.standing(cluster.me())) {
-                // This node never rejoins, but after a restart it may replay a state in which it
-                // still has a role, and open the group with an empty log.
+            if !known || !stays.contains(&state.standing(cluster.me())) {
+                // This node never rejoins, but after a restart it may replay a state in which the
+                // group exists and it still has a role, and open the group with an empty log.
                 self.inventory.record_left(cluster, id, name, "").await;
                 return true;
             }
