@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quicraft_nemesis::cluster::{Damage, Preset};
+use quicraft_nemesis::cluster::{Damage, Preset, Tail};
 use quicraft_nemesis::disk::FileDamage;
 use quicraft_nemesis::runner::{Case, Launcher};
 use quicraft_nemesis::simulation::{
@@ -135,4 +135,24 @@ fn interrupted_restore_and_recovery_keep_the_promised_writes() {
         let expected = [("backups", 1), (outcome, 1), ("rebuilds interrupted", 1)];
         assert_repairs(&report, &expected);
     }
+}
+
+/// Node 3 misses the last writes and the deletion. With this seed, node 2 restarts with a meta state
+/// from before the deletion, and opens the group with an empty log.
+#[test]
+fn deleted_group_does_not_return_without_its_writes() {
+    let (alone, with_node_2) = (0b100, 0b110);
+    let steps = [
+        (1, Step::CreateGroup(1)),
+        (2, Step::Split(alone)),
+        (4, Step::DeleteGroup(1)),
+        (8, Step::Split(with_node_2)),
+        (8, Step::Rejoin(alone)),
+        (8, Step::Restart(2, Tail::Kept)),
+        (10, Step::Rejoin(with_node_2)),
+    ];
+    let mut case = case(Kind::Moves, Preset::Adaptive, &steps);
+    (case.seed, case.spec.nodes) = (4, 5);
+    let report = launcher().play(&case).unwrap();
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
 }
