@@ -48,8 +48,6 @@ impl Placement {
             } else if cluster.group().is_some() {
                 self.delete_unneeded(&state);
                 self.open_placed(&state).await;
-                // This repeats an earlier write that has failed.
-                drop(self.inventory.update(|_| {}).await);
                 bootstrapped = bootstrap.run(&state).await;
             }
             let groups = state.groups.len();
