@@ -92,7 +92,7 @@ impl GroupClient {
         let (origin, guide) = (&*self.origin, &*self.guide);
         let started = Instant::now();
         let mut route = Route::new(origin.backoff());
-        let (mut last, mut lost) = (None, None);
+        let (mut last, mut lost, mut was_refused) = (None, None, false);
         // A removed node still drives the rest of its own removal, so changes continue.
         let is_removed = || origin.is_removed() || guide.is_removed();
         let is_stopped = || origin.is_closed() || question.method != method::CHANGE && is_removed();
@@ -113,7 +113,13 @@ impl GroupClient {
                 Err(error) => error,
             };
             route.missed(node, &error);
-            last = Some(format!("{}: {error}", origin.node_at(node)));
+            let text = format!("{}: {error}", origin.node_at(node));
+            // An attempt that the deadline has cut short must not hide the reason for the retries.
+            last = match last.filter(|_| was_refused && Instant::now() >= question.deadline) {
+                Some(refusal) => Some(format!("{refusal}; then {text}")),
+                None => Some(text),
+            };
+            was_refused = matches!(error, MemberError::NotNow(_));
             match error {
                 MemberError::NotLeader(_)
                 | MemberError::NotHosted(_)
