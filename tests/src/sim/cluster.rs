@@ -243,26 +243,30 @@ impl SimCluster {
     /// Waits until `group` has a running leader that all running nodes know and that accepts
     /// writes, and returns that leader.
     pub async fn leader(&self, group: u64) -> &SimNode {
-        let agreed = async {
+        let leading = async {
             loop {
-                if let Some(leader) = self.agreed_leader(group) {
-                    return leader;
+                if let Some(id) = self.agreed_leader(group) {
+                    // An earlier lease may have expired if the leader was partitioned.
+                    let since = Some(InstantOf::<TypeConfig>::now());
+                    let wait = self.node(id).group(group).raft.wait(Some(LIMIT));
+                    let replaced = async {
+                        while self.agreed_leader(group) == Some(id) {
+                            sleep(10 * MS).await;
+                        }
+                    };
+                    tokio::select! {
+                        biased;
+                        Ok(_) = wait.leader_with_quorum_acked(since, "a lease") => return id,
+                        () = replaced => {}
+                    }
                 }
                 sleep(10 * MS).await;
             }
         };
-        let leader = match timeout(LIMIT, agreed).await {
+        match timeout(LIMIT, leading).await {
             Ok(leader) => self.node(leader),
-            Err(_) => panic!("group {group} did not agree on a leader within {LIMIT:?}"),
-        };
-        // An earlier lease may have expired if the leader was partitioned.
-        let raft = &leader.group(group).raft;
-        let wait = raft.wait(Some(LIMIT));
-        let acked = wait.leader_with_quorum_acked(Some(InstantOf::<TypeConfig>::now()), "a lease");
-        if let Err(error) = acked.await {
-            panic!("node {} has no lease on group {group}: {error}", leader.id);
+            Err(_) => panic!("group {group} has no agreed leader with a lease after {LIMIT:?}"),
         }
-        leader
     }
 
     /// Commits a command through the group's current leader. Like a client that follows leader
