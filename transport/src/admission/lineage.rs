@@ -8,6 +8,10 @@
 //! A peer is refused only on evidence. An ancestor is unknown if it ran a release that stores no
 //! boot ID, if it crashed before storing it, or if it is too old. An unknown ancestor matches any
 //! boot ID.
+//!
+//! A copy that has run next to copies of its peers, as in a restore drill, also remembers
+//! incarnations that the real peers never had. Each side then finds the other outdated. Such a
+//! *fork* does not show which side is the copy, so neither node is told that it was restored.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -16,7 +20,7 @@ use quicraft_identity::NodeId;
 
 use super::AdmissionRefusal;
 use crate::close::CloseCode;
-use crate::frame::Introduction;
+use crate::frame::{Introduction, LastMet};
 use crate::limits::ANCESTORS_MAX;
 
 /// The first protocol version whose handshake can report that a node was restored from a backup.
@@ -66,16 +70,30 @@ const fn applies(own_uid: u128, registered: bool) -> bool {
     own_uid == 0 || registered
 }
 
+/// Returns whether the incarnation `earlier` may be part of a history. The history has the boot IDs
+/// `boots`, newest first, and ends at `epoch`. An unknown boot ID counts as a match.
+fn may_include(epoch: u64, mut boots: impl Iterator<Item = u64>, earlier: LastMet) -> bool {
+    let Some(starts) = epoch.checked_sub(earlier.epoch) else {
+        return false;
+    };
+    let boot = usize::try_from(starts).ok().and_then(|at| boots.nth(at));
+    boot.is_none_or(|boot| boot == UNKNOWN || boot == earlier.boot)
+}
+
 impl Admitted {
+    const fn last_met(&self) -> LastMet {
+        LastMet {
+            epoch: self.epoch,
+            boot: self.boot,
+            forgotten: self.forgotten,
+        }
+    }
+
     /// Returns whether `peer` could be this recorded incarnation, or a later start from the same
-    /// data directory. An unknown boot ID in the peer's history counts as a match.
+    /// data directory.
     fn may_precede(&self, peer: &Introduction) -> bool {
-        let Some(starts) = peer.epoch.checked_sub(self.epoch) else {
-            return false;
-        };
-        let mut boots = iter::once(short(peer.boot)).chain(peer.ancestors.iter().copied());
-        let boot = usize::try_from(starts).ok().and_then(|at| boots.nth(at));
-        boot.is_none_or(|boot| boot == UNKNOWN || boot == self.boot)
+        let boots = iter::once(short(peer.boot)).chain(peer.ancestors.iter().copied());
+        may_include(peer.epoch, boots, self.last_met())
     }
 }
 
@@ -103,6 +121,39 @@ impl Lineage {
         self.boots.iter().skip(1).copied().collect()
     }
 
+    /// Returns the record with which this node checks `peer`, for the handshake.
+    pub(crate) fn last_met(&self, own_uid: u128, peer: NodeId) -> Option<LastMet> {
+        let last = self.peers.get(&peer)?;
+        applies(own_uid, last.registered).then(|| last.last_met())
+    }
+
+    /// Returns the records that this node and `peer` have of each other, in that order, if neither
+    /// record is part of the other node's history.
+    fn fork(&self, own_uid: u128, peer: &Introduction) -> Option<(LastMet, LastMet)> {
+        let (ours, theirs) = (self.peers.get(&peer.from)?, peer.last_met?);
+        let is_checked = applies(own_uid, ours.registered && peer.cluster_uid != 0);
+        let is_outdated = !may_include(self.epoch, self.boots.iter().copied(), theirs);
+        (is_checked && is_outdated && !ours.may_precede(peer)).then(|| (ours.last_met(), theirs))
+    }
+
+    /// Refuses a peer whose history has forked from this node's, until an operator has decided which
+    /// of them is the copy. The close code does not make the peer doubt its own data.
+    pub(crate) fn check_fork(
+        &self,
+        own_uid: u128,
+        peer: &Introduction,
+    ) -> Result<(), AdmissionRefusal> {
+        match self.fork(own_uid, peer) {
+            Some((ours, theirs)) if !ours.forgotten && !theirs.forgotten => {
+                let detail = "the two nodes have run in different copies of the cluster; replace \
+                              the node that uses a copied data directory, or call forget_peer for \
+                              it on the other nodes";
+                Err(AdmissionRefusal::new(CloseCode::WrongCluster, detail))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that `peer` is not running on an older copy of its data directory. The peer's history
     /// must include the incarnation that this node admitted most recently. `version` is the
     /// negotiated protocol version.
@@ -122,6 +173,11 @@ impl Lineage {
         };
         let informed = peer.restored || version < REPORTS_RESTORE;
         if last.may_precede(peer) || (last.forgotten && informed) {
+            return Ok(());
+        }
+        // The operator has declared this node to be the copy, so its record of the peer is void.
+        let fork = self.fork(own_uid, peer);
+        if fork.is_some_and(|(ours, theirs)| theirs.forgotten && !ours.forgotten) {
             return Ok(());
         }
         let detail = format!(
@@ -232,6 +288,7 @@ mod tests {
             release: 0,
             restored: false,
             ancestors: lineage.ancestors(),
+            last_met: lineage.last_met(UID, NodeId::new(2).unwrap()),
         }
     }
 
@@ -290,6 +347,45 @@ mod tests {
         assert_eq!(peer.check(UID, &empty, 5), Ok(()));
         assert!(!peer.admit(UID, &empty));
         assert!(peer.check(0, &empty, 5).is_err(), "outside a cluster");
+    }
+
+    /// Returns the histories of a real node and of its peer's copy. Both have met the other node
+    /// after the backup, but the copy has done so in a drill. Each knows the other as node 2.
+    fn real_node_and_copy() -> (Lineage, Lineage) {
+        let [one, other] = [1, 9].map(|boot| started(&Lineage::default(), [boot]));
+        let (mut real, mut copy) = (started(&one, [2]), started(&other, [100]));
+        real.admit(UID, &introduction(&started(&other, [10])));
+        copy.admit(UID, &introduction(&started(&one, [200])));
+        (real, started(&copy, [101]))
+    }
+
+    /// Protocol rule A12: neither side of a fork is told that it was restored.
+    #[test]
+    fn fork_is_refused_as_another_cluster() {
+        let (real, copy) = real_node_and_copy();
+        for (node, peer) in [(&real, &copy), (&copy, &real)] {
+            let refusal = node.check_fork(UID, &introduction(peer)).unwrap_err();
+            assert_eq!(refusal.code, CloseCode::WrongCluster);
+        }
+        let (backup, peer) = backup_and_peer();
+        let restored = introduction(&started(&backup, [100]));
+        assert_eq!(peer.check_fork(UID, &restored), Ok(()));
+    }
+
+    /// Protocol rule A12: `forget_peer` decides which side of a fork was restored.
+    #[test]
+    fn forgotten_side_of_a_fork_is_treated_as_restored() {
+        let (mut real, copy) = real_node_and_copy();
+        let mut of_copy = introduction(&copy);
+        real.forget(of_copy.from);
+        let of_real = introduction(&real);
+        assert_eq!(copy.check_fork(UID, &of_real), Ok(()));
+        assert_eq!(copy.check(UID, &of_real, 6), Ok(()));
+        assert_eq!(real.check_fork(UID, &of_copy), Ok(()));
+        let refusal = real.check(UID, &of_copy, 6).unwrap_err();
+        assert_eq!(refusal.code, CloseCode::StaleIncarnation);
+        of_copy.restored = true;
+        assert_eq!(real.check(UID, &of_copy, 6), Ok(()));
     }
 
     #[test]

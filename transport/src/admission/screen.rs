@@ -279,6 +279,7 @@ mod tests {
             release: 0,
             restored: false,
             ancestors: Vec::new(),
+            last_met: None,
         }
     }
 

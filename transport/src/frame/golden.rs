@@ -152,13 +152,18 @@ fn introduction() -> Introduction {
         release: 11,
         restored: true,
         ancestors: vec![12, 13],
+        last_met: Some(LastMet {
+            epoch: 14,
+            boot: 15,
+            forgotten: true,
+        }),
     }
 }
 
 const INTRODUCTION: &str = "00000000000000000000000000000001 0000000000000002 \
      00000000000000000000000000000003 0000000000000004 0000000000000005 0000000000000006 \
      07 0008 00010009 0000000a 0c 70726f642e6578616d706c65 000000000000000b \
-     01 02 000000000000000c 000000000000000d";
+     01 02 000000000000000c 000000000000000d 02 000000000000000e 000000000000000f";
 
 /// Protocol rules H1 to H3: the three handshake messages encode every field in the specified order.
 #[test]
@@ -175,10 +180,10 @@ fn handshake_messages_match_their_golden_bytes() {
         introduction: introduction(),
     };
     let golden = |head: &str| bytes(&format!("{head} {INTRODUCTION}"));
-    let hello_golden = golden("51434654 01 00 007e 0001 0002 000000000000000b");
+    let hello_golden = golden("51434654 01 00 008f 0001 0002 000000000000000b");
     assert_eq!(hello.encode().to_vec(), hello_golden);
     assert_eq!(Hello::decode(&hello_golden[8..]), Ok(hello));
-    let welcome_golden = golden("51434654 02 00 007c 0002 000000000000000b");
+    let welcome_golden = golden("51434654 02 00 008d 0002 000000000000000b");
     assert_eq!(welcome.encode().to_vec(), welcome_golden);
     assert_eq!(Welcome::decode(&welcome_golden[8..]), Ok(welcome));
     let confirm_golden = bytes("51434654 03 00 0008 0102030405060708");

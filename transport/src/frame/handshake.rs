@@ -102,6 +102,21 @@ pub struct Introduction {
     /// backup. Each entry is the low 64 bits of a boot ID, or 0 if that boot ID is unknown. The
     /// newest entry comes first, and at most 255 entries are sent.
     pub ancestors: Vec<u64>,
+    /// The incarnation of the receiver that the sender admitted last, if it has a record of one.
+    pub last_met: Option<LastMet>,
+}
+
+/// The sender's record of the receiver. It lets two nodes find out that each of them considers the
+/// other to be an outdated copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LastMet {
+    /// The epoch of the recorded incarnation.
+    pub epoch: u64,
+    /// The low 64 bits of its boot ID.
+    pub boot: u64,
+    /// Whether an operator has told the sender to admit an older copy of the receiver.
+    pub forgotten: bool,
 }
 
 /// The first handshake message, sent by the dialling node.
@@ -200,6 +215,14 @@ impl Introduction {
         for boot in self.ancestors.iter().take(count.into()) {
             fields.put_u64(*boot);
         }
+        match self.last_met {
+            None => fields.put_u8(0),
+            Some(last) => {
+                fields.put_u8(1 + u8::from(last.forgotten));
+                fields.put_u64(last.epoch);
+                fields.put_u64(last.boot);
+            }
+        }
     }
 
     fn decode(fields: &mut &[u8]) -> Result<Self, HandshakeError> {
@@ -222,6 +245,7 @@ impl Introduction {
             },
             restored: false,
             ancestors: Vec::new(),
+            last_met: None,
         };
         // Protocol rule V6: release `b5741c3` ends the message here.
         if !fields.is_empty() {
@@ -234,6 +258,10 @@ impl Introduction {
                 let boot = fields.try_get_u64().map_err(short("ancestors"))?;
                 said.ancestors.push(boot);
             }
+        }
+        // Protocol rule V7: release `8b4b7db` ends the message here.
+        if !fields.is_empty() {
+            said.last_met = last_met(fields)?;
         }
         let wrong = [
             ("generation", said.generation >= GENERATION_END),
@@ -248,6 +276,20 @@ impl Introduction {
             None => Ok(said),
         }
     }
+}
+
+fn last_met(fields: &mut &[u8]) -> Result<Option<LastMet>, HandshakeError> {
+    let forgotten = match fields.try_get_u8().map_err(short("last met"))? {
+        0 => return Ok(None),
+        1 => false,
+        2 => true,
+        _ => return Err(HandshakeError::Field("last met")),
+    };
+    Ok(Some(LastMet {
+        epoch: fields.try_get_u64().map_err(short("last met"))?,
+        boot: fields.try_get_u64().map_err(short("last met"))?,
+        forgotten,
+    }))
 }
 
 fn cluster(fields: &mut &[u8]) -> Result<ClusterName, HandshakeError> {
@@ -365,6 +407,11 @@ mod tests {
             release: 11,
             restored: true,
             ancestors: vec![12, 13],
+            last_met: Some(LastMet {
+                epoch: 14,
+                boot: 15,
+                forgotten: true,
+            }),
         }
     }
 
@@ -419,14 +466,15 @@ mod tests {
         assert_eq!(Hello::decode(&bytes), Ok(hello));
     }
 
-    /// Protocol rules V5, V6: a truncated `Hello` is rejected. The exception is a `Hello` that ends
+    /// Protocol rules V5 to V7: a truncated `Hello` is rejected. The exception is a `Hello` that ends
     /// exactly where an earlier release's `Hello` ends, because those releases send fewer fields.
     #[test]
     fn truncated_hello_is_rejected_unless_an_earlier_release_ends_there() {
         let bytes = fields(&hello().encode(), HandshakeMessage::Hello);
-        let second = bytes.len() - 18;
+        let third = bytes.len() - 17;
+        let second = third - 18;
         let first = second - 8;
-        for end in (0..bytes.len()).filter(|&end| end != first && end != second) {
+        for end in (0..bytes.len()).filter(|end| ![first, second, third].contains(end)) {
             assert!(matches!(
                 Hello::decode(&bytes[..end]),
                 Err(HandshakeError::Short(_))
@@ -437,6 +485,8 @@ mod tests {
         let said = Hello::decode(&bytes[..second]).unwrap().introduction;
         assert_eq!((said.release, said.restored), (11, false));
         assert!(said.ancestors.is_empty());
+        let said = Hello::decode(&bytes[..third]).unwrap().introduction;
+        assert_eq!((said.ancestors, said.last_met), (vec![12, 13], None));
     }
 
     /// Protocol rule H2: the size limit of a handshake message is checked using only the prefix,

@@ -14,7 +14,7 @@ mod golden;
 pub use assembler::FrameAssembler;
 #[doc(hidden)]
 pub use handshake::HandshakeMessage;
-pub use handshake::{Confirm, HandshakeError, Hello, Introduction, Welcome};
+pub use handshake::{Confirm, HandshakeError, Hello, Introduction, LastMet, Welcome};
 pub(crate) use handshake::{HANDSHAKE_PREFIX_BYTES, handshake_length};
 pub(crate) use header::CONTROL_PRIORITY;
 pub use header::{Frame, FrameError, FrameHeader, FrameKind, HEADER_BYTES, Lane, TRACE_BYTES};

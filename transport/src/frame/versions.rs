@@ -2,9 +2,9 @@
 
 /// The highest protocol version that this crate supports.
 ///
-/// Release `25a1ee9` uses protocol version 3, and release `b5741c3` uses version 4. All protocol
-/// changes between `b5741c3` and the next release belong to version 5.
-pub const PROTOCOL_VERSION: u16 = 5;
+/// Release `25a1ee9` uses protocol version 3, `b5741c3` uses version 4, and `8b4b7db` uses version
+/// 5. All protocol changes between `8b4b7db` and the next release belong to version 6.
+pub const PROTOCOL_VERSION: u16 = 6;
 
 /// Returns the version of the Raft message format that belongs to a protocol version. The two
 /// version numbers are always equal, so changing the Raft message format requires a new protocol
@@ -96,13 +96,13 @@ mod tests {
     /// the tests were written for.
     #[test]
     fn golden_version() {
-        assert_eq!(PROTOCOL_VERSION, 5);
+        assert_eq!(PROTOCOL_VERSION, 6);
     }
 
     /// Protocol rule V4: a release supports its own protocol version and the previous one.
     #[test]
     fn current_and_previous_versions_are_supported() {
-        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 5));
+        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 6));
         assert_eq!(Versions::new(4, 3), None);
     }
 

@@ -12,7 +12,7 @@ use quicraft_identity::NodeId;
 use tokio::sync::watch;
 
 use crate::admission::{AdmissionRefusal, Lineage};
-use crate::frame::Introduction;
+use crate::frame::{Introduction, LastMet};
 use crate::incarnation::{self, LINEAGE_FILE};
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
@@ -87,6 +87,18 @@ impl Restore {
 }
 
 impl LocalNode {
+    /// Returns the incarnation of `peer` that this node admitted last.
+    pub(crate) fn last_met(&self, peer: NodeId) -> Option<LastMet> {
+        let uid = self.cluster_uid();
+        lock(&self.restore.lineage).last_met(uid, peer)
+    }
+
+    /// Protocol rule A12: checks that this node and a peer do not both find the other outdated.
+    pub(crate) fn check_fork(&self, peer: &Introduction) -> Result<(), AdmissionRefusal> {
+        let uid = self.cluster_uid();
+        lock(&self.restore.lineage).check_fork(uid, peer)
+    }
+
     /// Protocol rule A10: checks that a peer does not run on an older copy of its data directory.
     pub(crate) fn check_lineage(
         &self,

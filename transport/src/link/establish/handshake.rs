@@ -31,7 +31,8 @@ use crate::link::peer_state::Peer;
 
 /// Builds the information about this node that is sent in a `Hello` or `Welcome`. The codec and
 /// Raft message version are chosen for the given protocol version.
-fn introduce(local: &LocalNode, generation: u64, version: u16) -> Introduction {
+fn introduce(peer: &Peer, generation: u64, version: u16) -> Introduction {
+    let local = &peer.local;
     let facts = local.facts(version);
     Introduction {
         cluster: facts.cluster,
@@ -48,6 +49,7 @@ fn introduce(local: &LocalNode, generation: u64, version: u16) -> Introduction {
         release: local.release,
         restored: local.restore.is_reported(),
         ancestors: local.restore.ancestors(),
+        last_met: local.last_met(peer.id()),
     }
 }
 
@@ -83,7 +85,7 @@ async fn dial_messages(
         to: peer.id(),
         // Protocol rule V3: the codec and Raft message version in a `Hello` are those of the lowest
         // version.
-        introduction: introduce(local, generation, local.versions.min()),
+        introduction: introduce(peer, generation, local.versions.min()),
     };
     stream.write(hello.encode()).await?;
     // Allow extra time, because the acceptor may first have to probe an existing connection.
@@ -92,6 +94,7 @@ async fn dial_messages(
         .await?;
     let (theirs, versions) = (&welcome.introduction, (welcome.version, welcome.version));
     let screened = unproven.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
+    local.check_fork(theirs)?;
     let candidate = candidate(local, theirs, generation, true);
     probe::judge(peer, &candidate).await?;
     local.check_lineage(theirs, screened.version)?;
@@ -152,6 +155,7 @@ async fn accept_messages(
             local.expected_by.send_replace(Some(theirs.cluster_uid));
         }
     })?;
+    local.check_fork(theirs)?;
     let peer = local.peer(screened.proven.node());
     let generation = theirs.generation;
     let handshakes = &peer.state.counters.handshakes;
@@ -171,7 +175,7 @@ async fn accept_messages(
         // Protocol rule V3: the highest version that both sides support.
         version: screened.version,
         you: peer.id(),
-        introduction: introduce(local, generation, screened.version),
+        introduction: introduce(&peer, generation, screened.version),
     };
     stream.write(welcome.encode()).await?;
     let confirm = stream
