@@ -259,7 +259,14 @@ impl TransportHandle {
     /// The value is set whenever a peer with a valid certificate dials this node by its node ID,
     /// but sends a different cluster ID. That peer is refused with `WRONG_CLUSTER`.
     pub fn expected_by(&self) -> watch::Receiver<Option<u128>> {
-        self.local.expected_by.subscribe()
+        self.local.expected_by.cluster.subscribe()
+    }
+
+    /// Returns the nodes of the cluster `cluster_uid` that have dialled this node as one of their
+    /// members since it started. See [`expected_by`](Self::expected_by). At most 16 nodes are
+    /// remembered.
+    pub fn expected_by_nodes(&self, cluster_uid: u128) -> Vec<NodeId> {
+        self.local.expected_by.nodes_of(cluster_uid)
     }
 
     /// Stores the cluster's unique ID. Later handshakes send it, unless the configuration [sets its

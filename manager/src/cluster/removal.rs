@@ -1,7 +1,11 @@
 //! Detects that this node was removed from the cluster, from the codes with which peers close their
 //! connections. A removed node is no longer in any group, so it cannot learn of the removal through
 //! Raft.
+//!
+//! One peer may be wrong, for example because it runs on a copy from a drill in which this node was
+//! removed. Its report then closes only its own link.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quicraft_transport::Event;
@@ -13,16 +17,17 @@ use super::error::ClusterError;
 use super::progress::Phase;
 use super::replicas::Replicas;
 use crate::local_groups::LocalGroups;
-use crate::meta::NodeStanding;
+use crate::meta::{MetaState, NodeStanding};
 
 /// Watches the transport's events for a sign that this node was removed from the cluster. This
 /// task starts before the node first contacts its peers, and runs until the cluster stops.
 pub(super) async fn watch(cluster: Arc<Cluster>, replicas: Arc<Replicas>) {
     let mut events = cluster.transport().events();
-    loop {
+    let mut reporters = BTreeSet::new();
+    while !is_confirmed(&cluster.meta.state(), cluster.me(), &reporters) {
         match events.recv().await {
-            Ok(event) if reports_removal(&cluster, &event) => break,
-            Ok(_) | Err(RecvError::Lagged(_)) => {}
+            Ok(event) => reporters.extend(reporter(&cluster, &event)),
+            Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => return,
         }
     }
@@ -52,19 +57,27 @@ async fn fail_requests(local: &LocalGroups, replicas: &Replicas) {
     }
 }
 
-/// Returns whether `event` shows a peer reporting that this node was removed. Peers are
-/// authenticated by their certificates.
-fn reports_removal(cluster: &Cluster, event: &Event) -> bool {
-    let removed = NodeStanding::Removed;
-    match event {
-        Event::RefusedByPeer { code, .. } | Event::Parked { code, .. } => {
-            *code == CloseCode::Removed
+/// Returns whether the peers in `reporters` are enough to conclude that the node `me` was removed.
+/// One peer is enough if the node knows that it was leaving, or knows of no second peer.
+fn is_confirmed(state: &MetaState, me: u64, reporters: &BTreeSet<u64>) -> bool {
+    let is_member = state.standing(me) == Some(NodeStanding::Member);
+    let has_two_peers = state.admitted().count() > 2;
+    reporters.len() > usize::from(is_member && has_two_peers)
+}
+
+/// Returns the peer that reports in `event` that this node was removed. Peers are authenticated by
+/// their certificates.
+fn reporter(cluster: &Cluster, event: &Event) -> Option<u64> {
+    let (peer, is_report) = match event {
+        Event::RefusedByPeer { peer, code, .. } | Event::Parked { peer, code, .. } => {
+            (peer, *code == CloseCode::Removed)
         }
         // The node that removes a peer also sees the link go down with this code.
         Event::LinkDown { peer, code, .. } => {
-            let ours = cluster.meta.state().standing(peer.get()) == Some(removed);
-            *code == Some(CloseCode::Removed) && !ours
+            let ours = cluster.meta.state().standing(peer.get()) == Some(NodeStanding::Removed);
+            (peer, *code == Some(CloseCode::Removed) && !ours)
         }
-        _ => false,
-    }
+        _ => return None,
+    };
+    is_report.then_some(peer.get())
 }

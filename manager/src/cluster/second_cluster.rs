@@ -4,16 +4,22 @@
 //! first cluster has grown, the other members still dial it, with the first cluster's ID. The node
 //! then stops, and stores the finding, because those peers back off for minutes after a refusal.
 //!
-//! A cluster that has ever had a second node is never stopped. A peer with a wrong address must not
-//! be able to take it down.
+//! A peer with a wrong address looks the same, and must not be able to take a cluster down. A
+//! cluster that has ever had a second node is therefore never stopped. A cluster that has stored
+//! data is stopped only if two nodes of the same other cluster dial it.
 
 use std::collections::BTreeSet;
+use std::mem::replace;
 use std::sync::Arc;
 
 use super::Cluster;
 use super::error::ClusterError;
 use super::files::{FIRST_CLUSTER, keep, last_recovery};
 use super::progress::Phase;
+
+/// The index of the last entry in a group that has had one leader and no command. The log begins
+/// with the initial membership and that leader's blank entry.
+const EMPTY_LOG_END: u64 = 1;
 
 /// Returns an error if this node discovered, before a restart, that it had lost its disk and
 /// bootstrapped a second cluster.
@@ -37,20 +43,32 @@ pub(super) async fn watch(cluster: Arc<Cluster>) {
     let mut expected = cluster.transport().expected_by();
     let recovery = last_recovery(cluster.transport()).ok().flatten();
     let former = recovery.map(|it| it.former);
-    let is_sign = |uid: &Option<u128>| uid.is_some() && *uid != former;
-    let Ok(Some(uid)) = expected.wait_for(is_sign).await.map(|uid| *uid) else {
-        return;
-    };
-    // The applied state may predate the other nodes.
-    let state = loop {
-        match cluster.current_state(cluster.ask_deadline()).await {
-            Ok(state) => break state,
-            Err(_) => cluster.pause().await,
+    let mut has_warned = false;
+    // A peer may have dialled before this task started.
+    expected.mark_changed();
+    let uid = loop {
+        if expected.changed().await.is_err() {
+            return;
+        }
+        let Some(uid) = expected.borrow().filter(|&uid| Some(uid) != former) else {
+            continue;
+        };
+        if has_had_another_node(&cluster).await {
+            return;
+        }
+        let peers = cluster.transport().expected_by_nodes(uid);
+        if peers.len() > 1 || !has_data(&cluster) {
+            break uid;
+        }
+        if !replace(&mut has_warned, true) {
+            tracing::error!(
+                target: "quicraft::cluster",
+                node = cluster.me(), ?peers,
+                "a node of cluster {uid:032x} expects this node to be a member; if this node has \
+                 lost its disk, stop it and replace it, and otherwise correct the peer's addresses"
+            );
         }
     };
-    if state.nodes.keys().any(|&node| node != cluster.me()) {
-        return;
-    }
     if let Err(error) = keep(cluster.transport(), FIRST_CLUSTER, format!("{uid:032x}\n")).await {
         tracing::warn!(
             target: "quicraft::cluster",
@@ -58,6 +76,25 @@ pub(super) async fn watch(cluster: Arc<Cluster>) {
         );
     }
     cluster.set_phase(Phase::Failed(lost_identity(cluster.me(), uid)));
+}
+
+async fn has_had_another_node(cluster: &Cluster) -> bool {
+    // The applied state may predate the other nodes.
+    loop {
+        match cluster.current_state(cluster.ask_deadline()).await {
+            Ok(state) => return state.nodes.keys().any(|&node| node != cluster.me()),
+            Err(_) => cluster.pause().await,
+        }
+    }
+}
+
+/// Returns whether the application may have stored anything in this cluster.
+fn has_data(cluster: &Cluster) -> bool {
+    let groups = cluster.local.running();
+    let mut own = groups.iter().filter(|it| *it.name() != cluster.meta_name);
+    // After a restart, the groups that hold the data may not be open yet.
+    cluster.transport().epoch() > 1
+        || own.any(|group| group.status().last_log_index > Some(EMPTY_LOG_END))
 }
 
 /// Logs that this node has bootstrapped a second cluster although it belongs to the cluster

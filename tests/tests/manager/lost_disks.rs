@@ -270,3 +270,21 @@ async fn cluster_that_has_grown_is_not_stopped_by_another() {
     let excluded = timeout(30 * SECOND, cluster.node(1).manager.excluded()).await;
     assert!(excluded.is_err(), "{excluded:?}");
 }
+
+/// One node of another cluster may just have a wrong address. Two are a sign of a lost disk.
+#[tokio::test(start_paused = true)]
+async fn single_node_with_data_is_stopped_by_two_strangers_but_not_by_one() {
+    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1], 1)).await;
+    let group = cluster.members(&orders(0)).remove(&1).expect("open").group;
+    group.raft().write_blank().await.expect("committed");
+    for (stranger, stops) in [(2, false), (3, true)] {
+        cluster.start(stranger);
+        let transport = &cluster.node(stranger).transport;
+        transport.set_cluster_uid(7).expect("stored");
+        let node = cluster.node(1);
+        let excluded = timeout(30 * SECOND, node.manager.excluded()).await;
+        assert_eq!(excluded.is_ok(), stops, "{excluded:?}");
+        let known = node.transport.expected_by_nodes(7);
+        assert_eq!(known.last().map(|it| it.get()), Some(stranger));
+    }
+}

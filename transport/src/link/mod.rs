@@ -12,6 +12,7 @@ mod cluster_versions;
 mod connection;
 mod establish;
 mod evict;
+mod expected_by;
 mod failure;
 mod finally;
 mod io;

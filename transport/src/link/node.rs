@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use futures_util::future::BoxFuture;
 use quicraft_identity::{CredentialStore, NodeId};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,7 @@ use crate::close::CloseCode;
 use crate::connection_state::ConnectionSettings;
 use crate::event::Events;
 use crate::frame::{Versions, raft_wire_of};
+use crate::link::expected_by::ExpectedBy;
 use crate::link::lanes::snapshot::send_rate::SendRate;
 use crate::link::lock::lock;
 use crate::link::met_versions::MetVersions;
@@ -89,7 +90,7 @@ pub(crate) struct LocalNode {
     pub(crate) met_versions: Arc<MetVersions>,
     pub(crate) restore: Restore,
     /// See [`TransportHandle::expected_by`](crate::TransportHandle::expected_by).
-    pub(crate) expected_by: watch::Sender<Option<u128>>,
+    pub(crate) expected_by: ExpectedBy,
     services: RwLock<Services>,
     peers: Mutex<HashMap<NodeId, Arc<PeerState>>>,
     /// The addresses of known peers, which may use the reserved handshake slots.
@@ -130,7 +131,7 @@ impl LocalNode {
             reported_release: Mutex::default(),
             lowest_version: AtomicU16::new(met_versions.lowest()),
             met_versions: Arc::new(met_versions),
-            expected_by: watch::Sender::new(None),
+            expected_by: ExpectedBy::default(),
             services: RwLock::default(),
             peers: Mutex::default(),
             known: Mutex::default(),

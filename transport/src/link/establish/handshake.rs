@@ -152,7 +152,8 @@ async fn accept_messages(
     let screened = screened.inspect_err(|refusal| {
         let has_other_uid = ![0, local.cluster_uid()].contains(&theirs.cluster_uid);
         if refusal.code == CloseCode::WrongCluster && has_other_uid && hello.to == local.node {
-            local.expected_by.send_replace(Some(theirs.cluster_uid));
+            let dialer = unproven.certificate.identity().node();
+            local.expected_by.record(dialer, theirs.cluster_uid);
         }
     })?;
     local.check_fork(theirs)?;

@@ -1,0 +1,57 @@
+//! Remembers the nodes of another cluster that have dialled this node as one of their members.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use quicraft_identity::NodeId;
+use tokio::sync::watch;
+
+use crate::link::lock::lock;
+
+/// The maximum number of nodes that are remembered. Applications only need to tell one from several.
+const NODES_MAX: usize = 16;
+
+/// The dials that named this node, but carried the ID of another cluster.
+#[derive(Debug, Default)]
+pub(crate) struct ExpectedBy {
+    /// The cluster ID in the latest such dial.
+    pub(crate) cluster: watch::Sender<Option<u128>>,
+    /// The cluster ID that each node has sent.
+    nodes: Mutex<BTreeMap<NodeId, u128>>,
+}
+
+impl ExpectedBy {
+    pub(crate) fn record(&self, node: NodeId, cluster_uid: u128) {
+        let mut nodes = lock(&self.nodes);
+        if nodes.len() == NODES_MAX && !nodes.contains_key(&node) {
+            nodes.pop_first();
+        }
+        nodes.insert(node, cluster_uid);
+        drop(nodes);
+        self.cluster.send_replace(Some(cluster_uid));
+    }
+
+    pub(crate) fn nodes_of(&self, cluster_uid: u128) -> Vec<NodeId> {
+        let nodes = lock(&self.nodes);
+        let of_cluster = nodes.iter().filter(|&(_, &uid)| uid == cluster_uid);
+        of_cluster.map(|(&node, _)| node).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_counted_once_per_cluster_up_to_the_limit() {
+        let (expected, id) = (ExpectedBy::default(), |node| NodeId::new(node).unwrap());
+        for (node, uid) in [(2, 7), (2, 7), (3, 8)] {
+            expected.record(id(node), uid);
+        }
+        assert_eq!(expected.nodes_of(7), [id(2)]);
+        for node in 1..=NODES_MAX as u64 + 1 {
+            expected.record(id(node), 7);
+        }
+        assert_eq!(expected.nodes_of(7).len(), NODES_MAX);
+    }
+}
