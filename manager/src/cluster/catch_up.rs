@@ -183,19 +183,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     async fn ask_floor(&self) -> Result<ReadLogId<C>, String> {
         let cluster = &self.cluster;
         let (name, id) = (self.group.name(), self.group.id());
-        // The applied state cannot list the current voters of `meta` until `meta` has caught up.
-        let placed = cluster.directory.placed(name).ok();
-        let placed = placed.filter(|_| *name != cluster.meta_name);
-        let placed = placed.unwrap_or_else(|| {
-            let handle = cluster.transport().clone();
-            let everyone = move || {
-                let mut nodes = BTreeSet::from_iter(handle.roster().members());
-                nodes.insert(handle.node_id());
-                nodes.into_iter().map(NodeId::get).collect()
-            };
-            cluster.directory.client(name.clone(), id, everyone)
-        });
-        let remote = RemoteGroup::<C>::new(placed);
+        // The applied state may not list the current voters, so any node may be the leader.
+        let handle = cluster.transport().clone();
+        let everyone = move || {
+            let mut nodes = BTreeSet::from_iter(handle.roster().members());
+            nodes.insert(handle.node_id());
+            nodes.into_iter().map(NodeId::get).collect()
+        };
+        let remote = RemoteGroup::<C>::new(cluster.directory.client(name.clone(), id, everyone));
         let point = remote.read_point(cluster.ask_deadline()).await;
         point.map_err(|error| error.to_string())
     }
