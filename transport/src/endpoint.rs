@@ -21,6 +21,7 @@ use crate::frame::Versions;
 use crate::limits::{TASKS_END_LIMIT, WAIT_MAX};
 use crate::link::quic::config;
 use crate::link::quic::runtime::JoiningRuntime;
+use crate::link::quic::spare_ports::SparePorts;
 use crate::link::quic::udp::{CappedSocket, Sockets};
 use crate::link::{
     LocalNode, NodeSetup, accept_loop, certificate_loop, dial, roster_loop, shut_down,
@@ -79,7 +80,7 @@ pub struct ShutdownReport {
     pub tasks_ended: bool,
 }
 
-enum SocketChoice {
+pub(crate) enum SocketChoice {
     Bind(SocketAddr),
     Std(UdpSocket),
     Abstract(Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>),
@@ -202,6 +203,7 @@ impl TransportBuilder {
         let quic = config::QuicSetup::new(&self.credentials, &self.config).map_err(tls)?;
         let incarnation = self.incarnation.unwrap_or_else(Incarnation::unordered);
         let endpoint_config = config::endpoint_config(&incarnation, &self.config);
+        let is_custom = matches!(self.socket, SocketChoice::Abstract(..));
         let entered = runtime.enter();
         let (socket, driver, shortage) = open_socket(self.socket, &self.config)?;
         let (tasks, appended) = (TaskTracker::new(), Arc::default());
@@ -222,6 +224,7 @@ impl TransportBuilder {
             roster: self.roster,
             resolver: self.resolver,
             sockets,
+            spare_ports: (!is_custom).then(SparePorts::default),
             quic,
             runtime,
             tasks,
@@ -254,7 +257,10 @@ impl TransportBuilder {
 
 type OpenedSocket = (Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>, Option<Event>);
 
-fn open_socket(choice: SocketChoice, config: &TransportConfig) -> Result<OpenedSocket, StartError> {
+pub(crate) fn open_socket(
+    choice: SocketChoice,
+    config: &TransportConfig,
+) -> Result<OpenedSocket, StartError> {
     let socket = match choice {
         SocketChoice::Abstract(socket, runtime) => return Ok((socket, runtime, None)),
         SocketChoice::Std(socket) => socket,
@@ -324,13 +330,13 @@ impl Transport {
         let deadline = Instant::now() + limit.min(WAIT_MAX);
         let local = Arc::clone(&self.handle.local);
         let (calls_cut, links_closed) = shut_down(&local, deadline).await;
-        let endpoint = local.endpoint();
+        // Stop the tasks first, so that they do not react to the closed connections.
+        local.stop.cancel();
+        let endpoints = local.close_endpoints();
         drop(self);
         local.tasks.close();
         // Give the close frames time to be sent.
-        if let Some(endpoint) = endpoint {
-            local.sockets.close(&endpoint).await;
-        }
+        local.sockets.close(endpoints).await;
         let joined = deadline.max(Instant::now() + TASKS_END_LIMIT);
         let tasks_ended = timeout_at(joined, local.tasks.wait()).await.is_ok();
         if tasks_ended {

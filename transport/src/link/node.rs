@@ -31,6 +31,7 @@ use crate::link::lock::lock;
 use crate::link::met_versions::MetVersions;
 use crate::link::peer_state::{Peer, PeerState};
 use crate::link::quic::config::QuicSetup;
+use crate::link::quic::spare_ports::SparePorts;
 use crate::link::quic::udp::Sockets;
 use crate::link::restore::Restore;
 use crate::service::Service;
@@ -48,6 +49,8 @@ pub(crate) struct NodeSetup {
     pub(crate) roster: Roster,
     pub(crate) resolver: Arc<dyn Resolver>,
     pub(crate) sockets: Sockets,
+    /// `None` if the node uses a custom socket, and so cannot open another.
+    pub(crate) spare_ports: Option<SparePorts>,
     pub(crate) quic: QuicSetup,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) tasks: TaskTracker,
@@ -313,15 +316,24 @@ impl LocalNode {
         lock(&self.endpoint).clone()
     }
 
+    /// Closes all QUIC endpoints and returns them.
+    pub(crate) fn close_endpoints(&self) -> Vec<quinn::Endpoint> {
+        let spare = self.spare_ports.iter().flat_map(SparePorts::take);
+        let listening = lock(&self.endpoint).take();
+        let endpoints: Vec<_> = spare.chain(listening).collect();
+        for endpoint in &endpoints {
+            endpoint.close(CloseCode::Shutdown.varint(), b"");
+        }
+        endpoints
+    }
+
     /// Stops all tasks, then closes and drops all connections. The connections must be dropped
     /// explicitly, because they and this node form a reference cycle that would otherwise never be
     /// freed.
     pub(crate) fn stop(self: &Arc<Self>) {
         self.start_closing();
         self.stop.cancel();
-        if let Some(endpoint) = lock(&self.endpoint).take() {
-            endpoint.close(CloseCode::Shutdown.varint(), b"");
-        }
+        drop(self.close_endpoints());
         for peer in self.peers() {
             peer.state.release();
         }

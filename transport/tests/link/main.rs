@@ -11,6 +11,9 @@ mod data_folder;
 mod factory;
 mod refusals;
 mod requests;
+// Other systems have only one loopback address by default.
+#[cfg(target_os = "linux")]
+mod spare_ports;
 
 use std::io;
 use std::net::SocketAddr;

@@ -26,6 +26,7 @@ use crate::link::establish::handshake::dial_side;
 use crate::link::establish::unproven::{Begun, Unproven};
 use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
+use crate::link::quic::spare_ports;
 
 /// Dials `peer` and reports the outcome to its state machine.
 pub(crate) async fn dial(peer: Peer) {
@@ -154,7 +155,7 @@ async fn dial_one(
     let generation = lock(&peer.state.machine).next_generation();
     let cluster = local.credentials.identity().cluster().clone();
     let name = quicraft_identity::server_name(&cluster, peer.id());
-    let endpoint = local.endpoint().ok_or_else(stops)?;
+    let endpoint = endpoint_for(peer, target).ok_or_else(stops)?;
     let note = RefusalNote::for_address(target);
     let client = local.quic.client(&note);
     let client = client.map_err(|error| HandshakeFailure::NoAddress(error.0))?;
@@ -179,6 +180,16 @@ async fn dial_one(
         quic.close(CloseCode::HelloTimeout.varint(), b"");
         Err(HandshakeFailure::NoAnswer)
     })
+}
+
+/// Returns the endpoint from which to dial `target`, or `None` if this node has stopped.
+fn endpoint_for(peer: &Peer, target: SocketAddr) -> Option<quinn::Endpoint> {
+    let local = &peer.local;
+    let failed = peer.state.counters.dials_failed.load(Ordering::Relaxed);
+    let is_due = spare_ports::is_due(failed, local.local_addr()?, target);
+    let ports = local.spare_ports.as_ref().filter(|_| is_due);
+    let spare = ports.and_then(|ports| ports.open(local));
+    spare.or_else(|| local.endpoint())
 }
 
 /// Resolves a peer's addresses to socket addresses, in the order in which to dial them. Returns an

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 
 use arc_swap::ArcSwapOption;
+use futures_util::future::join_all;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::timeout;
@@ -173,14 +174,15 @@ impl Sockets {
         sockets.push(Arc::downgrade(socket));
     }
 
-    /// Waits until `endpoint` has sent its last packets, and then closes all sockets. The endpoint
-    /// must already be closed. The wait lasts at most `LAST_PACKETS_LIMIT`.
+    /// Waits until `endpoints` have sent their last packets, and then closes all sockets. The
+    /// endpoints must already be closed. The wait lasts at most `LAST_PACKETS_LIMIT`.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the sockets stay open until quinn drops them.
-    pub(crate) async fn close(&self, endpoint: &quinn::Endpoint) {
-        drop(timeout(LAST_PACKETS_LIMIT, endpoint.wait_idle()).await);
+    pub(crate) async fn close(&self, endpoints: Vec<quinn::Endpoint>) {
+        let idle = join_all(endpoints.iter().map(quinn::Endpoint::wait_idle));
+        drop(timeout(LAST_PACKETS_LIMIT, idle).await);
         for socket in lock(&self.0).drain(..).filter_map(|it| it.upgrade()) {
             socket.close();
         }

@@ -1,0 +1,75 @@
+//! Dials from a temporary port while dials from the listening port get no response.
+//!
+//! If a node dials before the NAT rule for the peer's address exists, connection tracking stores an
+//! entry without the translation. Every redial from the same port keeps that entry alive. A dial from
+//! another port creates a new entry, which follows the current rules.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use quinn::Endpoint;
+
+use super::config::endpoint_config;
+use super::runtime::JoiningRuntime;
+use super::udp::CappedSocket;
+use crate::endpoint::{SocketChoice, open_socket};
+use crate::link::lock::lock;
+use crate::link::node::LocalNode;
+
+/// One in this many consecutive failed dials uses a spare port. The others use the listening port,
+/// which a firewall may require.
+const DIALS_PER_SPARE: u32 = 4;
+
+/// Returns whether to dial `target` from a spare port, after `failed` consecutive failed dials. `own`
+/// is the listening address. No NAT lies between two ports of one address.
+pub(crate) fn is_due(failed: u32, own: SocketAddr, target: SocketAddr) -> bool {
+    failed % DIALS_PER_SPARE == DIALS_PER_SPARE - 1 && own.ip() != target.ip()
+}
+
+/// The endpoints on spare ports. They accept no connections.
+#[derive(Debug, Default)]
+pub(crate) struct SparePorts(Mutex<Vec<Endpoint>>);
+
+impl SparePorts {
+    /// Binds a new port at the node's own address. Returns `None` if that fails, in which case the
+    /// listening port is as good as any.
+    pub(crate) fn open(&self, local: &LocalNode) -> Option<Endpoint> {
+        let mut address = local.local_addr()?;
+        address.set_port(0);
+        let opened = open_socket(SocketChoice::Bind(address), &local.config);
+        let (socket, driver, _) = opened.ok()?;
+        let capped = Arc::new(CappedSocket::new(
+            socket,
+            &local.config,
+            local.tasks.token(),
+        ));
+        local.sockets.add(&capped);
+        let config = endpoint_config(&lock(&local.incarnation), &local.config);
+        let runtime = Arc::new(JoiningRuntime::new(driver, Arc::clone(&local.appended)));
+        let endpoint = Endpoint::new_with_abstract_socket(config, None, capped, runtime).ok()?;
+        let mut endpoints = lock(&self.0);
+        endpoints.retain(|endpoint| endpoint.open_connections() > 0);
+        endpoints.push(endpoint.clone());
+        Some(endpoint)
+    }
+
+    /// Removes and returns all endpoints, so that they can be closed.
+    pub(crate) fn take(&self) -> Vec<Endpoint> {
+        std::mem::take(&mut lock(&self.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_fourth_dial_to_another_host_uses_a_spare_port() {
+        let due = |target: &str| -> Vec<u32> {
+            let (own, target) = ("10.0.0.1:7000".parse().unwrap(), target.parse().unwrap());
+            (0..9).filter(|&it| is_due(it, own, target)).collect()
+        };
+        assert_eq!(due("10.0.0.2:7000"), [3, 7]);
+        assert!(due("10.0.0.1:7001").is_empty());
+    }
+}
