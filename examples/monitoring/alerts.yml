@@ -32,7 +32,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} is low on disk space, so its groups refuse new data."
+          summary: "{{ $labels.instance }} is low on disk space, so groups that need it refuse new data."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftDiskNearlyFull

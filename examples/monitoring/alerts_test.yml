@@ -335,7 +335,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, reason: low_disk_space, severity: critical }
             exp_annotations:
-              summary: "a is low on disk space, so its groups refuse new data."
+              summary: "a is low on disk space, so groups that need it refuse new data."
               runbook_url: *runbook
 
   - interval: 1m

@@ -250,11 +250,11 @@ impl KvHost {
         ) || self.manager.excluded().now_or_never().is_some()
     }
 
-    /// Checks that every node of the group `id` has room for more data.
+    /// Checks that a majority of the group `id` has room for more data.
     ///
     /// # Errors
     ///
-    /// Returns [`LowDiskSpace`] if one of the nodes has less free disk space than its reserve.
+    /// Returns [`LowDiskSpace`] if the group needs a node that is low on disk space.
     pub fn check_space(&self, id: u64) -> Result<(), LowDiskSpace> {
         // Building the name allocates, which nearly every write can avoid.
         let name = self.manager.is_any_disk_low().then(|| self.name_of(id));

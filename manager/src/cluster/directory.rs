@@ -34,18 +34,14 @@ impl Directory {
         Some(self.cluster()?.meta.state())
     }
 
-    /// Returns the voters and learners of `group`, whether or not this node hosts the group.
-    pub(crate) fn members_of(&self, group: &GroupName) -> BTreeSet<u64> {
+    /// Returns the sets of voters of `group`, whether or not this node hosts the group.
+    pub(crate) fn voters_of(&self, group: &GroupName) -> Vec<BTreeSet<u64>> {
         if let Ok(hosted) = self.local.operations(group) {
-            let status = hosted.status();
-            return status.voters.into_iter().chain(status.learners).collect();
+            return hosted.sample().voter_sets;
         }
-        let Some(state) = self.state() else {
-            return BTreeSet::new();
-        };
-        let record = state.groups.get(group);
-        let is_member = |&node: &u64| record.is_some_and(|it| it.role(node).is_some());
-        state.nodes.keys().copied().filter(is_member).collect()
+        let state = self.state();
+        let record = state.as_ref().and_then(|state| state.groups.get(group));
+        Vec::from_iter(record.map(|record| record.voters.iter().copied().collect()))
     }
 
     /// Returns a client that finds the leader among `members`, or through a local replica.

@@ -67,6 +67,8 @@ pub(crate) struct Origin {
     refusing: AtomicBool,
     /// Whether this node was removed from its cluster, so that no peer responds to it.
     removed: AtomicBool,
+    /// Whether the local replica stores no more entries, because its disk is almost full.
+    spared: AtomicBool,
     concerns: Concerns,
 }
 
@@ -84,6 +86,7 @@ impl Origin {
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),
+            spared: AtomicBool::new(false),
             concerns,
             name,
             id,
@@ -137,6 +140,16 @@ impl Origin {
     /// Returns whether [`Origin::mark_removed`] was called.
     pub(crate) fn is_removed(&self) -> bool {
         self.removed.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the local replica refuses entries and snapshots to save disk space.
+    pub(crate) fn set_spared(&self, is_spared: bool) {
+        self.spared.store(is_spared, Ordering::Relaxed);
+    }
+
+    /// Returns the value of the last call to [`Origin::set_spared`].
+    pub(crate) fn is_spared(&self) -> bool {
+        self.spared.load(Ordering::Relaxed)
     }
 
     /// Checks that the application may start a proposal or a read.

@@ -19,7 +19,7 @@ use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ServerState};
 use quicraft_storage::SnapshotErrors;
 use quicraft_transport::openraft_010::compat::{MembershipTypes, StandardMembership};
 use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
-use quicraft_transport::{NodeId, Refusal};
+use quicraft_transport::{NodeId, Refusal, RefusalCode};
 
 use super::returning::Restrictions;
 use super::timers::Timers;
@@ -157,7 +157,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 
     /// Returns the sets of voters. There is one set, except in a joint configuration.
-    pub(super) fn voter_sets(
+    pub(crate) fn voter_sets(
         &self,
         membership: &<C as MembershipTypes>::Stored,
     ) -> Vec<BTreeSet<u64>> {
@@ -293,6 +293,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, S
         self.restrictions.leader(vote)?;
         self.timers.record_message();
         Ok(())
+    }
+
+    fn storage(&self) -> Result<(), Refusal> {
+        // With this code, the leader backs off as it does for an unreachable node.
+        let full = || Refusal::new(RefusalCode::UnknownGroup, "the node's disk is almost full");
+        (!self.origin.is_spared()).then_some(()).ok_or_else(full)
     }
 
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal> {

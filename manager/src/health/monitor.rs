@@ -1,8 +1,8 @@
 //! Builds the health report from the manager's groups, cluster and disks, and publishes it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use quicraft_transport::{GroupId, TransportHandle};
 use tokio::time::Instant;
@@ -14,11 +14,12 @@ use super::limits::{FORMATION_INTERVAL, PROBE_INTERVAL};
 use super::probe::{self, PeerReport, Response};
 use super::report::{Health, LowDiskSpace, Reason};
 use crate::cluster::Directory;
-use crate::forward::link_problem;
+use crate::forward::{link_problem, reaches};
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::{Scan, scan_interval};
-use crate::{Event, FormationState, GroupName, NodeAt, NodeStanding};
+use crate::timing::is_quorum;
+use crate::{Event, FormationState, GroupName, GroupOperations, NodeAt, NodeStanding};
 
 /// The health state of one node.
 pub(crate) struct Monitor {
@@ -26,6 +27,8 @@ pub(crate) struct Monitor {
     me: u64,
     /// Whether any node is low on space, so that writes need no lock while none is.
     is_any_low: AtomicBool,
+    /// Whether one of this node's disks was almost full at the last call to `spare_disk`.
+    is_almost_full: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -53,6 +56,7 @@ impl Monitor {
             directory,
             me,
             is_any_low: AtomicBool::new(false),
+            is_almost_full: AtomicBool::new(false),
             state: Mutex::new(State {
                 assessor: Assessor::new(me, grace),
                 disks: Vec::new(),
@@ -80,19 +84,55 @@ impl Monitor {
         Some(response.report?.concerns)
     }
 
-    /// Checks that no member of `group` is known to be low on disk space.
+    /// Checks that `group` can commit without the voters that are known to be low on disk space.
     pub(crate) fn check_space(&self, group: &GroupName) -> Result<(), LowDiskSpace> {
         let low = self.low_on_space();
         if low.is_empty() {
             return Ok(());
         }
-        match low.intersection(&self.directory.members_of(group)).next() {
-            None => Ok(()),
-            Some(&node) => Err(LowDiskSpace {
+        let voters = self.directory.voters_of(group);
+        match voters.iter().flatten().find(|node| low.contains(node)) {
+            Some(&node) if !self.can_commit_without(&voters, &low) => Err(LowDiskSpace {
                 group: group.clone(),
                 node: NodeAt::of(&self.local().transport, node),
             }),
+            _ => Ok(()),
         }
+    }
+
+    fn can_commit_without(&self, voters: &[BTreeSet<u64>], low: &BTreeSet<u64>) -> bool {
+        let is_stalled = |node| {
+            let responses = &lock(&self.state).assessor.responses;
+            responses.get(&node).is_some_and(Response::is_stalled)
+        };
+        is_quorum(voters, |node| {
+            !low.contains(&node) && reaches(&self.local().transport, node) && !is_stalled(node)
+        })
+    }
+
+    /// While a disk is almost full, makes the local groups refuse entries if they can commit without
+    /// this node. Returns those groups. The other groups refuse new data at its source, and need
+    /// this node to commit deletes.
+    pub(super) fn spare_disk(&self) -> Vec<Arc<dyn GroupOperations>> {
+        let is_almost_full = lock(&self.state).disks.iter().any(is_almost_full);
+        let was_almost_full = self.is_almost_full.swap(is_almost_full, Ordering::Relaxed);
+        if !is_almost_full && !was_almost_full {
+            return Vec::new();
+        }
+        let low = self.low_on_space();
+        let meta = self.directory.state().and_then(|state| state.meta.clone());
+        let mut groups = self.local().running();
+        groups.retain(|group| {
+            // The meta group is small, and the node needs it to be replaced or removed.
+            let is_meta = meta.as_ref() == Some(group.name());
+            let voters = group.sample().voter_sets;
+            let is_spared = is_almost_full && !is_meta && self.can_commit_without(&voters, &low);
+            if let Ok((_, client)) = self.local().hosted(group.name()) {
+                client.origin.set_spared(is_spared);
+            }
+            is_spared
+        });
+        groups
     }
 
     /// Adds a disk. Returns `false` if the disk was already being watched.
@@ -304,6 +344,13 @@ impl State {
         self.has_served |= self.was_ready;
         (self.groups, self.health) = (groups, health.clone());
     }
+}
+
+/// Returns whether less than half of the reserve is left. Until then, a node that is low on space
+/// keeps storing entries, because they may be the deletes that free its disk.
+fn is_almost_full(disk: &DiskWatch) -> bool {
+    let level = disk.level();
+    level.is_some_and(|level| level.free < level.reserve / 2)
 }
 
 pub(super) fn is_stalled(health: &Health) -> bool {

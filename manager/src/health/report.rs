@@ -92,7 +92,7 @@ pub enum Reason {
         /// The time since the operation began.
         waited: Duration,
     },
-    /// One of this node's disks has too little free space, so new data is refused.
+    /// One of this node's disks has less free space than its reserve.
     LowDiskSpace {
         /// The directory that is being watched.
         path: PathBuf,
@@ -109,7 +109,8 @@ pub enum Reason {
         /// The error of the first group.
         error: String,
     },
-    /// Other nodes have too little free space, so their groups refuse new data.
+    /// Other nodes have too little free space. Groups that cannot commit without them refuse new
+    /// data.
     PeersLowOnSpace {
         /// The IDs of those nodes, sorted.
         nodes: Vec<u64>,
@@ -223,8 +224,8 @@ impl fmt::Display for Reason {
             ),
             Self::LowDiskSpace { path, free, needed } => write!(
                 f,
-                "the disk of {} has {} MiB free, and new data is refused until it has {} MiB; see \
-                 docs/runbook/full-disk.md",
+                "the disk of {} has {} MiB free and needs {} MiB; until then, groups that cannot \
+                 commit without this node refuse new data; see docs/runbook/full-disk.md",
                 path.display(),
                 free >> 20,
                 needed.div_ceil(1 << 20)
@@ -236,7 +237,7 @@ impl fmt::Display for Reason {
             ),
             Self::PeersLowOnSpace { nodes } => write!(
                 f,
-                "nodes {nodes:?} are low on disk space, so their groups refuse new data"
+                "nodes {nodes:?} are low on disk space, so groups that need them refuse new data"
             ),
         }
     }
@@ -254,18 +255,18 @@ fn named(groups: &[GroupName]) -> String {
     }
 }
 
-/// The error of [`RaftManager::check_space`](crate::RaftManager::check_space): a member of the
-/// group has less free disk space than its reserve.
+/// The error of [`RaftManager::check_space`](crate::RaftManager::check_space): a voter of the
+/// group has less free disk space than its reserve, and the other voters cannot commit without it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "group {group} refuses new data, because {node} is low on disk space; delete data or enlarge \
-     the disk (see docs/runbook/full-disk.md)"
+    "group {group} refuses new data, because {node} is low on disk space and the available voters \
+     with space are not a majority; delete data or enlarge the disk (see docs/runbook/full-disk.md)"
 )]
 #[non_exhaustive]
 pub struct LowDiskSpace {
     /// The group's name.
     pub group: GroupName,
-    /// A member that is low on space.
+    /// A voter that is low on space.
     pub node: NodeAt,
 }
 

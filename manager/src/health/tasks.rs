@@ -1,5 +1,5 @@
 //! The background tasks that probe peers, measure free space, and move leaderships off a node whose
-//! disk has stalled. The tasks do not keep the manager alive.
+//! disk has stalled or is almost full. The tasks do not keep the manager alive.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -36,8 +36,11 @@ pub(crate) async fn monitor_health(monitor: Weak<Monitor>) {
             Some(()) = transfers.next() => {}
             _ = ticks.tick() => {
                 let Some(monitor) = monitor.upgrade() else { return };
-                if is_stalled(&monitor.assess()) && transfers.is_empty() {
-                    let groups = monitor.local().running().into_iter();
+                let is_stalled = is_stalled(&monitor.assess());
+                let spared = monitor.spare_disk();
+                if transfers.is_empty() {
+                    let groups = if is_stalled { monitor.local().running() } else { spared };
+                    let groups = groups.into_iter();
                     transfers.extend(groups.filter_map(|group| resign(&monitor, group)));
                 }
                 let peers = monitor.peers_to_probe().into_iter();
@@ -75,15 +78,17 @@ fn resign(
     let sample = group.sample();
     let mut fit = sample.followers?;
     fit.retain(|it| sample.status.voters.contains(&it.node) && monitor.is_available(it.node));
+    let low = monitor.low_on_space();
     // The group ID breaks ties, which spreads the groups over the followers.
-    let best = fit
-        .iter()
-        .max_by_key(|it| (it.matched, it.node ^ group.id().get()));
+    let best = fit.iter().max_by_key(|it| {
+        let has_space = !low.contains(&it.node);
+        (has_space, it.matched, it.node ^ group.id().get())
+    });
     let (to, deadline) = (
         best?.node,
         Instant::now() + monitor.local().config.transfer_timeout,
     );
-    // A failed transfer is repeated for as long as the disk is stalled.
+    // A failed transfer is repeated for as long as the disk has the problem.
     Some(async move { drop(group.transfer(to, deadline).await) })
 }
 

@@ -179,22 +179,25 @@ impl RaftManager {
     ///
     /// While the disk has less free space than
     /// [`disk_reserve_bytes`](crate::RaftManagerConfig::disk_reserve_bytes),
-    /// [`check_space`](Self::check_space) fails on every node. While an operation on the disk
+    /// [`check_space`](Self::check_space) fails on every node for the groups that cannot commit
+    /// without this node. Below half of the reserve, this node stops storing the entries of the other
+    /// groups, and catches up once it has space again. While an operation on the disk
     /// exceeds [`disk_deadline`](crate::RaftManagerConfig::disk_deadline), this node is not ready
     /// and transfers its leaderships to other nodes.
     pub fn watch_disk(&self, disk: &DiskWatch) {
         health::watch_disk(self.monitor(), disk);
     }
 
-    /// Checks that every member of `group` has room for more data. Call this before you propose a
-    /// command that adds data, but not before one that deletes data.
+    /// Checks that a majority of the voters of `group` has room for more data. Call this before you
+    /// propose a command that adds data, but not before one that deletes data.
     ///
     /// The check costs one atomic load while no node is low on space. A node learns of a change on
-    /// another node within about two seconds. Members that do not respond are ignored.
+    /// another node within about two seconds.
     ///
     /// # Errors
     ///
-    /// Returns [`LowDiskSpace`] if a member has less free space than its reserve.
+    /// Returns [`LowDiskSpace`] if a voter has less free space than its reserve, and the available
+    /// voters with space are not a majority.
     pub fn check_space(&self, group: &GroupName) -> Result<(), LowDiskSpace> {
         self.monitor().check_space(group)
     }

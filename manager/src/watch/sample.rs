@@ -1,5 +1,6 @@
 //! Takes a point-in-time sample of a group's state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use crate::group::LocalRaft;
 pub struct GroupSample {
     /// The group's status.
     pub status: GroupStatus,
+    /// The sets of voters, each of which needs a majority. There are two during a membership change.
+    pub voter_sets: Vec<BTreeSet<u64>>,
     /// The term as a number, if the group's type config uses numeric terms.
     pub term: Option<u64>,
     /// The index of the last entry that this node knows to be committed.
@@ -93,6 +96,7 @@ where
     });
     GroupSample {
         status: raft.status_from(&metrics),
+        voter_sets: raft.voter_sets(metrics.membership_config.membership()),
         term: metrics.current_term.as_u64(),
         committed: metrics.local_committed.index(),
         closing: raft.origin.is_closed(),
@@ -142,6 +146,7 @@ impl GroupSample {
                 snapshot_index: None,
                 since_quorum: None,
             },
+            voter_sets: vec![[1, 2, 3].into()],
             term: Some(term),
             committed: Some(10),
             closing: false,

@@ -7,9 +7,11 @@ use std::time::Duration;
 use openraft::ReadPolicy;
 use quicraft_manager::health::limits::DISK_STALL_MAX;
 use quicraft_manager::health::{DiskSpace, DiskWatch, Health, Reason};
-use quicraft_manager::{ChangeOptions, NewGroup, Timing};
-use quicraft_tests::managed::{ManagedCluster, ManagedSpec, orders};
-use quicraft_tests::sim::{LIMIT, MS};
+use quicraft_manager::{ChangeOptions, GroupOperations as _, NewGroup, RequestOptions, Timing};
+use quicraft_tests::managed::{ManagedCluster, ManagedSpec, meta_name, orders};
+use quicraft_tests::raft::Command;
+use quicraft_tests::sim::{LIMIT, MS, node_id};
+use quicraft_transport::close::CloseCode;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time within which readiness must follow a failure or a recovery.
@@ -192,17 +194,17 @@ fn disk_on(cluster: &ManagedCluster, node: u64) -> (DiskWatch, Arc<AtomicU64>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_full_follower_makes_every_node_refuse_data_until_it_has_room_or_stops() {
+async fn data_is_refused_only_while_the_voters_with_space_are_not_a_majority() {
     let mut cluster = ready(1..=3, Timing::Adaptive).await;
     lead_all(&cluster, 1).await;
-    let (_, free) = disk_on(&cluster, 3);
+    let [two, three] = [2, 3].map(|node| disk_on(&cluster, node).1);
     let refused = |it: &ManagedCluster| {
         let checks = it.nodes().map(|node| node.manager.check_space(&orders(0)));
-        let errors = checks.filter_map(Result::err);
-        errors.filter(|error| error.node.node == 3).count()
+        checks.filter(Result::is_err).count()
     };
-    for (bytes, nodes) in [(99, 3), (300, 0), (0, 3)] {
-        free.store(bytes, Ordering::Relaxed);
+    three.store(99, Ordering::Relaxed);
+    for (bytes, nodes) in [(300, 0), (99, 3), (300, 0)] {
+        two.store(bytes, Ordering::Relaxed);
         let agree = |it: &ManagedCluster| refused(it) == nodes;
         cluster.until(2_000 * MS, "all nodes agree", agree).await;
         stay_ready(&cluster, &[1, 2, 3], PROMPTLY).await;
@@ -211,9 +213,40 @@ async fn one_full_follower_makes_every_node_refuse_data_until_it_has_room_or_sto
     let concerns = cluster.node(2).manager.health_of(3, Instant::now() + LIMIT);
     let concerns = concerns.await.expect("node 3 responds");
     assert!(concerns[0].contains("full-disk.md"), "{concerns:?}");
-    cluster.crash(3);
-    let accept = |it: &ManagedCluster| refused(it) == 0;
-    cluster.until(2 * PROMPTLY, "writes resume", accept).await;
+    cluster.crash(2);
+    let refuse = |it: &ManagedCluster| refused(it) == 2;
+    cluster.until(LIMIT, "node 3 is needed", refuse).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn almost_full_node_stores_entries_only_while_it_is_needed() {
+    let mut cluster = ready(1..=3, Timing::Adaptive).await;
+    lead_all(&cluster, 3).await;
+    let free = disk_on(&cluster, 3).1;
+    let members = cluster.members(&orders(0));
+    let last = |node| members[&node].group.status().last_log_index;
+    let write = async || {
+        let options = RequestOptions::until(Instant::now() + LIMIT).idempotent();
+        let written = members[&1].group.propose(Command::new("entry"), options);
+        written.await.expect("committed");
+    };
+    for is_needed in [false, true] {
+        free.store(49, Ordering::Relaxed);
+        stay_ready(&cluster, &[1, 2], PROMPTLY).await;
+        assert_ne!(cluster.node(1).leader(&orders(0)), Some(3));
+        let before = last(3);
+        write().await;
+        stay_ready(&cluster, &[1, 2], PROMPTLY).await;
+        assert_eq!(last(3), before);
+        if is_needed {
+            cluster.crash(2);
+            write().await;
+        } else {
+            free.store(300, Ordering::Relaxed);
+        }
+        let caught_up = |_: &ManagedCluster| last(3) == last(1);
+        cluster.until(LIMIT, "node 3 catches up", caught_up).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -231,6 +264,24 @@ async fn node_with_a_stalled_disk_gives_up_its_leaderships_and_later_fails_liven
     assert!(!health(&cluster, 1).is_live());
     drop(operation);
     assert_eq!(health(&cluster, 1).reasons, []);
+}
+
+/// Node 3 stands for a copy from a drill in which node 1 was removed.
+#[tokio::test(start_paused = true)]
+async fn one_peer_cannot_declare_a_node_removed() {
+    let cluster = ready(1..=3, Timing::Adaptive).await;
+    lead_all(&cluster, 2).await;
+    let manager = &cluster.node(2).manager;
+    let deadline = Instant::now() + LIMIT;
+    let moved = manager.transfer(&meta_name(), 2, deadline).await;
+    moved.expect("node 2 leads");
+    cluster.node(3).transport.roster().remove(node_id(1));
+    let is_refused = |it: &ManagedCluster| {
+        let close = it.node(1).link(3).last_close;
+        close.is_some_and(|close| close.code == Some(CloseCode::Removed))
+    };
+    cluster.until(LIMIT, "node 3 refuses", is_refused).await;
+    stay_ready(&cluster, &[1, 2], 2 * PROMPTLY).await;
 }
 
 /// In a quiet cluster, node 3 responds to heartbeats and lacks no entry.

@@ -103,6 +103,9 @@ where
         let request =
             request.map_err(|error| self.dispatcher.undecodable_append(context, error))?;
         self.check_leader(context, &request.vote)?;
+        if !request.entries.is_empty() {
+            self.check_storage()?;
+        }
         Ok(request)
     }
 

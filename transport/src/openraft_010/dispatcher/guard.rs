@@ -20,6 +20,16 @@ pub trait RaftGuard<C: RaftTypeConfig>: Send + Sync {
     /// Returns the refusal to send to the leader.
     fn leader(&self, vote: &VoteOf<C>) -> Result<(), Refusal>;
 
+    /// Checks whether this node may store entries or a snapshot from a leader that has passed
+    /// [`leader`](Self::leader). Heartbeats are not affected. The default accepts everything.
+    ///
+    /// # Errors
+    ///
+    /// Returns the refusal to send to the leader.
+    fn storage(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
     /// Checks whether this node may grant a vote or pre-vote to a candidate whose log ends at
     /// `last_log_id`.
     ///

@@ -230,6 +230,7 @@ where
     async fn snapshot_offer(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = SnapshotOfferRequest::<C>::decode(body).map_err(undecodable)?;
         self.check_leader(context, &request.vote)?;
+        self.check_storage()?;
         let applied = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -262,6 +263,7 @@ where
         let head = SnapshotHead::<C>::decode(&head, form_of(context.method));
         let head = head.map_err(undecodable)?;
         self.check_leader(&context, &head.vote)?;
+        self.check_storage()?;
         let (claim, offset) = (head.claim(), head.offset);
         let (vote, meta) = head.into_parts();
         let install = async |snapshot| {
@@ -281,6 +283,11 @@ where
         self.dispatcher.check_origin(context, vote)?;
         let guard = self.guard.as_ref();
         guard.map_or(Ok(()), |guard| guard.leader(vote))
+    }
+
+    /// Checks that the [`RaftGuard`], if there is one, allows this node to store more data.
+    fn check_storage(&self) -> Result<(), Refusal> {
+        self.guard.as_ref().map_or(Ok(()), |guard| guard.storage())
     }
 }
 
