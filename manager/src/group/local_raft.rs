@@ -206,10 +206,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
 
     /// Returns the time since this leader last heard from a quorum, or `None` if it never has.
     fn since_quorum(&self, metrics: &RaftMetrics<C>) -> Option<Duration> {
+        // openraft does not renew this time for a sleeping group, or for one that has shrunk to a
+        // single voter.
         let acked = metrics.last_quorum_acked?.elapsed();
-        if !self.timers.is_adaptive() {
-            return Some(acked);
-        }
         let members = self.members(metrics);
         let membership = self.standard.get(metrics.membership_config.membership());
         let majorities = membership.get_joint_config().iter().map(|voters| {
