@@ -244,7 +244,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     pub(crate) fn has_leader(&self) -> Option<bool> {
         self.timers.adaptive()?;
         let vote = self.server_now.borrow_watched().vote.clone();
-        Some(self.is_leader_working(&vote) == Some(true))
+        Some(self.is_leader_alive(&vote) == Some(true))
+    }
+
+    /// Returns whether the leader of `vote` can commit, even if slowly. Returns `None` with fixed
+    /// timing, or if the vote has elected no leader.
+    fn is_leader_alive(&self, vote: &VoteOf<C>) -> Option<bool> {
+        let timers = self.timers.adaptive().filter(|_| vote.is_committed())?;
+        let leader = vote.leader_id().node_id();
+        if leader == self.node_id() {
+            // A leader that has removed itself from the group keeps its vote.
+            let is_member = self.server_now.borrow_watched().state != ServerState::Learner;
+            return Some(is_member && !timers.is_resigned());
+        }
+        Some(timers.is_alive::<C>(self.ids.number(leader), vote))
     }
 
     /// See [`Timers::is_asleep`].
@@ -305,13 +318,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, S
     }
 
     fn is_leader_working(&self, vote: &VoteOf<C>) -> Option<bool> {
-        let timers = self.timers.adaptive().filter(|_| vote.is_committed())?;
-        let leader = vote.leader_id().node_id();
-        if leader == self.node_id() {
-            // A leader that has removed itself from the group keeps its vote.
-            let is_member = self.server_now.borrow_watched().state != ServerState::Learner;
-            return Some(is_member && !timers.is_resigned());
-        }
-        Some(timers.is_alive::<C>(self.ids.number(leader), vote))
+        let leader = self.ids.number(vote.leader_id().node_id());
+        Some(self.is_leader_alive(vote)? && !self.timers.adaptive()?.is_slow(leader))
     }
 }

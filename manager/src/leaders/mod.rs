@@ -145,16 +145,20 @@ impl<'a> Leaders<'a> {
         self.local.operations(group).ok()?.status().leader
     }
 
-    /// Returns the nodes that are leaving the cluster or have been removed. Leadership is never
-    /// transferred to these nodes, even in groups where they are still voters.
+    /// Returns the nodes that are leaving the cluster, have been removed, or are slow. Leadership is
+    /// never transferred to these nodes, even in groups where they are still voters.
     fn unfit_nodes(&self) -> BTreeSet<u64> {
         let Some(state) = self.directory.state() else {
             return BTreeSet::new();
         };
         let leaves = |standing| matches!(standing, NodeStanding::Leaving | NodeStanding::Removed);
-        let nodes = state.nodes.iter();
-        let leaving = nodes.filter(|(node, it)| leaves(it.standing) || state.is_vacating(**node));
-        leaving.map(|(&node, _)| node).collect()
+        let probes = self.local.probes();
+        let is_slow = |node| probes.as_ref().is_some_and(|it| it.is_slow(node));
+        let unfit = state
+            .nodes
+            .iter()
+            .filter(|&(&node, it)| leaves(it.standing) || state.is_vacating(node) || is_slow(node));
+        unfit.map(|(&node, _)| node).collect()
     }
 
     /// Fetches each group's progress from its leader.

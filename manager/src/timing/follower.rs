@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::limits::{ELECTION_PAUSE_MAX, ELECTION_STEP};
+use super::limits::{ELECTION_BACKOFF, ELECTION_PAUSE_MAX, ELECTION_STEP};
 use super::{PeerView, Role};
 
 /// The time for which a follower keeps its leader, unless something changes.
@@ -57,6 +57,8 @@ pub(crate) struct Surroundings {
     pub(crate) round_trip: Duration,
     /// The longest failure timeout among the voters of that quorum.
     pub(crate) timeout: Duration,
+    /// The duration of the group's last successful election.
+    pub(crate) last_election: Duration,
     /// Whether the group is in use, and so does not queue with the idle groups.
     pub(crate) urgent: bool,
     /// A random number, which keeps the retries of two voters apart.
@@ -98,10 +100,45 @@ enum Pause {
     Retry(u8),
 }
 
-/// Doubles `first` for each but the first of `count` failures, up to [`ELECTION_PAUSE_MAX`].
-fn back_off(first: Duration, count: u32) -> Duration {
-    let doubled = first.saturating_mul(1 << count.saturating_sub(1).min(16));
-    doubled.min(ELECTION_PAUSE_MAX).max(first)
+/// Multiplies `first` by `factor` for each but the first of `count` failures, up to
+/// [`ELECTION_PAUSE_MAX`].
+fn back_off(first: Duration, factor: u32, count: u32) -> Duration {
+    let grown = first.saturating_mul(factor.saturating_pow(count.saturating_sub(1)));
+    grown.min(ELECTION_PAUSE_MAX).max(first)
+}
+
+/// Measures how long a group's elections take. An election needs several disk syncs in a row, which
+/// probes do not measure.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ElectionClock {
+    /// When this node voted in the election that is running.
+    voted: Option<Instant>,
+    last: Duration,
+}
+
+impl ElectionClock {
+    /// Records that this node has voted, for itself or for another candidate.
+    pub(crate) const fn start(&mut self, now: Instant) {
+        self.voted = Some(now);
+    }
+
+    /// Records that no election can succeed, so that the wait for a quorum is not measured.
+    pub(crate) const fn cancel(&mut self) {
+        self.voted = None;
+    }
+
+    /// Records that the group has a leader.
+    pub(crate) fn stop(&mut self, now: Instant) {
+        if let Some(voted) = self.voted.take() {
+            self.last = (now - voted).min(ELECTION_PAUSE_MAX);
+        }
+    }
+
+    /// Returns the time from this node's vote until it knew the winner, in the last election that had
+    /// one.
+    pub(crate) const fn last(&self) -> Duration {
+        self.last
+    }
 }
 
 impl Following {
@@ -118,12 +155,12 @@ impl Following {
         match pause {
             Pause::Rank => step * facts.rank,
             Pause::Election => {
-                // An election also needs several disk syncs in a row, which probes do not measure.
-                let allowed = back_off(facts.timeout, self.votes);
+                let expected = (facts.last_election * 2).min(ELECTION_PAUSE_MAX);
+                let allowed = back_off(facts.timeout.max(expected), ELECTION_BACKOFF, self.votes);
                 allowed + step.max((allowed - facts.timeout) / 4) * facts.rank
             }
             Pause::Retry(random) => {
-                let pause = back_off(step, self.attempts);
+                let pause = back_off(step, 2, self.attempts);
                 pause + pause * u32::from(random) / 512
             }
         }
@@ -173,6 +210,7 @@ mod tests {
         rank: 0,
         round_trip: Duration::ZERO,
         timeout: Duration::from_millis(450),
+        last_election: Duration::ZERO,
         urgent: true,
         random: 0,
     };
@@ -258,9 +296,9 @@ mod tests {
 
     /// With slow disks, an election takes much longer than the failure timeout.
     #[test]
-    fn each_failed_election_doubles_the_time_for_the_next() {
+    fn each_failed_election_triples_the_time_for_the_next() {
         let (now, mut following) = (Instant::now(), Following::default());
-        for millis in [450, 900, 1_800, 3_600, 5_000, 5_000] {
+        for millis in [450, 1_350, 4_050, 5_000, 5_000] {
             following.defer(now, true);
             let waiting = step(&mut following, now, LEADERLESS);
             assert_eq!(waiting, Campaign::Wait(Some(now + millis * MS)));
@@ -277,6 +315,25 @@ mod tests {
         following.defer(now, true);
         let waiting = step(&mut following, now, LEADERLESS);
         assert_eq!(waiting, Campaign::Wait(Some(now + 450 * MS)));
+    }
+
+    /// Otherwise every transfer of leadership between slow disks would begin with failed elections.
+    #[test]
+    fn election_may_take_twice_as_long_as_the_last_one() {
+        let (now, mut clock) = (Instant::now(), ElectionClock::default());
+        clock.start(now);
+        clock.stop(now + 2_000 * MS);
+        clock.start(now);
+        clock.cancel();
+        clock.stop(now + 60_000 * MS);
+        let facts = Surroundings {
+            last_election: clock.last(),
+            ..LEADERLESS
+        };
+        let mut following = Following::default();
+        following.defer(now, true);
+        let waiting = step(&mut following, now, facts);
+        assert_eq!(waiting, Campaign::Wait(Some(now + 4_000 * MS)));
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub(crate) struct Replication<A> {
     pub(crate) all_applied: bool,
     /// The time since the leader refused a request because it had begun to transfer leadership.
     pub(crate) transferring_for: Option<Duration>,
+    /// The duration of the group's last election, which shows how slow its disks are.
+    pub(crate) last_election: Duration,
     pub(crate) me: u64,
     /// The voters. There are two sets during a membership change.
     pub(crate) voters: Vec<BTreeSet<u64>>,
@@ -43,6 +45,16 @@ impl<A> Replication<A> {
                 .any(|it| it.node == node && counts(it))
         };
         is_quorum(&self.voters, |node| node == self.me || follows(node))
+    }
+
+    /// Returns how long a quorum may take to respond. A slow minority does not lengthen this time.
+    fn timeout(&self) -> Duration {
+        let timeouts = self.followers.iter().map(|it| it.view.timeout);
+        let suffices = |&timeout: &Duration| {
+            self.is_quorum(|it| it.view.is_present() && it.view.timeout <= timeout)
+        };
+        let network = timeouts.clone().filter(suffices).min();
+        network.or_else(|| timeouts.max()).unwrap_or_default() + self.last_election
     }
 }
 
@@ -107,8 +119,7 @@ impl<A: Clone + PartialEq> Leading<A> {
             false => HEARTBEAT_INTERVAL,
         };
         let has_quorum = group.is_quorum(|it| it.view.is_present() || responds(it));
-        let timeouts = group.followers.iter().map(|it| it.view.timeout);
-        let timeout = timeouts.max().unwrap_or_default();
+        let timeout = group.timeout();
         let is_heard = group.is_quorum(|it| silence(it) < interval + timeout);
 
         let due = self.last_heartbeat.map_or(now, |last| last + interval);
@@ -164,6 +175,7 @@ mod tests {
                 activity: 0,
                 all_applied: true,
                 transferring_for: None,
+                last_election: Duration::ZERO,
                 me: 1,
                 voters: vec![BTreeSet::from([1, 2, 3])],
                 followers: vec![follower(2), follower(3)],
@@ -260,6 +272,16 @@ mod tests {
         assert!(rig.run(2_500 * MS, &[]).1.serves);
         assert!(!rig.run(1_000 * MS, &[]).1.serves);
         assert!(rig.run(1_000 * MS, &[2]).1.serves);
+    }
+
+    #[test]
+    fn slow_disks_lengthen_the_stall_limit_but_a_slow_follower_does_not() {
+        for (last_election, serves) in [(Duration::ZERO, false), (2_000 * MS, true)] {
+            let mut rig = Rig::new();
+            rig.group.followers[0].view.timeout = MINUTE;
+            rig.group.last_election = last_election;
+            assert_eq!(rig.run(3_500 * MS, &[]).1.serves, serves);
+        }
     }
 
     #[test]

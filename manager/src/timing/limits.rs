@@ -15,6 +15,27 @@ pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
 /// How long a node waits for the response to one probe before it sends the next.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How much longer than twice the usual round trip a probe may take before it counts as late.
+pub(super) const LATE_MARGIN: Duration = Duration::from_millis(50);
+
+/// The number of responses after which a round-trip time no longer counts as usual. Two such periods
+/// are remembered, which is about ten minutes with the default settings.
+pub(super) const USUAL_RESPONSES: u32 = 2_000;
+
+/// A probe is not counted as late if its link has carried this many bytes in the meantime, because
+/// it may have queued behind them. Another leader would have to send the same data.
+pub(super) const BUSY_BYTES: u64 = 64 << 10;
+
+/// The number of punctual responses that make up for a late one.
+pub(super) const LATE_WEIGHT: u32 = 12;
+
+/// The lateness from which a peer counts as slow. No single response can reach it.
+pub(super) const LATENESS_SLOW: u32 = 4 * LATE_WEIGHT;
+
+/// The highest lateness. With the default settings, a peer that has recovered stays slow for at most
+/// 30 s.
+pub(super) const LATENESS_MAX: u32 = 200;
+
 /// The maximum number of roles in one response to a probe. An encoded role has at most 20 bytes, so
 /// the response fits in a frame of the Control lane.
 pub(super) const ROLES_PER_RESPONSE_MAX: usize = 2_048;
@@ -37,6 +58,9 @@ pub(super) const STALL_MAX: Duration = Duration::from_secs(2);
 /// The time by which the voters of a group stagger their first election attempts, in addition to
 /// two round trips. It covers storing a vote on disk.
 pub(super) const ELECTION_STEP: Duration = Duration::from_millis(25);
+
+/// The factor by which the time allowed for an election grows after each failed one.
+pub(super) const ELECTION_BACKOFF: u32 = 3;
 
 /// The longest pause between election attempts.
 pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(5);

@@ -9,7 +9,8 @@
 //!   response follows the measured round trip (`detector`). A response lists the groups in which
 //!   the responding node's role has changed (`roles`).
 //! - A follower keeps its leader for as long as the leader's node responds and lists itself as the
-//!   leader. Otherwise the follower starts an election (`follower`).
+//!   leader. Otherwise the follower starts an election (`follower`). It also does so if the
+//!   leader's node is much slower than usual while most nodes are not (`lateness`).
 //! - A leader sends heartbeats only until all its followers are up to date (`leader`). The group
 //!   then sleeps: it has no timers and sends no messages.
 //!
@@ -22,6 +23,7 @@ mod detector;
 #[cfg(test)]
 mod explored;
 mod follower;
+mod lateness;
 mod leader;
 mod limits;
 mod probe;
@@ -33,7 +35,7 @@ use std::time::Duration;
 
 use openraft::Config;
 
-pub(crate) use follower::{Campaign, Following, Surroundings, Tenure};
+pub(crate) use follower::{Campaign, ElectionClock, Following, Surroundings, Tenure};
 pub(crate) use leader::{Follower, Leading, Replication};
 pub(crate) use limits::{
     FOLLOWER_TIMER_MAX, HEARTBEAT_INTERVAL, IDLE_ELECTION_INTERVAL, URGENT_FOR,
@@ -57,8 +59,9 @@ pub enum Timing {
     ///
     /// A leader is replaced when its node has been silent for
     /// [`failure_timeout_min`](crate::RaftManagerConfig::failure_timeout_min), or for about six
-    /// round trips if that is longer. The timeouts in a group's openraft config apply only towards
-    /// nodes that use fixed timing.
+    /// round trips if that is longer. It is also replaced if a majority of the voters finds that it
+    /// repeatedly responds much later than usual. The timeouts in a group's openraft config apply
+    /// only towards nodes that use fixed timing.
     ///
     /// openraft's own timers are switched off, which has these consequences:
     ///

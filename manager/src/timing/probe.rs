@@ -17,7 +17,8 @@ use quicraft_transport::{
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::detector::Detector;
-use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
+use super::lateness::Lateness;
+use super::limits::{BUSY_BYTES, IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
 use super::{PeerView, Role, Signals};
 use crate::forward::encoded;
@@ -50,6 +51,7 @@ pub(crate) struct PeerProbe(Mutex<Probed>);
 
 struct Probed {
     detector: Detector,
+    lateness: Lateness,
     /// `None` if the peer uses fixed timing, or has not responded yet.
     roles: Option<PeerRoles>,
 }
@@ -135,6 +137,22 @@ impl Probes {
         }
     }
 
+    /// Returns whether `node` is slow, while a majority of this node and its peers is alive and not
+    /// slow. If most peers seem slow, the cause is this node or the whole network.
+    pub(crate) fn is_slow(&self, node: u64) -> bool {
+        let is_slow = |probe: Arc<PeerProbe>| lock(&probe.0).lateness.is_slow();
+        if !self.peer(node).is_some_and(is_slow) {
+            return false;
+        }
+        let peers = lock(&self.peers);
+        let probes = peers.values().filter_map(Weak::upgrade);
+        let conditions = probes.map(|probe| lock(&probe.0).condition());
+        let (all, well) = conditions.fold((1, 1), |(all, well), (is_alive, is_slow)| {
+            (all + 1, well + usize::from(is_alive && !is_slow))
+        });
+        well > all / 2
+    }
+
     /// Returns the time since `node` last responded, if it is alive and reports that it runs
     /// `group`.
     pub(crate) fn since_confirmed(&self, node: u64, group: GroupId) -> Option<Duration> {
@@ -159,6 +177,7 @@ impl Probes {
     const fn unprobed(&self) -> Probed {
         Probed {
             detector: Detector::new(self.timeout_min),
+            lateness: Lateness::new(),
             roles: None,
         }
     }
@@ -173,6 +192,7 @@ impl Probes {
             Affected::Only(Vec::new())
         };
         while let Some(cursor) = probe.upgrade().map(|probe| lock(&probe.0).cursor()) {
+            let transferred = peer.bytes_transferred();
             let (sent, mut asking) = (Instant::now(), pin!(ask(&peer, cursor)));
             let response = loop {
                 tokio::select! {
@@ -182,7 +202,17 @@ impl Probes {
                 }
             };
             if let Ok(changes) = response {
-                self.update(&peer, &probe, |it| it.responded(sent.elapsed(), changes))?;
+                let meanwhile = peer.bytes_transferred().zip(transferred);
+                // A probe that has waited for a link says nothing about the path either.
+                let was_unhindered = meanwhile.is_some_and(|(now, before)| {
+                    now.checked_sub(before).is_some_and(|it| it < BUSY_BYTES)
+                });
+                self.update(&peer, &probe, |it| {
+                    if was_unhindered {
+                        it.lateness.responded(sent.elapsed(), self.timeout_min);
+                    }
+                    it.responded(sent.elapsed(), changes)
+                })?;
             }
             ticks.tick().await;
             self.update(&peer, &probe, tick)?;
@@ -200,16 +230,16 @@ impl Probes {
     ) -> Option<()> {
         let probe = probe.upgrade()?;
         let mut probed = lock(&probe.0);
-        let was_alive = probed.detector.is_alive();
+        let before = probed.condition();
         let mut affected = change(&mut probed);
-        let (alive, timeout) = (probed.detector.is_alive(), probed.detector.timeout());
+        let ((alive, slow), timeout) = (probed.condition(), probed.detector.timeout());
         drop(probed);
-        if alive != was_alive {
+        if (alive, slow) != before {
             affected = Affected::All;
             tracing::debug!(
                 target: "quicraft::timing",
-                node = %self.transport.node_id(), peer = %peer.id(), alive, ?timeout,
-                "the liveness of a peer has changed"
+                node = %self.transport.node_id(), peer = %peer.id(), alive, slow, ?timeout,
+                "the condition of a peer has changed"
             );
         }
         let groups = lock(&self.groups);
@@ -225,6 +255,11 @@ impl Probes {
 }
 
 impl Probed {
+    /// Returns whether the peer is alive, and whether it is slow.
+    fn condition(&self) -> (bool, bool) {
+        (self.detector.is_alive(), self.lateness.is_slow())
+    }
+
     fn cursor(&self) -> Cursor {
         let roles = self.roles.as_ref();
         roles.map(PeerRoles::cursor).unwrap_or_default()

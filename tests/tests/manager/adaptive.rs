@@ -359,3 +359,36 @@ async fn group_has_no_metrics_until_it_is_used() {
     assert_eq!(recorded.values(&lag).last(), Some(&0.0));
     assert_eq!(recorded.with_label("group=orders/1"), [""; 0]);
 }
+
+/// Delays the datagrams between the nodes of each pair by 50 ms.
+fn slow_down(cluster: &ManagedCluster, pairs: &[(u64, u64)]) {
+    let conditions = Conditions::delayed(50 * MS);
+    for &(a, b) in pairs {
+        let (a, b) = (cluster.address(a).ip(), cluster.address(b).ip());
+        cluster.switch.set_between(a, b, &conditions);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_has_become_slow_is_replaced_once() {
+    let cluster = sleeping(spec(1, 2 * MS)).await;
+    let [leader, second, third] = roles(&cluster, &orders(0));
+    slow_down(&cluster, &[(leader, second), (leader, third)]);
+    sleep(5 * SECOND).await;
+    assert!(write(&cluster, second, &orders(0)).await < 50 * MS);
+    let before = terms(&cluster);
+    sleep(30 * SECOND).await;
+    assert_eq!(terms(&cluster), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_stays_if_one_path_or_every_path_has_become_slow() {
+    let cluster = sleeping(spec(1, 2 * MS)).await;
+    let ([leader, second, third], before) = (roles(&cluster, &orders(0)), terms(&cluster));
+    slow_down(&cluster, &[(leader, second)]);
+    sleep(20 * SECOND).await;
+    assert!(cluster.node(second).manager.health().is_ready());
+    slow_down(&cluster, &[(leader, third), (second, third)]);
+    sleep(20 * SECOND).await;
+    assert_eq!(terms(&cluster), before);
+}

@@ -176,6 +176,11 @@ impl AdaptiveTimers {
         tenure.holds_at(Instant::now())
     }
 
+    /// Returns whether `node` is so much slower than the other nodes that it should not lead.
+    pub(super) fn is_slow(&self, node: u64) -> bool {
+        self.probes.is_slow(node)
+    }
+
     fn tenure(&self, leader: u64, vote: u64) -> Tenure {
         let fixed_timeout = Duration::from_millis(self.fixed.election_timeout_max);
         let view = self.probes.view(leader, self.group);

@@ -22,8 +22,8 @@ use crate::group::local_raft::{LocalRaft, matched, since_acked};
 use crate::lock::lock;
 use crate::shard_hash;
 use crate::timing::{
-    Campaign, FOLLOWER_TIMER_MAX, Follower, Following, HEARTBEAT_INTERVAL, Leading, PeerProbe,
-    Replication, Role, Surroundings, Tenure, URGENT_FOR, is_quorum, slowest_of_quorum,
+    Campaign, ElectionClock, FOLLOWER_TIMER_MAX, Follower, Following, HEARTBEAT_INTERVAL, Leading,
+    PeerProbe, Replication, Role, Surroundings, Tenure, URGENT_FOR, is_quorum, slowest_of_quorum,
 };
 
 /// The last log index, the last applied index, the time of the last request, and the number of
@@ -97,6 +97,7 @@ struct Task {
     seen: Option<(u64, ServerState)>,
     leading: Option<Leading<Activity>>,
     following: Following,
+    elections: ElectionClock,
 }
 
 impl Task {
@@ -110,6 +111,7 @@ impl Task {
             seen: None,
             leading: None,
             following: Following::default(),
+            elections: ElectionClock::default(),
         }
     }
 
@@ -132,6 +134,7 @@ impl Task {
             *lock(&self.timers.transferring_since) = None;
         }
         let (next, role) = if server.state == ServerState::Leader {
+            self.elections.stop(now);
             let (next, serves) = self.lead(raft, now, voters);
             match serves {
                 true => (next, Role::Leader { vote }),
@@ -141,12 +144,24 @@ impl Task {
             let tenure = leader.map_or(Tenure::Over, |it| self.timers.tenure(it, vote));
             let is_confirmed = tenure == Tenure::Confirmed;
             self.timers.confirmed.store(is_confirmed, Ordering::SeqCst);
+            if tenure.holds_at(now) {
+                self.elections.stop(now);
+            }
+            // A slow leader is replaced only if a majority agrees, because a pre-vote comes first.
+            let is_slow = leader.is_some_and(|it| self.timers.is_slow(it));
+            let tenure = if is_slow { Tenure::Over } else { tenure };
             let facts = self.surroundings(raft, &voters, leader, tenure);
             // Give a running election time to finish. Without other voters, only this node runs any.
             if is_new && leader.is_none() && is_contested(&server, &voters) {
                 let is_new_vote = seen.is_some_and(|(seen, _)| seen != vote);
-                self.following
-                    .defer(now, is_new_vote && !server.vote.is_committed());
+                let has_voted = is_new_vote && !server.vote.is_committed();
+                self.following.defer(now, has_voted);
+                if has_voted {
+                    self.elections.start(now);
+                }
+            }
+            if !facts.can_win {
+                self.elections.cancel();
             }
             (self.follow(now, facts), Role::Member { vote })
         };
@@ -214,6 +229,7 @@ impl Task {
             ),
             all_applied: applied == last,
             transferring_for: lock(&timers.transferring_since).map(|since| since.elapsed()),
+            last_election: self.elections.last(),
             me: raft.origin.me(),
             voters,
             followers: followers.collect(),
@@ -252,7 +268,9 @@ impl Task {
         // The order differs between groups, so that a failed node's groups go to different nodes.
         let order =
             |node: u64| shard_hash(&[timers.group.get(), node].map(u64::to_le_bytes).concat());
-        let rivals = present.keys().filter(|&&node| Some(node) != leader);
+        let rivals = present
+            .keys()
+            .filter(|&&node| Some(node) != leader && !timers.is_slow(node));
         let rank = rivals.filter(|&&node| order(node) < order(me)).count();
         let used = timers
             .signals
@@ -269,6 +287,7 @@ impl Task {
             rank: u32::try_from(rank).unwrap_or(u32::MAX),
             round_trip: slowest.map_or(Duration::ZERO, |it| it.round_trip),
             timeout: slowest.map_or_else(|| timers.probes.timeout_min(), |it| it.timeout),
+            last_election: self.elections.last(),
             urgent: used.is_some_and(|at| at.elapsed() < URGENT_FOR),
             random: chance::random(),
         }
@@ -311,7 +330,13 @@ where
     if let Action::Heartbeat = action {
         return raft.trigger().heartbeat().await;
     }
+    // While the Raft stores a vote, its metrics are outdated and its commands queue up. An election
+    // that ran afterwards would interrupt the one that has just begun.
     let vote = raft.server_now.borrow_watched().vote.clone();
+    let current = raft.with_raft_state(|it| it.vote_ref().clone()).await?;
+    if current.leader_id() != vote.leader_id() {
+        return Ok(());
+    }
     let Some(other) = raft.voter_ids().find(|id| id != raft.node_id()) else {
         return raft.trigger().elect(false).await;
     };

@@ -286,6 +286,7 @@ impl Node {
             activity: (self.log.len(), commit, self.peer_changed),
             all_applied: self.commit == self.log.len(),
             transferring_for: None,
+            last_election: Duration::ZERO,
             me: self.me as u64,
             voters: vec![BTreeSet::from_iter(0..NODES as u64)],
             followers: followers.collect(),
@@ -312,6 +313,7 @@ impl Node {
             rank: rivals.map(|_| 1).sum(),
             round_trip: Duration::ZERO,
             timeout: TIMEOUT,
+            last_election: Duration::ZERO,
             urgent: true,
             random: 0,
         };
