@@ -9,7 +9,7 @@ use quicraft_nemesis::cluster::{Damage, Preset, Tail};
 use quicraft_nemesis::disk::FileDamage;
 use quicraft_nemesis::runner::{Case, Launcher};
 use quicraft_nemesis::simulation::{
-    Disaster, Fault, Kind, Remedy, Report, Schedule, SimulationSpec, Step,
+    Disaster, Fault, Kind, LastingFault, Outage, Remedy, Report, Schedule, SimulationSpec, Step,
 };
 
 fn launcher() -> Launcher {
@@ -155,4 +155,24 @@ fn deleted_group_does_not_return_without_its_writes() {
     (case.seed, case.spec.nodes) = (4, 5);
     let report = launcher().play(&case).unwrap();
     assert!(report.violations.is_empty(), "{:#?}", report.violations);
+}
+
+/// Checks that the majority serves after these steps, while node 1 has a lasting fault.
+fn assert_serves(steps: &[(u64, Step)], fault: LastingFault) {
+    let last = steps.last().map_or(0, |&(at, _)| at);
+    let outage = (last + 3, Step::Outage(Outage { node: 1, fault }));
+    let report = play(Kind::Losses, Preset::Adaptive, &[steps, &[outage]].concat());
+    assert!(report.served_after.is_some(), "{fault:?} was not checked");
+}
+
+#[test]
+fn majority_serves_next_to_a_copy_from_a_drill() {
+    let steps = [2, 3].map(|node| (node, Step::Restart(node, Tail::Kept)));
+    assert_serves(&steps, LastingFault::DrillCopy);
+}
+
+#[test]
+fn majority_elects_leaders_on_slow_disks() {
+    let steps = [(1, Step::Transfer(0, 1))];
+    assert_serves(&steps, LastingFault::Crash(Some(900)));
 }

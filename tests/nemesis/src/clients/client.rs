@@ -180,7 +180,7 @@ impl Client {
         proposer: Proposer,
         register: u64,
         is_swap: bool,
-    ) {
+    ) -> Outcome {
         let (new, expected) = (self.operation(), self.known[register as usize]);
         let (action, change) = if is_swap {
             let (from, to) = (expected, new);
@@ -209,6 +209,7 @@ impl Client {
         if proposer.has_session() && has_response && self.rng.random_ratio(15, 16) {
             self.session = Some(proposer);
         }
+        outcome
     }
 
     /// Proposes a change, occasionally after a burst of other writes so that they form a batch.

@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::ReadPolicy;
 use quicraft_checker::history::{Action, History, Key, Outcome};
+use quicraft_manager::GroupName;
 use quicraft_tests::cluster::ServingNodes;
 use quicraft_tests::lock;
 use tokio::sync::watch;
@@ -19,7 +21,7 @@ use tokio::task::JoinHandle;
 use self::client::Client;
 use self::failover::follow_failovers;
 pub(crate) use self::proposals::{Proposal, Proposals};
-use crate::cluster::{App, Cluster, Contents, scratch_group};
+use crate::cluster::{App, Cluster, Contents, Proposer, scratch_group};
 use crate::kv::Encoding;
 use crate::trace::Trace;
 
@@ -27,6 +29,8 @@ use crate::trace::Trace;
 const CLIENTS: u64 = 3;
 /// The ID of the first client that follows failovers. Each group has one in addition.
 const FAILOVER_IDS: u64 = 1_000;
+/// The ID of the first client that checks a node during an outage.
+const OUTAGE_IDS: u64 = 2_000;
 /// The maximum number of registers that clients use in one group.
 const REGISTERS_MAX: u64 = 4;
 
@@ -130,6 +134,31 @@ impl Clients {
             }
             let following = follow_failovers(client(FAILOVER_IDS + number), self.stop.subscribe());
             self.tasks.push(tokio::spawn(following));
+        }
+    }
+
+    /// Writes and then reads a register of `group` at `node`. Returns whether both succeeded.
+    pub(crate) fn write_and_read(
+        &self,
+        group: &GroupName,
+        node: u64,
+    ) -> impl Future<Output = bool> + use<> {
+        let workload = Workload {
+            encodings: &[Encoding::Plain],
+            ..self.workload
+        };
+        let mut replicas = self.shared.serving.hosting(group).into_iter();
+        let replica = replicas.find(|(_, access)| access.node == node);
+        let id = OUTAGE_IDS + node;
+        let mut client = Client::new(id, group.clone(), 0, workload, self.shared.clone());
+        async move {
+            let Some((hosted, access)) = replica else {
+                return false;
+            };
+            let proposer = Proposer::local(&hosted, access.clone());
+            let written = client.change_through(proposer, 0, false).await;
+            let read = client.read_at(&hosted, &access, 0, ReadPolicy::ReadIndex);
+            matches!((written, read.await), (Outcome::Written, Outcome::Read(_)))
         }
     }
 

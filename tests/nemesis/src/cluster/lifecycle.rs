@@ -1,6 +1,7 @@
 //! Stops the nodes of a simulated cluster, and injects faults into them.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -19,9 +20,9 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::app::App;
-use super::plan::Plan;
+use super::plan::{Plan, Preset};
 use super::recovery::OnlineBackup;
-use super::state::{Directory, Next, NodeState, supersede};
+use super::state::{Directory, Next, NodeState, fork, remembers, supersede};
 use crate::disk::Tail;
 use crate::kv::Version;
 
@@ -121,6 +122,7 @@ impl Cluster {
                 Next::Preset(preset) => state.preset = preset,
                 Next::Address(number) => self.base.host(id).bound = address(number),
                 Next::Managed => state.managed = true,
+                Next::ListsAllNodes => state.lists_all_nodes = true,
             }
         }
     }
@@ -130,6 +132,12 @@ impl Cluster {
         self.states
             .get(&id)
             .map_or_else(Version::default, |state| state.version)
+    }
+
+    /// Returns whether all nodes use adaptive timing.
+    pub fn is_adaptive(&self) -> bool {
+        let mut states = self.states.values();
+        states.all(|state| state.preset() == Preset::Adaptive)
     }
 
     /// Makes an unmanaged node join the cluster at its next start, and crashes it if it is running.
@@ -222,6 +230,18 @@ impl Cluster {
     /// Starts a second process with a node's identity at another address. Does nothing if it needs
     /// a backup that does not exist yet.
     pub fn duplicate(&mut self, id: u64, number: u8, source: Directory) {
+        self.start_duplicate(id, address(number), source);
+    }
+
+    /// Crashes a running node, and starts a copy from a restore drill at its address.
+    pub fn start_drill_copy(&mut self, id: u64) {
+        if self.running(id).is_some() {
+            self.crash(id, Tail::Kept);
+            self.start_duplicate(id, self.address(id), Directory::Drill);
+        }
+    }
+
+    fn start_duplicate(&mut self, id: u64, address: SocketAddr, source: Directory) {
         let Some(state) = self.states.get(&id) else {
             return;
         };
@@ -233,13 +253,21 @@ impl Cluster {
             (Directory::Copy, _) => copied(&self.base.host(id).directory),
             (Directory::Backup, Some(backup)) => copied(backup),
             (Directory::Backup, None) => return,
+            (Directory::Drill, _) => {
+                // A peer without a record of the node cannot tell the copy from the original.
+                let mut peers: Vec<_> = self.states.keys().copied().collect();
+                peers.retain(|&peer| remembers(&self.base.host(peer).directory, id));
+                let copy = copied(&self.base.host(id).directory);
+                fork(&copy, &peers);
+                copy
+            }
         };
         let config = NodeConfig {
             versions: Versions::SPOKEN,
             release: 0,
             ..self.node_config(id, SocketOptions::default())
         };
-        let transport = self.start_transport(id, &directory, address(number), &config);
+        let transport = self.start_transport(id, &directory, address, &config);
         let cloned = source == Directory::Copy;
         self.duplicates.insert(id, (transport, directory, cloned));
     }
@@ -252,6 +280,9 @@ impl Cluster {
         };
         let mut links = transport.status().into_iter();
         let linked = links.any(|link| link.boot.is_some() || link.last_close.is_some());
+        if transport.local_addr() == Some(self.address(id)) {
+            self.switch.crash(self.address(id));
+        }
         drop(transport);
         let runs = self.running(id).is_some();
         if runs && !cloned && !linked {

@@ -28,9 +28,9 @@ impl Cluster {
         let is_alone = self.states.get(&node).is_some_and(|state| state.is_alone);
         let first = (1..=self.plan.nodes).filter(|_| !is_alone);
         let mut members: BTreeSet<_> = first.map(|it| self.current(it)).chain([node]).collect();
-        if self.address(node) != address_of(node) {
-            // A node that has moved may be a copy, so it may refuse to dial peers that it does not
-            // list.
+        let lists_all = self.states.get(&node).is_some_and(|it| it.lists_all_nodes);
+        // A node that has moved may be a copy, so it may refuse to dial peers that it does not list.
+        if lists_all || self.address(node) != address_of(node) {
             members.extend(self.states.keys().map(|&it| self.current(it)));
         }
         let records = members.iter().map(|&member| self.record(member));

@@ -20,6 +20,8 @@ pub enum Directory {
     Copy,
     /// A backup taken after the node's first incarnation.
     Backup,
+    /// A copy that has run in a restore drill, next to copies of the other nodes.
+    Drill,
 }
 
 /// The protocol versions that a node supports.
@@ -55,6 +57,8 @@ pub enum Next {
     Address(u8),
     /// Makes the node join the managed cluster.
     Managed,
+    /// Adds all nodes to the node's member list.
+    ListsAllNodes,
 }
 
 /// The configuration and history of a node.
@@ -70,6 +74,8 @@ pub(super) struct NodeState {
     pub(super) refusal: Option<String>,
     /// Whether the node's member list contains only the node itself.
     pub(super) is_alone: bool,
+    /// Whether the node's member list also contains the nodes that were added later.
+    pub(super) lists_all_nodes: bool,
     /// The timeouts for the next start.
     pub(super) preset: Preset,
     /// The application release for the next start.
@@ -105,6 +111,37 @@ pub(super) fn supersede(from: &TempDir, to: &TempDir) {
     let highest = epoch(from).max(epoch(to)).unwrap_or(0);
     let written = fs::write(path(to), highest.to_string());
     if let Err(error) = written.and_then(|()| fs::write(to.path().join("lineage"), "0 0\n")) {
+        panic!("the directory cannot be changed: {error}");
+    }
+}
+
+/// Returns the lines of the history in an incarnation's directory. The first holds the node's own
+/// epoch, a flag and its boot IDs. The others hold a peer's ID, epoch, boot ID and two flags.
+fn lineage(directory: &TempDir) -> Vec<Vec<u64>> {
+    let text = fs::read_to_string(directory.path().join("lineage")).unwrap_or_default();
+    let numbers = |line: &str| line.split(' ').flat_map(str::parse).collect();
+    text.lines().map(numbers).collect()
+}
+
+/// Returns whether the node with this directory would notice an outdated copy of `peer`.
+pub(super) fn remembers(directory: &TempDir, peer: u64) -> bool {
+    let is_record = |line: &Vec<u64>| matches!(**line, [id, _, _, 1, 0] if id == peer);
+    lineage(directory).iter().skip(1).any(is_record)
+}
+
+/// Rewrites a history as if all of it had happened in a drill, where every boot ID was different.
+/// Only the records of `peers` are kept.
+pub(super) fn fork(directory: &TempDir, peers: &[u64]) {
+    let mut lines = lineage(directory).into_iter();
+    let mut own = lines.next().unwrap_or_default();
+    own.iter_mut().skip(2).for_each(|boot| *boot ^= 2);
+    let records = lines.filter(|line| peers.contains(&line[0]));
+    let records = records.map(|line| vec![line[0], line[1], line[2] ^ 2, 1, 0]);
+    let text = [own].into_iter().chain(records).map(|line| {
+        let words: Vec<_> = line.iter().map(u64::to_string).collect();
+        words.join(" ") + "\n"
+    });
+    if let Err(error) = fs::write(directory.path().join("lineage"), text.collect::<String>()) {
         panic!("the directory cannot be changed: {error}");
     }
 }

@@ -128,7 +128,8 @@ impl Power {
         lock(&self.state).busy_until
     }
 
-    /// Sets whether the free space is below the reserve. The disk never runs out of space.
+    /// Sets whether the free space is below half of the reserve, so that the node stops storing
+    /// entries where it can. The disk never runs out of space.
     pub fn set_low_on_space(&self, is_low: bool) {
         lock(&self.state).is_low_on_space = is_low;
     }
@@ -137,7 +138,7 @@ impl Power {
     /// because the node then measures often.
     pub(super) fn space(&self) -> DiskSpace {
         let is_low = lock(&self.state).is_low_on_space;
-        DiskSpace::new(if is_low { 80 << 20 } else { 200 << 20 }, 300 << 20)
+        DiskSpace::new(if is_low { 40 << 20 } else { 200 << 20 }, 300 << 20)
     }
 
     /// Passes a crash point between two steps of a write. The power may fail here.

@@ -129,12 +129,14 @@ fn summary(seed: u64, report: &Report) -> String {
         elections,
         hash,
         repairs,
+        served_after,
         ..
     } = report;
     let repairs = repairs
         .iter()
         .map(|(what, count)| format!("{count} {what}; "));
-    let repairs: String = repairs.collect();
+    let served = served_after.map(|time| format!("majority served after {time:.1?}; "));
+    let repairs: String = repairs.chain(served).collect();
     format!(
         "seed {seed:>10}  {requests:>5} requests: {answered} answered, {refused} refused, {unknown} unknown; \
          {elections} elections; {repairs}trace {hash:016x}"

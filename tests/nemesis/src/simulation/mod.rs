@@ -6,12 +6,14 @@
 //! - [`Kind`], [`SimulationSpec`]: the focus and the size of a run.
 //! - [`Fault`], [`Step`], [`Schedule`]: the faults, generated from the seed.
 //! - [`Impairment`]: a temporary degradation of a network path.
+//! - [`Outage`]: the lasting failure of a minority, during which the majority must serve.
 //! - [`Simulation`]: plays a schedule and produces a [`Report`].
 
 mod generate;
 mod impairment;
 mod injector;
 mod judge;
+mod liveness;
 mod observe;
 mod play;
 mod report;
@@ -22,5 +24,5 @@ mod view;
 pub use self::impairment::Impairment;
 pub use self::play::Simulation;
 pub use self::report::Report;
-pub use self::schedule::{Disaster, Fault, Place, Remedy, Schedule, Step};
+pub use self::schedule::{Disaster, Fault, LastingFault, Outage, Place, Remedy, Schedule, Step};
 pub use self::spec::{Kind, SimulationSpec};

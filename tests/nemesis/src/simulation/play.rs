@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::injector::Injector;
 use super::judge::{check_history, check_proposals, check_survivors};
+use super::liveness;
 use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
 use super::schedule::{Disaster, Schedule, Step};
@@ -21,7 +22,7 @@ use crate::trace::{Datagram, Trace};
 /// The time allowed for bootstrapping the cluster.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the nodes are observed, in addition to after every step.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum time for which clients continue after the faults.
 const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(5);
 /// The time after the faults within which the membership must match what was requested.
@@ -87,29 +88,28 @@ impl Simulation {
         let (mut injector, mut report) = (Injector::new(cluster), Report::default());
         let mut steps = VecDeque::from(self.schedule.steps());
         let mut played = Duration::ZERO;
-        while let Some(disaster) = self
-            .faults(
-                &mut steps,
-                &mut played,
-                &mut injector,
-                &mut observer,
-                &trace,
-            )
-            .await
-        {
-            let survives = survive(
-                disaster,
-                &mut injector,
-                &mut clients,
-                &mut observer,
-                &mut report,
-            );
-            if !survives.await {
-                return finish(report, &trace, observer);
+        let outage = loop {
+            let (injector, observer) = (&mut injector, &mut observer);
+            let faults = self.faults(&mut steps, &mut played, injector, observer, &trace);
+            match faults.await {
+                Some(Step::Disaster(disaster)) => {
+                    if !survive(disaster, injector, &mut clients, observer, &mut report).await {
+                        break Err(());
+                    }
+                }
+                Some(Step::Outage(outage)) => break Ok(Some(outage)),
+                _ => break Ok(None),
             }
-        }
+        };
+        let Ok(outage) = outage else {
+            return finish(report, &trace, observer);
+        };
         if self.spec.kind == Kind::Commands {
             injector.finish_upgrade();
+        }
+        if let Some(outage) = outage {
+            let checked = liveness::check(outage, &mut injector, &clients, &mut observer, &trace);
+            report.served_after = checked.await;
         }
         injector.heal();
         let drained = injector.drained;
@@ -192,8 +192,8 @@ impl Simulation {
         self.plan.groups.len().saturating_mul(seconds) * 1_000 / (8 * 60)
     }
 
-    /// Applies each step at its offset, until the fault phase ends or a disaster is due. `played` is
-    /// the part of the phase that has passed.
+    /// Applies each step at its offset, until the fault phase ends or a disaster or an outage is
+    /// due, whose step is returned. `played` is the part of the phase that has passed.
     async fn faults(
         &self,
         steps: &mut VecDeque<(Duration, Step)>,
@@ -201,7 +201,7 @@ impl Simulation {
         injector: &mut Injector,
         observer: &mut Observer,
         trace: &Trace,
-    ) -> Option<Disaster> {
+    ) -> Option<Step> {
         let begin = Instant::now() - *played;
         let mut rng = SmallRng::seed_from_u64(self.plan.seed ^ 0x7461_696c);
         let end = begin + self.spec.lasts();
@@ -225,9 +225,9 @@ impl Simulation {
             {
                 steps.pop_front();
                 trace.record(format_args!("{step:?}"));
-                if let Step::Disaster(disaster) = step {
+                if let Step::Disaster(_) | Step::Outage(_) = step {
                     *played = at;
-                    return Some(disaster);
+                    return Some(step);
                 }
                 injector.play(step).await;
             }

@@ -1,6 +1,7 @@
 //! The result of a simulation run: request outcomes, events and violations.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quicraft_checker::history::Outcome;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ pub struct Report {
     pub unknown: usize,
     /// The number of elections observed.
     pub elections: usize,
+    /// How long the healthy majority took to serve during the outage, if that was checked.
+    pub served_after: Option<Duration>,
     /// How often each kind of damage and repair occurred.
     pub repairs: BTreeMap<String, usize>,
     /// A hash of all events and datagrams, in order.

@@ -133,6 +133,8 @@ pub enum Step {
     BackUpOnline(u64),
     /// Destroys the cluster or its majority, and builds a new cluster.
     Disaster(Disaster),
+    /// Ends the fault phase. Heals only a majority of the voters, and checks that it serves.
+    Outage(Outage),
 }
 
 impl Step {
@@ -160,6 +162,32 @@ impl Step {
         }
         self
     }
+}
+
+/// A lasting failure of as many nodes as every group can spare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outage {
+    /// The first node that is left out of the healthy majority, if the groups can spare it.
+    pub node: u64,
+    /// What happens to the nodes that are left out, in addition to their current faults.
+    pub fault: LastingFault,
+}
+
+/// The fault of the nodes outside the healthy majority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LastingFault {
+    /// They keep only their current faults.
+    Unchanged,
+    /// They crash, and every sync of the majority takes this many milliseconds.
+    Crash(Option<u16>),
+    /// Their disks hang, and an operator then tries to remove one of the healthy voters.
+    HungDisk,
+    /// Their disks are almost full.
+    FullDisk,
+    /// All paths to and from them are impaired.
+    Impaired(Impairment),
+    /// They are replaced by copies that have run in a restore drill.
+    DrillCopy,
 }
 
 /// The loss of a cluster or of its majority.

@@ -6,6 +6,7 @@
 //! - `nodes`: faults in nodes, their disks and their certificates.
 //! - `damage`: losses of stored data, at the moments when they are most dangerous.
 //! - `disasters`: online backups, and the loss of a cluster or its majority.
+//! - `outages`: the lasting failure of a minority, with which every run ends.
 //! - `groups`: operator requests.
 //! - `leases`: sequences of faults across several nodes that attack leases and read confirmations.
 //! - `upgrades`: changes to the software and the addresses of nodes.
@@ -17,6 +18,7 @@ mod leases;
 mod mix;
 mod network;
 mod nodes;
+mod outages;
 mod slow;
 mod upgrades;
 
@@ -90,7 +92,9 @@ impl Schedule {
             generator.close_fault();
         }
         let mix = mix::choose(spec.kind, &mut generator.rng);
-        while generator.now < spec.lasts() {
+        let misses_replacement = spec.kind == Kind::Moves && seed % 20 == 7;
+        let end = spec.lasts() / if misses_replacement { 2 } else { 1 };
+        while generator.now < end {
             generator.fault(&mix);
             let ended = generator.close_fault();
             if spec.kind == Kind::Restarts {
@@ -102,6 +106,11 @@ impl Schedule {
                 .rng
                 .random_range(Duration::ZERO..=spec.kind.rest_max());
         }
+        match misses_replacement {
+            true => generator.outage_after_missed_replacement(spec.lasts()),
+            false => generator.outage(spec.lasts()),
+        }
+        generator.close_fault();
         Self {
             faults: generator.faults,
         }

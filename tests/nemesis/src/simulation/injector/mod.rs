@@ -4,6 +4,7 @@ mod disaster;
 mod leaders;
 mod members;
 mod network;
+mod outage;
 mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use quicraft_tests::switch::{Conditions, address};
 use tokio::time::Instant;
 
 pub(super) use self::disaster::Promise;
+pub(super) use self::outage::Majority;
 use self::repair::Repairs;
 use super::impairment::Impairment;
 use super::schedule::Step;
@@ -188,8 +190,8 @@ impl Injector {
             }
             Step::RestoreDns => self.cluster.names.heal(),
             Step::BackUpOnline(node) => self.cluster.back_up_online(node),
-            Step::Disaster(_) => {
-                unreachable!("a disaster also replaces the clients and the checker")
+            Step::Disaster(_) | Step::Outage(_) => {
+                unreachable!("these steps also need the clients and the checker")
             }
             Step::ReadOnly | Step::ReadWrite => self
                 .cluster
@@ -263,21 +265,31 @@ impl Injector {
 
     /// Clears all faults and starts all nodes. The effects of the faults last until `drained`.
     pub(in crate::simulation) fn heal(&mut self) {
+        self.stop_suspect();
+        self.heal_only(|_| true);
+    }
+
+    /// Clears the faults of the nodes that satisfy `heals` and of the paths between them, and starts
+    /// those nodes.
+    fn heal_only(&mut self, heals: impl Fn(u64) -> bool) {
         self.cluster.read_only.store(false, Ordering::Relaxed);
         self.drained = self.drained.max(Instant::now());
         self.cluster.names.heal();
-        self.filled.clear();
-        self.stop_suspect();
-        self.cuts.clear();
-        self.impairment.clear();
-        for (a, b) in std::mem::take(&mut self.suspended) {
+        self.filled.retain(|&node| !heals(node));
+        let lasts = |a, b| !heals(self.cluster.current(a)) || !heals(self.cluster.current(b));
+        self.cuts.retain(|&(a, b), _| lasts(a, b));
+        self.impairment.retain(|&(a, b, _)| lasts(a, b));
+        let suspended = std::mem::take(&mut self.suspended).into_iter();
+        let (lasting, ended): (BTreeSet<_>, _) = suspended.partition(|&(a, b)| lasts(a, b));
+        self.suspended = lasting;
+        for (a, b) in ended {
             self.suspend(a, b, false);
         }
-        for node in 1..=self.nodes {
+        for node in (1..=self.nodes).filter(|&node| heals(node)) {
             self.cluster.clocks.skew(node, 0);
             self.cluster.end_duplicate(node);
             self.cluster.manage(node);
-            self.cluster.start(node);
+            self.start(node);
             self.cluster.resume(node);
             self.cluster.rebind(node, self.cluster.address(node));
             self.cluster.renew(node, None);

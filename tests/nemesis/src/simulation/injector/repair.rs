@@ -58,7 +58,7 @@ pub(in crate::simulation) struct Repairs {
     /// For each node and peer, the last incarnation of the peer that the node has had a link to.
     met: BTreeMap<(u64, u64), u64>,
     /// Whether all nodes have reported at some point that the cluster is formed.
-    has_formed: bool,
+    pub(super) has_formed: bool,
     rng: SmallRng,
     /// How often each kind of damage and repair has occurred.
     pub(in crate::simulation) counts: BTreeMap<&'static str, usize>,
@@ -79,6 +79,11 @@ impl Repairs {
     pub(super) fn pending(&self) -> Option<String> {
         let Repair { node, stage, .. } = self.current.as_ref()?;
         Some(format!("node {node} is not repaired: {stage:?}"))
+    }
+
+    /// Returns the node that is being repaired, if any.
+    pub(super) fn damaged(&self) -> Option<u64> {
+        self.current.as_ref().map(|repair| repair.node)
     }
 
     /// Returns whether a restored node is catching up.

@@ -1,0 +1,119 @@
+//! Checks that a healthy majority serves without an operator, while all other nodes stay faulty.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quicraft_manager::health::Reason;
+use tokio::time::{Instant, sleep};
+
+use super::injector::{Injector, Majority};
+use super::observe::Observer;
+use super::play::CHECK_INTERVAL;
+use super::schedule::Outage;
+use crate::clients::Clients;
+use crate::cluster::{Cluster, Tail};
+use crate::trace::Trace;
+
+/// The time within which the majority must begin to serve. It covers the longest dial backoff, and
+/// timeouts that the earlier faults have stretched.
+const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
+/// For how long every request must then succeed. A single success may be luck, or may precede the
+/// effect of the fault.
+const HOLD: Duration = Duration::from_secs(5);
+/// The pause between two rounds of requests.
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Starts `outage`, and returns how long the majority took to serve. Returns `None` after a
+/// violation, or if the cluster has no majority that could serve by itself.
+pub(super) async fn check(
+    outage: Outage,
+    injector: &mut Injector,
+    clients: &Clients,
+    observer: &mut Observer,
+    trace: &Trace,
+) -> Option<Duration> {
+    let majority = injector.begin_outage(outage).await?;
+    trace.record(format_args!("{majority:?}"));
+    let began = Instant::now();
+    let mut serves_since = None;
+    loop {
+        let round = Instant::now();
+        let requests = request_everywhere(&injector.cluster, &majority, clients);
+        let mut problems = observing(injector, observer, requests).await;
+        problems.extend(unready_nodes(&injector.cluster, &majority));
+        if problems.is_empty() {
+            let since = *serves_since.get_or_insert(round);
+            if since.elapsed() >= HOLD {
+                return Some(since - began);
+            }
+        } else if majority.is_outvoted(&injector.cluster) {
+            return None;
+        } else if began.elapsed() > SERVE_TIMEOUT {
+            let (nodes, problems) = (&majority.nodes, problems.join("; "));
+            observer.violate(format_args!(
+                "the healthy nodes {nodes:?} do not serve during {outage:?}: {problems}"
+            ));
+            observer.check(&injector.cluster);
+            return None;
+        } else {
+            serves_since = None;
+        }
+        observing(injector, observer, sleep(ROUND_INTERVAL)).await;
+    }
+}
+
+/// Observes the cluster until `work` is done. No operator repairs anything in the meantime.
+async fn observing<T>(
+    injector: &mut Injector,
+    observer: &mut Observer,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = Box::pin(work);
+    loop {
+        tokio::select! {
+            biased;
+            output = &mut work => return output,
+            _ = injector.failure(Tail::Torn) => {}
+            () = sleep(CHECK_INTERVAL) => {}
+        }
+        injector.cluster.tick();
+        observer.check(&injector.cluster);
+    }
+}
+
+/// Writes and reads in every group, at each of its healthy voters. Describes the failures.
+fn request_everywhere(
+    cluster: &Cluster,
+    majority: &Majority,
+    clients: &Clients,
+) -> impl Future<Output = Vec<String>> + use<> {
+    let requests = cluster.plan().groups.iter().flat_map(|group| {
+        majority
+            .voters_of(cluster, group)
+            .into_iter()
+            .map(move |node| {
+                let problem = format!("{group} fails at node {node}");
+                let request = clients.write_and_read(group, node);
+                async move { (!request.await).then_some(problem) }
+            })
+    });
+    let outcomes = join_all(requests);
+    async { outcomes.await.into_iter().flatten().collect() }
+}
+
+/// Describes the healthy nodes that report that they are not ready.
+fn unready_nodes(cluster: &Cluster, majority: &Majority) -> Vec<String> {
+    let problems = majority.nodes.iter().filter_map(|&id| {
+        let Some(node) = cluster.running(id) else {
+            return Some(format!("node {id} is down"));
+        };
+        let mut health = node.manager.health();
+        if majority.awaits_operator(cluster, id) {
+            let is_expected =
+                |it: &Reason| matches!(it, Reason::Starting { .. } | Reason::Excluded { .. });
+            health.reasons.retain(|reason| !is_expected(reason));
+        }
+        (!health.is_ready()).then(|| format!("node {id} is not ready: {:?}", health.reasons))
+    });
+    problems.collect()
+}
