@@ -109,8 +109,14 @@ fn unready_nodes(cluster: &Cluster, majority: &Majority) -> Vec<String> {
         };
         let mut health = node.manager.health();
         if majority.awaits_operator(cluster, id) {
-            let is_expected =
-                |it: &Reason| matches!(it, Reason::Starting { .. } | Reason::Excluded { .. });
+            let is_expected = |reason: &Reason| match reason {
+                Reason::Starting { .. } | Reason::Excluded { .. } => true,
+                // No leader sends entries to a replica that it has not added.
+                Reason::CatchingUp { groups, .. } => {
+                    groups.iter().all(|it| !majority.lists(cluster, it, id))
+                }
+                _ => false,
+            };
             health.reasons.retain(|reason| !is_expected(reason));
         }
         (!health.is_ready()).then(|| format!("node {id} is not ready: {:?}", health.reasons))

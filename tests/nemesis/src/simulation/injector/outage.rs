@@ -64,6 +64,19 @@ impl Majority {
         self.nodes.iter().copied().filter(votes).collect()
     }
 
+    /// Returns whether the current membership of `group` includes the node `id`.
+    pub(in crate::simulation) fn lists(
+        &self,
+        cluster: &Cluster,
+        group: &GroupName,
+        id: u64,
+    ) -> bool {
+        let newest = newest_replicas(self.running(cluster));
+        let mut statuses = newest.values().map(|it| &it.status);
+        statuses
+            .any(|it| it.name == *group && (it.voters.contains(&id) || it.learners.contains(&id)))
+    }
+
     /// Returns whether an earlier membership change has left these nodes without a majority.
     pub(in crate::simulation) fn is_outvoted(&self, cluster: &Cluster) -> bool {
         let groups = || newest_replicas(cluster.nodes());
@@ -168,7 +181,10 @@ impl Injector {
 
     async fn break_others(&mut self, fault: LastingFault, majority: &Majority) {
         let is_adaptive = self.cluster.is_adaptive();
-        for id in (1..=self.nodes).filter(|id| !majority.nodes.contains(id)) {
+        // A fault of a replaced node would hit its successor.
+        let is_other = |&id: &u64| self.cluster.current(id) == id && !majority.nodes.contains(&id);
+        let others: Vec<_> = (1..=self.nodes).filter(is_other).collect();
+        for id in others {
             match fault {
                 LastingFault::Unchanged => {}
                 LastingFault::Crash(_) => self.cluster.crash(id, Tail::Torn),
@@ -186,8 +202,8 @@ impl Injector {
                 LastingFault::DrillCopy => self.cluster.start_drill_copy(id),
             }
             // Fixed timing keeps a leader that reaches a quorum, however badly it reaches the rest.
-            let mut paths = self.impairment.iter();
-            if !is_adaptive && paths.any(|&(from, to, _)| from == id || to == id) {
+            let mut ends = self.impairment.iter().flat_map(|&(from, to, _)| [from, to]);
+            if !is_adaptive && ends.any(|end| self.cluster.current(end) == id) {
                 self.cluster.crash(id, Tail::Torn);
             }
         }
