@@ -1,11 +1,61 @@
 //! Decides whether a peer is slow: alive, but repeatedly much later than usual.
 //!
-//! A peer is compared with its own past, so a distant node is not slow. Packet loss, added delay and
-//! repeated pauses all show up as late responses to probes.
+//! A peer is compared with its own past, so a distant node is not slow. Added delay and repeated
+//! pauses show up as late responses to probes. On a short path, QUIC repairs a loss before the probe
+//! is late, so heavy packet loss counts as well.
 
+use std::mem::replace;
 use std::time::Duration;
 
-use super::limits::{LATE_MARGIN, LATE_WEIGHT, LATENESS_MAX, LATENESS_SLOW, USUAL_RESPONSES};
+use quicraft_transport::LinkStatus;
+
+use super::limits::{
+    BUSY_BYTES, LATE_MARGIN, LATE_WEIGHT, LATENESS_MAX, LATENESS_SLOW, PACKETS_PER_LOSS,
+    USUAL_RESPONSES,
+};
+
+/// The counters of the link to a peer at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Traffic {
+    link: Option<u128>,
+    bytes: u64,
+    sent_packets: u64,
+    lost_packets: u64,
+}
+
+impl Traffic {
+    const NONE: Self = Self {
+        link: None,
+        bytes: 0,
+        sent_packets: 0,
+        lost_packets: 0,
+    };
+
+    pub(super) const fn of(status: &LinkStatus) -> Self {
+        Self {
+            link: status.link_id,
+            bytes: status.sent_bytes + status.received_bytes,
+            sent_packets: status.sent_datagrams,
+            lost_packets: status.lost_packets,
+        }
+    }
+
+    /// Returns whether the link has been up, and has carried little data, since `earlier`. Otherwise
+    /// a probe may have waited for reasons that say nothing about the peer.
+    pub(super) fn is_quiet_since(self, earlier: Self) -> bool {
+        self.continues(earlier) && self.bytes.saturating_sub(earlier.bytes) < BUSY_BYTES
+    }
+
+    fn is_lossy_since(self, earlier: Self) -> bool {
+        let sent = self.sent_packets.saturating_sub(earlier.sent_packets);
+        let lost = self.lost_packets.saturating_sub(earlier.lost_packets);
+        self.continues(earlier) && lost * PACKETS_PER_LOSS > sent
+    }
+
+    fn continues(self, earlier: Self) -> bool {
+        self.link.is_some() && self.link == earlier.link
+    }
+}
 
 /// The record of how punctually one peer has responded.
 #[derive(Clone, Debug)]
@@ -14,6 +64,8 @@ pub(super) struct Lateness {
     shortest: [Duration; 2],
     /// The number of responses in the current period.
     responses: u32,
+    /// The link's counters at the last response.
+    traffic: Traffic,
     /// Rises with each late response, and falls by one with each punctual one.
     score: u32,
     is_slow: bool,
@@ -24,21 +76,28 @@ impl Lateness {
         Self {
             shortest: [Duration::MAX; 2],
             responses: 0,
+            traffic: Traffic::NONE,
             score: 0,
             is_slow: false,
         }
     }
 
     /// Records a response that arrived `round_trip` after its probe was sent. A late response counts
-    /// twice if it has taken longer than `very_late`.
-    pub(super) fn responded(&mut self, round_trip: Duration, very_late: Duration) {
+    /// twice if it has taken longer than `very_late`. `traffic` is the link's current state.
+    pub(super) fn responded(
+        &mut self,
+        round_trip: Duration,
+        traffic: Traffic,
+        very_late: Duration,
+    ) {
         if self.responses == USUAL_RESPONSES {
             (self.shortest, self.responses) = ([Duration::MAX, self.shortest[0]], 0);
         }
         self.responses += 1;
         self.shortest[0] = self.shortest[0].min(round_trip);
         let usual = self.shortest[0].min(self.shortest[1]);
-        self.score = if round_trip > usual * 2 + LATE_MARGIN {
+        let is_lossy = traffic.is_lossy_since(replace(&mut self.traffic, traffic));
+        self.score = if is_lossy || round_trip > usual * 2 + LATE_MARGIN {
             let weight = LATE_WEIGHT * if round_trip > very_late { 2 } else { 1 };
             (self.score + weight).min(LATENESS_MAX)
         } else {
@@ -57,10 +116,12 @@ impl Lateness {
 mod tests {
     use super::*;
 
+    const VERY_LATE: Duration = Duration::from_millis(450);
+
     /// Records responses with these round trips in milliseconds, `times` times over.
     fn respond(lateness: &mut Lateness, millis: &[u64], times: u32) -> bool {
         for &millis in (0..times).flat_map(|_| millis) {
-            lateness.responded(Duration::from_millis(millis), Duration::from_millis(450));
+            lateness.responded(Duration::from_millis(millis), Traffic::NONE, VERY_LATE);
         }
         lateness.is_slow()
     }
@@ -79,6 +140,23 @@ mod tests {
         assert!(respond(&mut lateness, &[1, 1, 100], 100));
         assert!(respond(&mut lateness, &[1], LATENESS_MAX - 1));
         assert!(!respond(&mut lateness, &[1], 1));
+    }
+
+    #[test]
+    fn heavy_loss_makes_a_punctual_peer_slow() {
+        for (percent, is_slow) in [(5, false), (20, true)] {
+            let mut lateness = Lateness::new();
+            for probes in 0..20 {
+                let traffic = Traffic {
+                    link: Some(1),
+                    bytes: 0,
+                    sent_packets: probes * 100,
+                    lost_packets: probes * percent,
+                };
+                lateness.responded(Duration::from_millis(1), traffic, VERY_LATE);
+            }
+            assert_eq!(lateness.is_slow(), is_slow, "{percent} % loss");
+        }
     }
 
     #[test]

@@ -26,6 +26,9 @@ pub(super) const USUAL_RESPONSES: u32 = 2_000;
 /// it may have queued behind them. Another leader would have to send the same data.
 pub(super) const BUSY_BYTES: u64 = 64 << 10;
 
+/// A probe also counts as late if more than one in this many packets was lost since the last one.
+pub(super) const PACKETS_PER_LOSS: u64 = 8;
+
 /// The number of punctual responses that make up for a late one.
 pub(super) const LATE_WEIGHT: u32 = 12;
 

@@ -17,8 +17,8 @@ use quicraft_transport::{
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::detector::Detector;
-use super::lateness::Lateness;
-use super::limits::{BUSY_BYTES, IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
+use super::lateness::{Lateness, Traffic};
+use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
 use super::{PeerView, Role, Signals};
 use crate::forward::encoded;
@@ -192,7 +192,7 @@ impl Probes {
             Affected::Only(Vec::new())
         };
         while let Some(cursor) = probe.upgrade().map(|probe| lock(&probe.0).cursor()) {
-            let transferred = peer.bytes_transferred();
+            let before = Traffic::of(&peer.status());
             let (sent, mut asking) = (Instant::now(), pin!(ask(&peer, cursor)));
             let response = loop {
                 tokio::select! {
@@ -202,16 +202,12 @@ impl Probes {
                 }
             };
             if let Ok(changes) = response {
-                let meanwhile = peer.bytes_transferred().zip(transferred);
-                // A probe that has waited for a link says nothing about the path either.
-                let was_unhindered = meanwhile.is_some_and(|(now, before)| {
-                    now.checked_sub(before).is_some_and(|it| it < BUSY_BYTES)
-                });
+                let (round_trip, after) = (sent.elapsed(), Traffic::of(&peer.status()));
                 self.update(&peer, &probe, |it| {
-                    if was_unhindered {
-                        it.lateness.responded(sent.elapsed(), self.timeout_min);
+                    if after.is_quiet_since(before) {
+                        it.lateness.responded(round_trip, after, self.timeout_min);
                     }
-                    it.responded(sent.elapsed(), changes)
+                    it.responded(round_trip, changes)
                 })?;
             }
             ticks.tick().await;

@@ -225,13 +225,6 @@ impl Peer {
         self.state.usable().map(|link| link.quic.min_rtt())
     }
 
-    /// Returns the number of bytes that the current link has sent and received, or `None` if there is
-    /// no link.
-    pub fn bytes_transferred(&self) -> Option<u64> {
-        let stats = self.state.usable()?.quic.stats();
-        Some(stats.udp_tx.bytes + stats.udp_rx.bytes)
-    }
-
     /// Returns the largest frame body in bytes that both nodes accept. Without a link, returns this
     /// node's own limit.
     pub fn frame_bytes_max(&self) -> usize {
