@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::injector::{Injector, Majority};
 use super::observe::Observer;
 use super::play::CHECK_INTERVAL;
-use super::schedule::Outage;
+use super::schedule::{LastingFault, Outage};
 use crate::clients::Clients;
 use crate::cluster::{Cluster, Tail};
 use crate::trace::Trace;
@@ -17,6 +17,9 @@ use crate::trace::Trace;
 /// The time within which the majority must begin to serve. It covers the longest dial backoff, and
 /// timeouts that the earlier faults have stretched.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
+/// The number of slow disk syncs by which that time is extended. An election and the first write need
+/// about ten in a row, and a group may move its leader after the failover.
+const SLOW_SYNCS: u64 = 20;
 /// For how long every request must then succeed. A single success may be luck, or may precede the
 /// effect of the fault.
 const HOLD: Duration = Duration::from_secs(5);
@@ -34,6 +37,10 @@ pub(super) async fn check(
 ) -> Option<Duration> {
     let majority = injector.begin_outage(outage).await?;
     trace.record(format_args!("{majority:?}"));
+    let slow_syncs = match outage.fault {
+        LastingFault::Crash(Some(millis)) => Duration::from_millis(SLOW_SYNCS * u64::from(millis)),
+        _ => Duration::ZERO,
+    };
     let began = Instant::now();
     let mut serves_since = None;
     loop {
@@ -48,7 +55,7 @@ pub(super) async fn check(
             }
         } else if majority.is_outvoted(&injector.cluster) {
             return None;
-        } else if began.elapsed() > SERVE_TIMEOUT {
+        } else if began.elapsed() > SERVE_TIMEOUT + slow_syncs {
             let (nodes, problems) = (&majority.nodes, problems.join("; "));
             observer.violate(format_args!(
                 "the healthy nodes {nodes:?} do not serve during {outage:?}: {problems}"
