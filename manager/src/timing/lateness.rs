@@ -110,6 +110,12 @@ impl Lateness {
     pub(super) const fn is_slow(&self) -> bool {
         self.is_slow
     }
+
+    /// Returns whether the peer is far from becoming slow. When all paths slow down together, no
+    /// peer is punctual by the time the first one is slow.
+    pub(super) const fn is_punctual(&self) -> bool {
+        !self.is_slow && self.score < LATENESS_SLOW / 2
+    }
 }
 
 #[cfg(test)]

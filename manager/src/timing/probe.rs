@@ -1,6 +1,7 @@
 //! Probes the nodes that share a group with this node, and responds to their probes.
 
 use std::collections::BTreeMap;
+use std::mem::replace;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -52,6 +53,8 @@ pub(crate) struct PeerProbe(Mutex<Probed>);
 struct Probed {
     detector: Detector,
     lateness: Lateness,
+    /// The result of [`Probes::is_slow`], as of the last update.
+    is_slow: bool,
     /// `None` if the peer uses fixed timing, or has not responded yet.
     roles: Option<PeerRoles>,
 }
@@ -137,20 +140,23 @@ impl Probes {
         }
     }
 
-    /// Returns whether `node` is slow, while a majority of this node and its peers is alive and not
-    /// slow. If most peers seem slow, the cause is this node or the whole network.
+    /// Returns whether `node` is slow, while a majority of this node and its peers is punctual. If
+    /// most peers are late, the cause is this node or the whole network.
     pub(crate) fn is_slow(&self, node: u64) -> bool {
-        let is_slow = |probe: Arc<PeerProbe>| lock(&probe.0).lateness.is_slow();
-        if !self.peer(node).is_some_and(is_slow) {
-            return false;
-        }
+        self.peer(node).is_some_and(|probe| lock(&probe.0).is_slow)
+    }
+
+    fn is_majority_punctual(&self) -> bool {
+        let is_punctual = |it: &Probed| it.detector.is_alive() && it.lateness.is_punctual();
         let peers = lock(&self.peers);
         let probes = peers.values().filter_map(Weak::upgrade);
-        let conditions = probes.map(|probe| lock(&probe.0).condition());
-        let (all, well) = conditions.fold((1, 1), |(all, well), (is_alive, is_slow)| {
-            (all + 1, well + usize::from(is_alive && !is_slow))
+        let (all, punctual) = probes.fold((1, 1), |(all, punctual), probe| {
+            (
+                all + 1,
+                punctual + usize::from(is_punctual(&lock(&probe.0))),
+            )
         });
-        well > all / 2
+        punctual > all / 2
     }
 
     /// Returns the time since `node` last responded, if it is alive and reports that it runs
@@ -178,6 +184,7 @@ impl Probes {
         Probed {
             detector: Detector::new(self.timeout_min),
             lateness: Lateness::new(),
+            is_slow: false,
             roles: None,
         }
     }
@@ -225,10 +232,16 @@ impl Probes {
         change: impl FnOnce(&mut Probed) -> Affected,
     ) -> Option<()> {
         let probe = probe.upgrade()?;
+        // The check of the majority locks every probe, so it must run while this one is unlocked.
+        let is_late = lock(&probe.0).lateness.is_slow();
+        let slow = is_late && self.is_majority_punctual();
         let mut probed = lock(&probe.0);
-        let before = probed.condition();
+        let before = (
+            probed.detector.is_alive(),
+            replace(&mut probed.is_slow, slow),
+        );
         let mut affected = change(&mut probed);
-        let ((alive, slow), timeout) = (probed.condition(), probed.detector.timeout());
+        let (alive, timeout) = (probed.detector.is_alive(), probed.detector.timeout());
         drop(probed);
         if (alive, slow) != before {
             affected = Affected::All;
@@ -251,11 +264,6 @@ impl Probes {
 }
 
 impl Probed {
-    /// Returns whether the peer is alive, and whether it is slow.
-    fn condition(&self) -> (bool, bool) {
-        (self.detector.is_alive(), self.lateness.is_slow())
-    }
-
     fn cursor(&self) -> Cursor {
         let roles = self.roles.as_ref();
         roles.map(PeerRoles::cursor).unwrap_or_default()
