@@ -93,8 +93,8 @@ impl Schedule {
         }
         let mix = mix::choose(spec.kind, &mut generator.rng);
         let misses_replacement = spec.kind == Kind::Moves && seed % 20 == 7;
-        let end = spec.lasts() / if misses_replacement { 2 } else { 1 };
-        while generator.now < end {
+        // That outage needs every node to vote in every group, which other moves would undo.
+        while !misses_replacement && generator.now < spec.lasts() {
             generator.fault(&mix);
             let ended = generator.close_fault();
             if spec.kind == Kind::Restarts {
