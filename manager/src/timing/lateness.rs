@@ -10,8 +10,8 @@ use std::time::Duration;
 use quicraft_transport::LinkStatus;
 
 use super::limits::{
-    BUSY_BYTES, LATE_MARGIN, LATE_WEIGHT, LATENESS_MAX, LATENESS_SLOW, PACKETS_PER_LOSS,
-    USUAL_RESPONSES,
+    BUSY_BYTES, LATE_FACTOR, LATE_MARGIN, LATE_WEIGHT, LATENESS_MAX, LATENESS_SLOW,
+    PACKETS_PER_LOSS, USUAL_RESPONSES,
 };
 
 /// The counters of the link to a peer at one moment.
@@ -97,7 +97,7 @@ impl Lateness {
         self.shortest[0] = self.shortest[0].min(round_trip);
         let usual = self.shortest[0].min(self.shortest[1]);
         let is_lossy = traffic.is_lossy_since(replace(&mut self.traffic, traffic));
-        self.score = if is_lossy || round_trip > usual * 2 + LATE_MARGIN {
+        self.score = if is_lossy || round_trip > usual * LATE_FACTOR + LATE_MARGIN {
             let weight = LATE_WEIGHT * if round_trip > very_late { 2 } else { 1 };
             (self.score + weight).min(LATENESS_MAX)
         } else {
@@ -137,6 +137,15 @@ mod tests {
         assert!(!respond(&mut Lateness::new(), &[300, 400], 100));
         let hiccup = [[1; 24].as_slice(), &[9_000]].concat();
         assert!(!respond(&mut Lateness::new(), &hiccup, 100));
+    }
+
+    #[test]
+    fn full_queue_on_a_long_path_is_not_slow() {
+        for (millis, is_slow) in [(270, false), (400, true)] {
+            let mut lateness = Lateness::new();
+            respond(&mut lateness, &[70], 1);
+            assert_eq!(respond(&mut lateness, &[millis], 50), is_slow);
+        }
     }
 
     #[test]

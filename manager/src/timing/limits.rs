@@ -15,7 +15,12 @@ pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
 /// How long a node waits for the response to one probe before it sends the next.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much longer than twice the usual round trip a probe may take before it counts as late.
+/// A probe is late if it takes longer than this multiple of the usual round trip, plus
+/// [`LATE_MARGIN`]. Other traffic that fills a router's queue often triples the round trip of a long
+/// path, and a new leader would have to cross the same queue to serve that site.
+pub(super) const LATE_FACTOR: u32 = 4;
+
+/// The part of a probe's allowed time that covers scheduling delays.
 pub(super) const LATE_MARGIN: Duration = Duration::from_millis(50);
 
 /// The number of responses after which a round-trip time no longer counts as usual. Two such periods
