@@ -98,7 +98,10 @@ pub use crate::raft_common::node_ids::NodeIds;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
 pub use crate::raft_common::{
     codec::{BincodeCodec, Codec, CodecError, RaftCodec},
-    host_value::{LargeValue, ValueEncoder, ValueForm, decode_value, encode_value, written_form},
+    host_value::{
+        LargeValue, ValueEncoder, ValueForm, decode_value, encode_value, portable_digest,
+        written_form,
+    },
     snapshot::{
         FileSnapshotReader, FileSnapshotSink, FileSnapshots, HashedPrefix, LeftPart, MemoryData,
         MemorySnapshotSink, MemorySnapshots, SnapshotIo, SnapshotSink,

@@ -97,6 +97,12 @@ pub enum CodecError {
         /// The decoder's error, or a note that the decoded value differs.
         reason: String,
     },
+    /// The input has data in a field that the type ignores, so decoding would lose that data.
+    #[error("the stored field {field:?} has data, but the type ignores that field")]
+    IgnoredField {
+        /// The name of the field. If there are several, this is the least deeply nested one.
+        field: String,
+    },
     /// The input has trailing bytes after the value.
     #[error("{rest} bytes are left over after the value")]
     Trailing {

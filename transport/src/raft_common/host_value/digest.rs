@@ -6,7 +6,10 @@
 //! deserialized hash map or set iterates in a different order.
 //!
 //! The digest is computed before a value is encoded, so it also limits the depth of the recursion.
+//!
+//! The [portable](portable_digest) variant compares values in different processes instead.
 
+use std::any::type_name;
 use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
@@ -14,11 +17,50 @@ use std::sync::LazyLock;
 use serde::ser::{self, Serialize};
 
 use super::super::codec::CodecError;
+use super::super::limits::SERIALIZE_DEPTH_MAX;
+use super::named;
 
-/// The seeds for all digests. Each process chooses them randomly, so that an attacker cannot
+/// The seeds for digests within a process. Each process chooses them randomly, so that an attacker cannot
 /// construct two different values with the same digest.
 static SEEDS: LazyLock<[u64; 2]> =
     LazyLock::new(|| [0_u8, 1].map(|index| RandomState::new().hash_one(index)));
+
+/// The seeds for portable digests, which are the first digits of the fraction of pi.
+const PORTABLE_SEEDS: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
+
+/// Computes a hash of everything that `value` serializes, for a comparison with another process.
+///
+/// The order of the elements counts in a slice, a `Vec`, a `VecDeque` and a `LinkedList`, but not in
+/// maps and other collections. The names of types do not count, and neither do struct fields that
+/// are zero, `false`, `None` or empty. Adding such a field therefore does not change the digest.
+///
+/// The digest detects accidental differences. It is not a cryptographic hash.
+///
+/// # Errors
+///
+/// Returns [`CodecError::Encode`] if serialization fails, and [`CodecError::TooDeep`] if it could
+/// overflow the stack.
+pub fn portable_digest<T: Serialize + ?Sized>(value: &T) -> Result<u64, CodecError> {
+    let digested = value.serialize(Digester::<true>::new(SERIALIZE_DEPTH_MAX));
+    digested.map_err(|error| named::with_depth_limit(error.into_codec_error(SERIALIZE_DEPTH_MAX)))
+}
+
+/// Computes a hash of `bytes` that is valid within this process.
+pub(super) fn digest_bytes(bytes: &[u8]) -> u64 {
+    Digester::<false>::new(0).bytes(Kind::Bytes, bytes)
+}
+
+/// Returns whether the collection `C` is known to have an order that is part of its value. serde
+/// serializes a `HashSet` in the same way as a `Vec`, so only the type tells them apart.
+fn is_ordered<C>() -> bool {
+    let ordered = [
+        "&[",
+        "&alloc::vec::Vec<",
+        "&alloc::collections::vec_deque::VecDeque<",
+        "&alloc::collections::linked_list::LinkedList<",
+    ];
+    ordered.iter().any(|it| type_name::<C>().starts_with(it))
+}
 
 /// Computes a hash of everything that `value` serializes, which allows comparing values that do not
 /// implement `PartialEq`. Fails if serialization fails, or recurses more than `depth_max` levels.
@@ -27,14 +69,14 @@ pub(super) fn digest<T: Serialize + ?Sized>(
     value: &T,
     depth_max: usize,
 ) -> Result<u64, CodecError> {
-    let digested = value.serialize(Digester::new(depth_max));
+    let digested = value.serialize(Digester::<false>::new(depth_max));
     digested.map_err(|error| error.into_codec_error(depth_max))
 }
 
 /// Returns whether `value`, which has just been decoded, has the digest `expected`.
 #[inline]
 pub(super) fn has_digest<T: Serialize + ?Sized>(value: &T, expected: u64) -> bool {
-    value.serialize(Digester::new(usize::MAX)).ok() == Some(expected)
+    value.serialize(Digester::<false>::new(usize::MAX)).ok() == Some(expected)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -91,18 +133,19 @@ enum Kind {
     Variant,
 }
 
-/// A serializer that computes the digest of a value instead of encoding it.
+/// A serializer that computes the digest of a value instead of encoding it. The portable digest of
+/// an empty value is 0.
 #[derive(Clone, Copy, Debug)]
-struct Digester {
+struct Digester<const PORTABLE: bool> {
     seeds: &'static [u64; 2],
     /// The number of levels that may still be nested in the current value.
     levels_left: usize,
 }
 
-impl Digester {
+impl<const PORTABLE: bool> Digester<PORTABLE> {
     #[inline]
     fn new(levels_left: usize) -> Self {
-        let seeds = &SEEDS;
+        let seeds = if PORTABLE { &PORTABLE_SEEDS } else { &*SEEDS };
         Self { seeds, levels_left }
     }
 
@@ -126,11 +169,18 @@ impl Digester {
 
     #[inline]
     const fn leaf(self, kind: Kind, value: u64) -> u64 {
-        self.mix(kind as u64, value)
+        match PORTABLE {
+            false => self.mix(kind as u64, value),
+            true if value == 0 => 0,
+            true => self.mix(0, value),
+        }
     }
 
     #[inline]
     fn bytes(self, kind: Kind, value: &[u8]) -> u64 {
+        if PORTABLE && value.is_empty() {
+            return 0;
+        }
         let mut hash = self.leaf(kind, value.len() as u64);
         let (words, rest) = value.as_chunks();
         let (pairs, odd) = words.as_chunks();
@@ -144,9 +194,13 @@ impl Digester {
         self.mix(hash ^ odd, rest)
     }
 
+    /// Returns the digest of a type's name.
     #[inline]
     fn name(self, name: &str) -> u64 {
-        self.bytes(Kind::Struct, name.as_bytes())
+        match PORTABLE {
+            false => self.bytes(Kind::Struct, name.as_bytes()),
+            true => 0,
+        }
     }
 
     #[inline]
@@ -158,7 +212,7 @@ impl Digester {
     }
 
     #[inline]
-    const fn parts(self, hash: u64, ordered: bool) -> Parts {
+    const fn parts(self, hash: u64, ordered: bool) -> Parts<PORTABLE> {
         Parts {
             digester: self,
             ordered,
@@ -170,8 +224,8 @@ impl Digester {
 
 /// The running digest of a sequence, map or struct.
 #[derive(Debug)]
-struct Parts {
-    digester: Digester,
+struct Parts<const PORTABLE: bool> {
+    digester: Digester<PORTABLE>,
     /// Whether the order of the elements affects the digest.
     ordered: bool,
     hash: u64,
@@ -179,15 +233,20 @@ struct Parts {
     key: u64,
 }
 
-impl Parts {
+impl<const PORTABLE: bool> Parts<PORTABLE> {
     fn add<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), Error> {
-        let part = self.digester.mix(self.key, self.digester.nested(part)?);
+        self.add_digest(self.digester.nested(part)?);
+        Ok(())
+    }
+
+    #[inline]
+    const fn add_digest(&mut self, part: u64) {
+        let part = self.digester.mix(self.key, part);
         self.hash = if self.ordered {
             self.digester.mix(self.hash, part)
         } else {
             self.hash.wrapping_add(part)
         };
-        Ok(())
     }
 }
 
@@ -204,16 +263,16 @@ fn signed(value: impl Into<i64>) -> u64 {
     value.into().cast_unsigned()
 }
 
-impl ser::Serializer for Digester {
+impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
     type Ok = u64;
     type Error = Error;
-    type SerializeSeq = Parts;
-    type SerializeTuple = Parts;
-    type SerializeTupleStruct = Parts;
-    type SerializeTupleVariant = Parts;
-    type SerializeMap = Parts;
-    type SerializeStruct = Parts;
-    type SerializeStructVariant = Parts;
+    type SerializeSeq = Parts<PORTABLE>;
+    type SerializeTuple = Parts<PORTABLE>;
+    type SerializeTupleStruct = Parts<PORTABLE>;
+    type SerializeTupleVariant = Parts<PORTABLE>;
+    type SerializeMap = Parts<PORTABLE>;
+    type SerializeStruct = Parts<PORTABLE>;
+    type SerializeStructVariant = Parts<PORTABLE>;
 
     leaves! {
         serialize_bool(bool) => leaf(Bool, u64::from);
@@ -246,7 +305,7 @@ impl ser::Serializer for Digester {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
-        Ok(self.leaf(Kind::Some, self.nested(value)?))
+        Ok(self.mix(Kind::Some as u64, self.nested(value)?))
     }
 
     #[inline]
@@ -274,7 +333,10 @@ impl ser::Serializer for Digester {
         name: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(self.mix(self.name(name), self.nested(value)?))
+        match PORTABLE {
+            false => Ok(self.mix(self.name(name), self.nested(value)?)),
+            true => self.nested(value),
+        }
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -288,17 +350,28 @@ impl ser::Serializer for Digester {
     }
 
     #[inline]
-    fn serialize_seq(self, _: Option<usize>) -> Result<Parts, Error> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<Parts<PORTABLE>, Error> {
         Ok(self.parts(self.leaf(Kind::Sequence, 0), false))
     }
 
+    fn collect_seq<C: IntoIterator<Item: Serialize>>(self, elements: C) -> Result<u64, Error> {
+        let ordered = PORTABLE && is_ordered::<C>();
+        let mut parts = self.parts(self.leaf(Kind::Sequence, 0), ordered);
+        elements.into_iter().try_for_each(|it| parts.add(&it))?;
+        Ok(parts.hash)
+    }
+
     #[inline]
-    fn serialize_tuple(self, _: usize) -> Result<Parts, Error> {
+    fn serialize_tuple(self, _: usize) -> Result<Parts<PORTABLE>, Error> {
         Ok(self.parts(self.leaf(Kind::Tuple, 0), true))
     }
 
     #[inline]
-    fn serialize_tuple_struct(self, name: &'static str, _: usize) -> Result<Parts, Error> {
+    fn serialize_tuple_struct(
+        self,
+        name: &'static str,
+        _: usize,
+    ) -> Result<Parts<PORTABLE>, Error> {
         Ok(self.parts(self.name(name), true))
     }
 
@@ -309,17 +382,17 @@ impl ser::Serializer for Digester {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Parts, Error> {
+    ) -> Result<Parts<PORTABLE>, Error> {
         Ok(self.parts(self.variant(name, variant), true))
     }
 
     #[inline]
-    fn serialize_map(self, _: Option<usize>) -> Result<Parts, Error> {
+    fn serialize_map(self, _: Option<usize>) -> Result<Parts<PORTABLE>, Error> {
         Ok(self.parts(self.leaf(Kind::Map, 0), false))
     }
 
     #[inline]
-    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts, Error> {
+    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts<PORTABLE>, Error> {
         Ok(self.parts(self.name(name), false))
     }
 
@@ -330,14 +403,14 @@ impl ser::Serializer for Digester {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Parts, Error> {
+    ) -> Result<Parts<PORTABLE>, Error> {
         Ok(self.parts(self.variant(name, variant), false))
     }
 }
 
 macro_rules! unnamed_parts {
     ($($compound:ident $method:ident;)*) => {
-        $(impl ser::$compound for Parts {
+        $(impl<const PORTABLE: bool> ser::$compound for Parts<PORTABLE> {
             type Ok = u64;
             type Error = Error;
 
@@ -362,7 +435,7 @@ unnamed_parts! {
 
 macro_rules! named_parts {
     ($($compound:ident;)*) => {
-        $(impl ser::$compound for Parts {
+        $(impl<const PORTABLE: bool> ser::$compound for Parts<PORTABLE> {
             type Ok = u64;
             type Error = Error;
 
@@ -371,8 +444,12 @@ macro_rules! named_parts {
                 name: &'static str,
                 part: &T,
             ) -> Result<(), Error> {
-                self.key = self.digester.name(name);
-                self.add(part)
+                let part = self.digester.nested(part)?;
+                if !PORTABLE || part != 0 {
+                    self.key = self.digester.bytes(Kind::Struct, name.as_bytes());
+                    self.add_digest(part);
+                }
+                Ok(())
             }
 
             #[inline]
@@ -388,7 +465,7 @@ named_parts! {
     SerializeStructVariant;
 }
 
-impl ser::SerializeMap for Parts {
+impl<const PORTABLE: bool> ser::SerializeMap for Parts<PORTABLE> {
     type Ok = u64;
     type Error = Error;
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::super::codec::CodecError;
 use super::super::limits::SERIALIZE_DEPTH_MAX;
 use super::digest::{digest, has_digest};
-use super::named;
+use super::{ignored, named};
 
 /// A value of any size that has been encoded as MessagePack with field names, but not verified yet.
 ///
@@ -73,6 +73,22 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     /// Returns [`CodecError::Decode`] if `bytes` is not a valid encoding of `T`.
     pub fn decode(bytes: &[u8]) -> Result<T, CodecError> {
         named::decode(bytes)
+    }
+
+    /// Decodes like [`LargeValue::decode`], but refuses to lose data in a field that `T` does not
+    /// have, unless `may_ignore` returns `true` for the field's name. A field that is zero, `false`,
+    /// `None` or empty has no data.
+    ///
+    /// The check encodes the value again, which needs as much memory as `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CodecError::IgnoredField`] if data would be lost, and otherwise the errors of
+    /// [`LargeValue::decode`].
+    pub fn decode_all(bytes: &[u8], may_ignore: fn(&str) -> bool) -> Result<T, CodecError> {
+        let (value, mut kept) = (Self::decode(bytes)?, BytesMut::with_capacity(bytes.len()));
+        named::encode(&value, BytesMode::Normal, &mut kept)?;
+        ignored::check(bytes, &kept, may_ignore).map(|()| value)
     }
 }
 

@@ -15,6 +15,7 @@
 
 mod digest;
 mod encoding;
+mod ignored;
 mod large;
 mod named;
 mod tree;
@@ -24,6 +25,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::digest::digest;
+pub use self::digest::portable_digest;
 use self::encoding::Encoding;
 pub use self::large::LargeValue;
 use super::codec::CodecError;

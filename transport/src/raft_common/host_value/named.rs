@@ -136,7 +136,7 @@ fn pass_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeError> {
 
 /// Returns what follows a MessagePack `marker`, as the number of data bytes and the number of
 /// nested values. If the marker has a length field, this consumes that field from `rest`.
-fn follows(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeError> {
+pub(super) fn follows(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeError> {
     Ok(match marker {
         Marker::Null | Marker::True | Marker::False | Marker::FixPos(_) | Marker::FixNeg(_) => {
             (0, 0)
@@ -176,7 +176,7 @@ fn length<const N: usize>(rest: &mut &[u8]) -> Result<usize, ShapeError> {
         .fold(0, |length, &byte| length << 8 | usize::from(byte)))
 }
 
-fn take<'a, const N: usize>(rest: &mut &'a [u8]) -> Result<&'a [u8; N], ShapeError> {
+pub(super) fn take<'a, const N: usize>(rest: &mut &'a [u8]) -> Result<&'a [u8; N], ShapeError> {
     let (taken, behind) = rest.split_first_chunk().ok_or(ShapeError::Short)?;
     *rest = behind;
     Ok(taken)

@@ -3,6 +3,7 @@
 mod fallbacks;
 mod limits;
 mod shapes;
+mod states;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
