@@ -69,7 +69,7 @@ mod storage;
 pub use disk_watch::{DiskLevel, DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
 pub use error::StorageError;
 pub use log_sizes::LogSizes;
-pub use machine::{Checkpoint, Machine, State};
+pub use machine::{Checkpoint, Digest, Digests, Machine, State, TakenDigest};
 pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;

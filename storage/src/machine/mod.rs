@@ -1,12 +1,13 @@
 //! An openraft state machine that works with any [`State`], and keeps its snapshots on disk.
 
 mod build;
+mod digest;
 mod state;
 #[cfg(test)]
 mod tests;
 
 use std::sync::{Arc, Mutex};
-use std::{fmt, io};
+use std::{fmt, io, mem};
 
 use bytes::BytesMut;
 use futures_util::{Stream, StreamExt as _};
@@ -19,6 +20,7 @@ use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
 use tokio::sync::{RwLock, SetOnce};
 
+pub use self::digest::{Digest, Digests, TakenDigest};
 pub use self::state::{Checkpoint, State};
 use crate::limits::APPLY_ENTRIES_MAX;
 use crate::lock::lock;
@@ -43,6 +45,7 @@ struct Shared<C: RaftTypeConfig, S> {
     snapshot_bytes: Mutex<Option<u64>>,
     /// Held while an unreadable snapshot is replaced, and during the pause after a failure.
     rebuild_turn: Arc<tokio::sync::Mutex<()>>,
+    digests: Digests,
 }
 
 /// The state, together with the position in the log that it reflects.
@@ -76,6 +79,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             snapshot_turn: Arc::default(),
             snapshot_bytes: Mutex::new(None),
             rebuild_turn: Arc::default(),
+            digests: Digests::default(),
         }))
     }
 
@@ -171,6 +175,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     where
         F: FnOnce(&mut dyn FnMut(&Contents) -> io::Result<()>) -> io::Result<()> + Send + 'static,
     {
+        self.0.digests.cancel().await;
         let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
         let (this, path) = (self.clone(), self.0.snapshots.path());
@@ -207,6 +212,29 @@ where
     S: State<Command = C::D, Response = C::R>,
     C::R: Default,
 {
+    /// Returns the position in `batch` and the index of the entry at which a digest is due.
+    fn due_digest(&self, batch: &[io::Result<EntryResponder<C>>]) -> Option<(usize, u64)> {
+        let after = self.0.digests.due_after()?;
+        batch.iter().enumerate().find_map(|(position, entry)| {
+            let (entry, _) = entry.as_ref().ok()?;
+            let (is_blank, index) = (
+                matches!(entry.payload, EntryPayload::Blank),
+                entry.log_id.index,
+            );
+            (is_blank && index > after).then_some((position, index))
+        })
+    }
+
+    async fn lock_and_apply(&self, batch: Vec<io::Result<EntryResponder<C>>>) -> io::Result<()> {
+        let mut applied = Arc::clone(&self.0.applied).write_owned().await;
+        if !self.0.may_block {
+            return self.apply_batch(&mut applied, batch);
+        }
+        let this = self.clone();
+        let apply = move || this.apply_batch(&mut applied, batch);
+        self.0.snapshots.runner().run(apply).await
+    }
+
     fn apply_batch(
         &self,
         applied: &mut Applied<C, S>,
@@ -262,14 +290,14 @@ where
         I: Stream<Item = io::Result<EntryResponder<C>>> + Unpin + OptionalSend,
     {
         let mut batches = entries.ready_chunks(APPLY_ENTRIES_MAX);
-        while let Some(batch) = batches.next().await {
-            let mut applied = Arc::clone(&self.0.applied).write_owned().await;
-            if self.0.may_block {
-                let this = self.clone();
-                let apply = move || this.apply_batch(&mut applied, batch);
-                self.0.snapshots.runner().run(apply).await?;
-            } else {
-                self.apply_batch(&mut applied, batch)?;
+        while let Some(mut batch) = batches.next().await {
+            if let Some((position, index)) = self.due_digest(&batch) {
+                let rest = batch.split_off(position + 1);
+                self.lock_and_apply(mem::replace(&mut batch, rest)).await?;
+                self.start_digest(index).await;
+            }
+            if !batch.is_empty() {
+                self.lock_and_apply(batch).await?;
             }
         }
         Ok(())
@@ -298,7 +326,10 @@ where
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, SnapshotData>>> {
         let error = match self.current().await {
             Ok(Some((meta, contents))) => {
-                let snapshot = SnapshotData::stored(contents, self.on_unreadable());
+                let snapshot = match self.0.digests.is_suspect() {
+                    false => SnapshotData::stored(contents, self.on_unreadable()),
+                    true => SnapshotData::withheld(),
+                };
                 return Ok(Some(Snapshot { meta, snapshot }));
             }
             Ok(None) if lock(&self.0.snapshot_bytes).is_none() => return Ok(None),

@@ -2,6 +2,8 @@
 
 use std::io::{self, Read, Write};
 
+use super::Digest;
+
 /// A function that writes a state as it was when [`State::checkpoint`] was called. It runs on a
 /// thread that may block, while the group continues to apply commands.
 pub type Checkpoint = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
@@ -41,6 +43,16 @@ pub trait State: Send + Sync + 'static {
     ///
     /// An error or a panic stops the group on this node.
     fn restore(&mut self, input: &mut dyn Read) -> io::Result<()>;
+
+    /// Returns a digest with which this state is compared with the other replicas. This method may
+    /// block, and commands wait until it returns. Defaults to `None`, so that nothing is compared.
+    ///
+    /// # Errors
+    ///
+    /// After an error or a panic, this replica is left out of the comparison.
+    fn digest(&self) -> io::Result<Option<Digest>> {
+        Ok(None)
+    }
 
     /// Returns whether [`State::apply`] may block, for example on a disk. If so, it runs on tokio's
     /// blocking thread pool. Defaults to `false`.

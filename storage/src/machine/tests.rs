@@ -49,6 +49,10 @@ impl State for Text {
         self.0 = io::read_to_string(input)?;
         Ok(())
     }
+
+    fn digest(&self) -> io::Result<Option<Digest>> {
+        Ok(Some(Digest::of_stream(self.checkpoint()?)))
+    }
 }
 
 struct Group {
@@ -318,4 +322,49 @@ impl StoreBuilder<Types, GroupLog<Types>, Machine<Types, Text>, TempDir> for Bui
 #[tokio::test]
 async fn passes_the_openraft_suite() {
     Suite::test_all(Builder).await.unwrap();
+}
+
+/// Requests a digest after entry 1, applies `entries` in one batch, and returns the digest. An
+/// empty string stands for a blank entry.
+async fn digest_of(entries: &[&str]) -> (u64, Result<u64, String>) {
+    let directory = TempDir::new().unwrap();
+    let mut machine = Group::open(&open(directory.path())).await.unwrap().machine;
+    let entries = (0..).zip(entries).map(|(index, &command)| {
+        let id = log_id::<Types>(1, 1, index);
+        let entry = match command {
+            "" => RaftEntry::new_blank(id),
+            _ => RaftEntry::new_normal(id, command.to_owned()),
+        };
+        Ok((entry, None))
+    });
+    let entries: Vec<_> = entries.collect();
+    assert!(machine.digests().request(1));
+    machine.apply(stream::iter(entries)).await.unwrap();
+    let TakenDigest { index, value, .. } = machine.digests().taken().await.unwrap();
+    (
+        index,
+        value.map(Option::unwrap).map_err(|it| it.to_string()),
+    )
+}
+
+#[tokio::test]
+async fn digest_is_taken_at_the_first_blank_entry_after_the_requested_index() {
+    let (index, digest) = digest_of(&["a", "", "b", "", "c", ""]).await;
+    assert_eq!(digest_of(&["ab", "", ""]).await, (2, digest.clone()));
+    assert_eq!(index, 3);
+    assert_ne!(digest_of(&["b", "a", ""]).await.1, digest);
+    let error = digest_of(&["a", "!", "", "b"]).await.1.unwrap_err();
+    assert!(error.contains("a bad state"), "{error}");
+}
+
+#[tokio::test]
+async fn snapshot_of_a_suspect_state_cannot_be_read() {
+    let directory = stored().await;
+    let mut machine = Group::open(&open(directory.path())).await.unwrap().machine;
+    for is_suspect in [true, false] {
+        machine.digests().set_suspect(is_suspect);
+        let current = machine.get_current_snapshot().await.unwrap().unwrap();
+        let opened = machine.snapshots().open(current.snapshot).await;
+        assert_eq!(opened.is_err(), is_suspect);
+    }
 }

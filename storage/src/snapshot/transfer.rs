@@ -22,7 +22,7 @@ pub struct SnapshotData(Option<Source>);
 enum Source {
     Stored(Contents, OnUnreadable),
     Received(Draft),
-    /// A snapshot whose file could not be opened.
+    /// A snapshot whose file could not be opened, or must not be used.
     Unreadable(io::Error),
 }
 
@@ -58,6 +58,12 @@ impl SnapshotData {
     /// Reports that a snapshot's file cannot be opened, and returns data that fails to be read.
     pub(crate) fn unreadable(error: &io::Error, on_unreadable: &OnUnreadable) -> Self {
         Self(Some(Source::Unreadable(on_unreadable.report(error))))
+    }
+
+    /// Returns data that fails to be read, because its state differs from the other replicas.
+    pub(crate) fn withheld() -> Self {
+        let error = io::Error::other("this replica differs from the others, and must be rebuilt");
+        Self(Some(Source::Unreadable(error)))
     }
 
     /// Returns the data as a new snapshot of `group`, ready to be committed.

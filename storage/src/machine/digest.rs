@@ -1,0 +1,212 @@
+//! Takes digests of a [`Machine`]'s state, so that replicas can be compared.
+//!
+//! All replicas must take their digests at the same log index. Each one is therefore asked in
+//! advance, and takes its digest at the next blank entry, which the leader then writes. Nothing in
+//! the log marks that entry, so a replica that replays it later has no extra work.
+
+use std::fmt;
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft::RaftTypeConfig;
+use openraft::type_config::TypeConfigExt as _;
+use quicraft_transport::openraft_010::portable_digest;
+use serde::Serialize;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{Machine, State};
+
+/// A digest of a state, or the work that is left to compute it.
+pub struct Digest(Box<dyn FnOnce() -> io::Result<u64> + Send>);
+
+impl fmt::Debug for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Digest").finish_non_exhaustive()
+    }
+}
+
+impl Digest {
+    /// Computes the digest of everything that `value` serializes. The order of a `HashMap` or a
+    /// `HashSet` does not count, but the order of a `Vec` does.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `value` cannot be serialized.
+    pub fn of(value: &(impl Serialize + ?Sized)) -> io::Result<Self> {
+        let digest = portable_digest(value).map_err(io::Error::other)?;
+        Ok(Self(Box::new(move || Ok(digest))))
+    }
+
+    /// Returns the digest of the bytes that `write` writes. Equal states must write the same bytes.
+    ///
+    /// `write` runs later, on a thread that may block, while the group applies further commands. It
+    /// must therefore own a view of the state that those commands do not change.
+    pub fn of_stream(
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> Self {
+        Self(Box::new(|| {
+            let mut output = BufWriter::new(Checksum::default());
+            write(&mut output)?;
+            let Checksum { crc, length } = output.into_inner().map_err(io::Error::from)?;
+            Ok(length << 32 | u64::from(crc.finalize()))
+        }))
+    }
+}
+
+#[derive(Default)]
+struct Checksum {
+    crc: crc32fast::Hasher,
+    length: u64,
+}
+
+impl Write for Checksum {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.crc.update(bytes);
+        self.length += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The result of a [request](Digests::request) for a digest.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TakenDigest {
+    /// The index of the last entry that the state had applied.
+    pub index: u64,
+    /// The result of [`State::digest`].
+    pub value: Result<Option<u64>, Arc<io::Error>>,
+    /// The time that it took to compute the digest.
+    pub took: Duration,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// The digest is due at the first blank entry after this index.
+    Requested(u64),
+    Running,
+    Done(TakenDigest),
+}
+
+/// Requests digests from one state machine, from [`Machine::digests`]. May be cloned to obtain
+/// another handle to the same state machine.
+#[derive(Clone, Debug, Default)]
+pub struct Digests(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    stage: watch::Sender<Stage>,
+    is_suspect: AtomicBool,
+}
+
+impl Digests {
+    /// Requests a digest at the first blank entry after the index `after`, instead of any earlier
+    /// request. Returns `false` if an earlier digest is still being computed.
+    pub fn request(&self, after: u64) -> bool {
+        self.advance(
+            |stage| !matches!(stage, Stage::Running),
+            Stage::Requested(after),
+        )
+    }
+
+    /// Waits until the state machine has reached the entry of the latest request, or has skipped
+    /// that entry by loading a snapshot.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn reached(&self) {
+        self.wait_while(|it| matches!(it, Stage::Requested(_)))
+            .await;
+    }
+
+    /// Waits for the digest that is being computed, if any, and returns it. Returns `None` if the
+    /// latest request has not led to a digest.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn taken(&self) -> Option<TakenDigest> {
+        self.wait_while(|it| matches!(it, Stage::Running)).await;
+        match &*self.0.stage.borrow() {
+            Stage::Done(taken) => Some(taken.clone()),
+            Stage::Idle | Stage::Requested(_) | Stage::Running => None,
+        }
+    }
+
+    /// Sets whether the state is known to differ from those of the other replicas. The snapshots of
+    /// such a state cannot be read, so that the difference does not spread.
+    pub fn set_suspect(&self, is_suspect: bool) {
+        self.0.is_suspect.store(is_suspect, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        self.0.is_suspect.load(Ordering::Relaxed)
+    }
+
+    /// Returns the index after which a digest is due, if one has been requested.
+    pub(super) fn due_after(&self) -> Option<u64> {
+        match *self.0.stage.borrow() {
+            Stage::Requested(after) => Some(after),
+            Stage::Idle | Stage::Running | Stage::Done(_) => None,
+        }
+    }
+
+    /// Drops the pending request, and waits until no digest uses the state any longer.
+    pub(super) async fn cancel(&self) {
+        self.advance(|stage| matches!(stage, Stage::Requested(_)), Stage::Idle);
+        self.wait_while(|it| matches!(it, Stage::Running)).await;
+    }
+
+    /// Enters the stage `next` if `may_leave` accepts the current one, and returns whether it does.
+    fn advance(&self, may_leave: impl FnOnce(&Stage) -> bool, next: Stage) -> bool {
+        self.0.stage.send_if_modified(|stage| {
+            let is_leaving = may_leave(stage);
+            if is_leaving {
+                *stage = next;
+            }
+            is_leaving
+        })
+    }
+
+    async fn wait_while(&self, holds: impl Fn(&Stage) -> bool) {
+        // The sender belongs to `self`, so the channel cannot close.
+        drop(self.0.stage.subscribe().wait_for(|it| !holds(it)).await);
+    }
+}
+
+impl<C: RaftTypeConfig, S: State> Machine<C, S> {
+    /// Returns the handle through which replicas are compared.
+    pub fn digests(&self) -> Digests {
+        self.0.digests.clone()
+    }
+
+    /// Starts to compute the digest of the state, which has just applied the blank entry `index`.
+    pub(super) async fn start_digest(&self, index: u64) {
+        let applied = Arc::clone(&self.0.applied).read_owned().await;
+        let (digests, runner) = (self.digests(), self.0.snapshots.runner().clone());
+        let is_due = |stage: &Stage| matches!(*stage, Stage::Requested(after) if after < index);
+        if !digests.advance(is_due, Stage::Running) {
+            return;
+        }
+        drop(C::spawn(async move {
+            let began = Instant::now();
+            let compute = move || {
+                let digest = applied.state.digest()?;
+                drop(applied);
+                digest.map(|Digest(finish)| finish()).transpose()
+            };
+            let value = runner.run(compute).await.map_err(Arc::new);
+            let took = began.elapsed();
+            digests.advance(|_| true, Stage::Done(TakenDigest { index, value, took }));
+        }));
+    }
+}
