@@ -115,7 +115,7 @@ async fn remove(
     group: &AppGroup,
     key: String,
 ) -> Result<Answer, Box<dyn Error>> {
-    if manager.lowest_release() < Some(2) {
+    if manager.active_release() < 2 {
         return Err("a node cannot read this yet: the upgrade is not complete".into());
     }
     let command = Command::Remove { key };
@@ -174,11 +174,8 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
         return Err("the new node missed a write".into());
     }
 
-    // All nodes here run release 2, which each reports when its first link comes up.
-    let mut events = first.manager.events();
-    while first.manager.lowest_release() < Some(2) {
-        events.recv().await?;
-    }
+    // All nodes here run release 2, so the cluster can switch to it.
+    first.manager.activate_release(options.deadline).await?;
     remove(&first.manager, &here, "stop".to_owned()).await?;
     if get(&group, "stop").await?.is_some() {
         return Err("the removed key still exists".into());

@@ -53,6 +53,14 @@ groups:
           summary: "A group on {{ $labels.instance }} cannot build a snapshot, so its log keeps growing."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
+      - alert: QuicraftReplicasDiffer
+        expr: max without (instance) (quicraft_replica_differs) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The replica of {{ $labels.group }} on node {{ $labels.replica }} differs from other replicas."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
       # The window bridges the restarts that a failed liveness probe causes.
       - alert: QuicraftDiskStalled
         expr: max_over_time(quicraft_health_reason{reason="disk_stalled"}[2m]) == 1

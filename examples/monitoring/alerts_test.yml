@@ -387,3 +387,21 @@ tests:
             exp_annotations:
               summary: "a has been unable to serve requests for 10 minutes."
               runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_replica_differs{instance="a",group="bank/0",replica="3"}'
+        values: 1 1 1 0x5
+      - series: 'quicraft_replica_differs{instance="b",group="bank/0",replica="3"}'
+        values: 1 1 1 0x5
+    alert_rule_test:
+      - alertname: QuicraftReplicasDiffer
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { group: bank/0, replica: "3", severity: critical }
+            exp_annotations:
+              summary: "The replica of bank/0 on node 3 differs from other replicas."
+              runbook_url: *runbook
+      - alertname: QuicraftReplicasDiffer
+        eval_time: 5m
+        exp_alerts: []

@@ -145,6 +145,15 @@ pub struct RaftManagerConfig {
     /// Like [`catch_up_entries_max`](Self::catch_up_entries_max), but in bytes, for groups that
     /// report their log sizes. Defaults to 1 GiB.
     pub catch_up_bytes_max: u64,
+    /// Whether the cluster switches to a new [release](crate::RaftManager::active_release) by itself
+    /// once every node runs it. Defaults to `false`. Use the same setting on all nodes.
+    pub activates_releases: bool,
+    /// The shortest pause between two [comparisons](crate::RaftManager::compare_replicas) that this
+    /// node starts in the background, or `None` to start none. Defaults to `None`.
+    ///
+    /// Each comparison covers one group that has changed. The pause is shorter just after the node
+    /// has started, and longer if digests would otherwise take more than 1 % of the time.
+    pub compare_interval: Option<Duration>,
 }
 
 impl Default for RaftManagerConfig {
@@ -174,6 +183,8 @@ impl Default for RaftManagerConfig {
             disk_reserve_bytes: None,
             log_bytes_max: 64 << 20,
             catch_up_bytes_max: 1 << 30,
+            activates_releases: false,
+            compare_interval: None,
         }
     }
 }
@@ -263,7 +274,8 @@ impl RaftManagerConfig {
             ("health_grace", self.health_grace),
             ("disk_deadline", self.disk_deadline),
         ];
-        for (setting, time) in times {
+        let interval = self.compare_interval.map(|it| ("compare_interval", it));
+        for (setting, time) in times.into_iter().chain(interval) {
             // These may be zero. `retry_max` is checked against `retry_min` below.
             let may_be_zero = ["retry_max", "founding_patience", "drain_timeout"];
             if time.is_zero() && !may_be_zero.contains(&setting) {
@@ -322,6 +334,8 @@ mod tests {
         assert_eq!(config.disk_reserve_bytes, None);
         assert_eq!(config.log_bytes_max, 64 << 20);
         assert_eq!(config.catch_up_bytes_max, 1 << 30);
+        assert!(!config.activates_releases);
+        assert_eq!(config.compare_interval, None);
     }
 
     #[test]

@@ -92,6 +92,18 @@ pub enum RequestError {
         /// The group's name.
         group: GroupName,
     },
+    /// This node's replica [differs from the majority](crate::Comparison::outvoted). The request had
+    /// no effect, and another node can serve it.
+    #[error(
+        "group {group}: the replica on node {node} differs from the majority; use another node, and \
+         call rebuild_replica (see docs/replicas.md)"
+    )]
+    Outvoted {
+        /// The group's name.
+        group: GroupName,
+        /// This node's ID.
+        node: u64,
+    },
     /// **The command may or may not have been applied.** It was sent to a leader, but no response
     /// arrived.
     ///
@@ -132,6 +144,7 @@ impl RequestError {
             Self::TooLarge { .. }
             | Self::Unsendable { .. }
             | Self::Stopped { .. }
+            | Self::Outvoted { .. }
             | Self::Unknown { .. }
             | Self::Failed { .. } => false,
         }
@@ -145,7 +158,8 @@ impl RequestError {
             | Self::Overloaded { .. }
             | Self::TooLarge { .. }
             | Self::Unsendable { .. }
-            | Self::Stopped { .. } => false,
+            | Self::Stopped { .. }
+            | Self::Outvoted { .. } => false,
         }
     }
 }
@@ -361,6 +375,10 @@ impl From<RequestError> for OperationError {
             },
             RequestError::Overloaded { group, limit } => Self::Overloaded { group, limit },
             RequestError::Stopped { group } => Self::Stopped { group },
+            RequestError::Outvoted { ref group, .. } => Self::Failed {
+                group: group.clone(),
+                reason: error.to_string(),
+            },
             RequestError::Unsendable { group, reason } => Self::Unsendable { group, reason },
             RequestError::TooLarge { group, size, limit } => Self::Unsendable {
                 group,

@@ -21,6 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::cluster::GroupActed;
+use crate::compare::Step;
 use crate::control::wire::{Act, CONTROL, Close, Identity, Links, Neighbours, Seated};
 use crate::forward::Answer;
 use crate::forward::{Changed, GroupProgress, Transferred};
@@ -30,9 +31,10 @@ use crate::raft_config::{TimingWarning, UnsafeTiming};
 use crate::watch::{FollowerReport, GroupReport, HostFacts, LinkReport, NodeReport};
 use crate::zones::{GroupZones, SpreadRole, ZoneCommand, ZonePolicy, Zones};
 use crate::{
-    CommandId, FormationStage, GroupAction, GroupGoal, GroupName, GroupRefusal, GroupRole,
-    GroupSelection, GroupStatus, GroupStep, LinkStanding, Liveness, MetaCommand, MetaRefusal,
-    MetaReply, MetaState, NewGroup, NodeRecord, NodeStanding, SessionLimits, SessionTable,
+    CommandId, Comparison, FormationStage, GroupAction, GroupGoal, GroupName, GroupRefusal,
+    GroupRole, GroupSelection, GroupStatus, GroupStep, LinkStanding, Liveness, MetaCommand,
+    MetaRefusal, MetaReply, MetaState, NewGroup, NodeRecord, NodeStanding, ReleaseCommand,
+    ReleaseState, ReplicaDigest, SessionLimits, SessionTable,
 };
 
 fn encoded<T: Serialize>(value: &T) -> Vec<u8> {
@@ -234,6 +236,44 @@ fn rows_of_groups() -> Vec<Row> {
     ]
 }
 
+fn rows_of_comparisons() -> Vec<Row> {
+    let (release, value) = (2, 9);
+    let digest = ReplicaDigest { release, value };
+    let comparison = Comparison {
+        group: name("a/1"),
+        index: 7,
+        voters: BTreeSet::from([1, 2]),
+        digests: BTreeMap::from([(1, digest)]),
+        skipped: BTreeMap::from([(2, "b".to_owned())]),
+    };
+    all_variants(&[
+        (Step::Prepare { after: 6 }, "00 06"),
+        (Step::Collect, "01"),
+        (
+            Step::Conclude(comparison.clone()),
+            "02 03 612f31 07 02 01 02 01 01 02 09 01 02 01 62",
+        ),
+    ]);
+    let collected: Result<_, String> = Ok(Some((7_u64, digest)));
+    vec![
+        (
+            "COMPARE",
+            0x107,
+            (encoded(&()), ""),
+            (
+                done(comparison),
+                "00 03 612f31 07 02 01 02 01 01 02 09 01 02 01 62",
+            ),
+        ),
+        (
+            "DIGEST",
+            0x108,
+            (encoded(&Step::Collect), "01"),
+            (encoded(&collected), "00 01 07 02 09"),
+        ),
+    ]
+}
+
 fn rows_of_nodes() -> Vec<Row> {
     let identity = Identity::Cluster {
         uid: 7,
@@ -346,10 +386,11 @@ fn check(rows: &[Row], source: &'static str) {
     assert_eq!(known, shown, "a method has no golden bytes");
 }
 
-/// Protocol rules M1, M2: every request to a group, and its response, has a fixed encoding.
+/// Protocol rules M1, M2, M8: every request to a group, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_group_has_golden_bytes() {
-    check(&rows_of_groups(), include_str!("forward/wire.rs"));
+    let rows = [rows_of_groups(), rows_of_comparisons()].concat();
+    check(&rows, include_str!("forward/wire.rs"));
     let dry_run = GroupGoal::new(node(), None).dry();
     has_bytes(&dry_run, "04 01 03 613a31 00 00 00 01");
     let answers = [
@@ -508,6 +549,12 @@ fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
             "0c 00 04 00",
         ),
         (MetaCommand::Reset(Box::default()), "0d 00 00 00 00 00"),
+        (MetaCommand::Release(ReleaseCommand::Hold), "0e 00"),
+        (MetaCommand::Release(ReleaseCommand::Offer(2)), "0e 01 02"),
+        (
+            MetaCommand::Release(ReleaseCommand::Activate(2)),
+            "0e 02 02",
+        ),
     ]
 }
 
@@ -691,6 +738,7 @@ fn states_have_golden_bytes() {
         meta: Some(name("meta")),
         retired: BTreeSet::from([8]),
         zones: None,
+        release: None,
     };
     let released = "07 01 04 04 01 03 613a31 00 00 01 01 \
                     01 03 612f31 09 02 01 02 01 04 02 01 01 04 6d657461";
@@ -708,13 +756,29 @@ fn states_have_golden_bytes() {
         policy: ZonePolicy::default(),
         vacating: BTreeSet::from([2]),
     });
-    has_bytes(
-        &(MetaState { zones, ..state }, 9_u8),
-        &format!(
-            "{released} 03 08 fdffffffffffffffff fdffffffffffffffff \
-             01 01 04 01 7a 01 03 612f31 01 01 7a 01 03 01 04 00 01 01 02 09"
-        ),
+    let (active, is_held) = (2, true);
+    let release = Some(ReleaseState { active, is_held });
+    let (has_zones, has_release) = (
+        "fdffffffffffffffff".repeat(2),
+        "fdfeffffffffffffff".repeat(2),
     );
+    let stored = "01 01 04 01 7a 01 03 612f31 01 01 7a 01 03 01 04 00 01 01 02";
+    for (zones, release, golden) in [
+        (zones.clone(), None, format!("03 08 {has_zones} {stored}")),
+        (None, release, format!("03 08 {has_release} 01 02 01")),
+        (
+            zones,
+            release,
+            format!("05 08 {has_zones} {has_release} {stored} 01 02 01"),
+        ),
+    ] {
+        let state = MetaState {
+            zones,
+            release,
+            ..state.clone()
+        };
+        has_bytes(&(state, 9_u8), &format!("{released} {golden} 09"));
+    }
     let mut sessions = SessionTable::new(SessionLimits::default());
     let id = CommandId {
         client: 5,
@@ -861,7 +925,7 @@ fn report_enums_have_golden_bytes() {
 #[test]
 fn the_variants_of_an_enum_are_counted() {
     assert_eq!(variants::<GroupRole>(), 2);
-    assert_eq!(variants::<MetaCommand>(), 14);
+    assert_eq!(variants::<MetaCommand>(), 15);
     let source = "    pub(crate) const A: u16 = 0x10;\n    pub(crate) const B: u16 = 7;\n";
     assert_eq!(methods(source).collect::<Vec<_>>(), [("A", 16), ("B", 7)]);
 }

@@ -113,6 +113,7 @@
 pub mod backup;
 mod batch;
 mod cluster;
+mod compare;
 mod config;
 mod control;
 mod error;
@@ -146,6 +147,7 @@ pub use cluster::{
     ClusterSpec, FactoryError, FormationReport, FormationState, GroupActed, GroupChange,
     GroupFactory, NodeActed, group_factory,
 };
+pub use compare::{Comparison, ReplicaDigest};
 pub use config::{InvalidConfig, RaftManagerConfig};
 pub use error::{NodeAt, OperationError, RequestError, StartGroupError};
 pub use forward::{
@@ -162,7 +164,7 @@ pub use many::GroupResult;
 pub use meta::{
     ClusterNode, DATA_BYTES_MAX, GroupRecord, GroupRole, GroupSelection, InvalidNode,
     META_VOTERS_MAX, Meta, MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry,
-    NodeRecord, NodeStanding,
+    NodeRecord, NodeStanding, ReleaseCommand, ReleaseState,
 };
 #[cfg(feature = "log-store")]
 pub use quicraft_storage::{self as storage, log_store};

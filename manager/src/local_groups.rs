@@ -3,9 +3,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use quicraft_transport::{Registration, TransportHandle};
+use quicraft_transport::{GroupId, Registration, TransportHandle};
 
-use crate::forward::{Concerns, GroupClient};
+use crate::compare::Findings;
+use crate::forward::{Concerns, GroupClient, Origin};
 use crate::group_table::GroupTable;
 use crate::lock::lock;
 use crate::timing::{PROBES, Probes, Timing};
@@ -19,6 +20,7 @@ pub(crate) struct LocalGroups {
     pub(crate) table: GroupTable,
     pub(crate) watcher: Watcher,
     pub(crate) concerns: Concerns,
+    pub(crate) findings: Arc<Findings>,
     /// The probes of adaptive timing, which peers can reach until the manager shuts down.
     probes: Mutex<Option<(Arc<Probes>, Registration)>>,
 }
@@ -37,6 +39,7 @@ impl LocalGroups {
         Ok(Self {
             probes: Mutex::new(probes.transpose()?),
             watcher: Watcher::new(&transport),
+            findings: Arc::new(Findings::load(transport.clone())),
             transport,
             config: Arc::new(config),
             table: GroupTable::default(),
@@ -47,6 +50,12 @@ impl LocalGroups {
     /// Returns this node's ID.
     pub(crate) fn me(&self) -> u64 {
         self.transport.node_id().get()
+    }
+
+    /// Creates the state for this node's requests to a group.
+    pub(crate) fn origin(&self, name: GroupName, id: GroupId) -> Origin {
+        let (handle, config) = (self.transport.clone(), Arc::clone(&self.config));
+        Origin::new(name, id, handle, config, self.concerns.clone())
     }
 
     /// Returns the probes, if timing is adaptive.

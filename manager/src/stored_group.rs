@@ -43,8 +43,10 @@ where
         state: S,
     ) -> Result<Self, StorageError> {
         let (log, machine) = storage.group(id, state).await?;
-        let (sizes, snapshots) = (log.sizes(), machine.snapshots());
-        Ok(Self::new(name, id, raft, log, machine, snapshots).with_log_sizes(sizes))
+        let (sizes, snapshots, digests) = (log.sizes(), machine.snapshots(), machine.digests());
+        let mut spec = Self::new(name, id, raft, log, machine, snapshots).with_log_sizes(sizes);
+        spec.digests = Some(digests);
+        Ok(spec)
     }
 }
 
@@ -70,7 +72,10 @@ impl Meta {
     ) -> Result<(Self, StoredGroup<MetaTypes, Self>), StorageError> {
         let meta = Self::new();
         let group = StoredGroup::open(storage, GroupName::meta(), Self::GROUP, raft, meta.clone());
-        Ok((meta, group.await?))
+        let mut group = group.await?;
+        // A node cannot leave this group, so its replica could not be rebuilt.
+        group.digests = None;
+        Ok((meta, group))
     }
 }
 

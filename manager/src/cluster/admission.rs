@@ -2,13 +2,14 @@
 
 use tokio::time::Instant;
 
-use super::{Cluster, ClusterError};
+use super::{Cluster, ClusterError, releases};
 use crate::RequestError;
 use crate::control::wire::{Identity, Seated};
 use crate::meta::{MetaCommand, MetaReply};
 use crate::zones::ZONES_SINCE;
 
-/// Checks that a node that speaks the protocol version `version` can read the meta group's log.
+/// Checks that a node that speaks the protocol version `version` can read the meta group's log, and
+/// does not run an older release than the active one.
 pub(crate) fn check_version(
     cluster: &Cluster,
     node: u64,
@@ -18,7 +19,7 @@ pub(crate) fn check_version(
         let version = Some(version);
         return Err(ClusterError::UpgradeNeeded { node, version });
     }
-    Ok(())
+    releases::check_joiner(cluster, node)
 }
 
 /// Builds the response to an identity request from the node `from`.

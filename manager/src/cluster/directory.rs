@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use quicraft_transport::GroupId;
 
 use super::progress::Progress;
-use crate::forward::{GroupClient, Members, Origin};
+use crate::forward::{GroupClient, Members};
 use crate::local_groups::LocalGroups;
 use crate::{GroupName, MetaState, OperationError};
 
@@ -51,8 +51,6 @@ impl Directory {
         id: GroupId,
         members: impl Fn() -> Vec<u64> + Send + Sync + 'static,
     ) -> GroupClient {
-        let config = Arc::clone(&self.local.config);
-        let handle = self.local.transport.clone();
         let (local, named) = (Arc::downgrade(&self.local), name.clone());
         let hosted = move || {
             let (_, client) = local.upgrade()?.table.get(&named)?;
@@ -60,7 +58,7 @@ impl Directory {
             let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
             (client.id() == id && serves).then_some(client)
         };
-        let origin = Origin::new(name, id, handle, config, self.local.concerns.clone());
+        let origin = self.local.origin(name, id);
         let slot = Weak::clone(&self.slot);
         let removed = move || {
             let cluster = slot.upgrade().and_then(|slot| slot.progress());

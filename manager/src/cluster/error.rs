@@ -172,6 +172,39 @@ pub enum ClusterError {
         /// The node's protocol version, or `None` if the node has not connected to this process.
         version: Option<u16>,
     },
+    /// A node runs an older release of the application than the
+    /// [active](crate::RaftManager::active_release) one, so it can neither start nor join.
+    #[error(
+        "node {node} runs release {release}, but the cluster has switched to release {active} and \
+         cannot go back; start the node with release {active} or a later one"
+    )]
+    ReleaseTooOld {
+        /// The node's ID.
+        node: u64,
+        /// The release that the node runs.
+        release: u64,
+        /// The active release.
+        active: u64,
+    },
+    /// A node is down or has not been upgraded, so the active release cannot be changed or held, or
+    /// that node cannot join. Nothing was changed.
+    #[error("node {node} is not ready for a release switch: {reason}")]
+    NotUpgraded {
+        /// The node's ID.
+        node: u64,
+        /// The cause, and the remedy.
+        reason: String,
+    },
+    /// A replica could not be [rebuilt](crate::RaftManager::rebuild_replica).
+    #[error("cannot rebuild the replica of group {group} on node {node}: {reason}")]
+    NotRebuilt {
+        /// The node that has the replica.
+        node: u64,
+        /// The group's name.
+        group: GroupName,
+        /// The cause, and the remedy.
+        reason: String,
+    },
     /// The manager is being shut down.
     #[error("the manager is shutting down")]
     ShuttingDown,

@@ -18,6 +18,9 @@ pub(super) const FORMER_ADDRESSES: &str = "former-addresses";
 /// The zone that this node last reported to the cluster.
 pub(super) const ZONE: &str = "zone";
 
+/// The application release that the cluster has switched to.
+pub(super) const RELEASE: &str = "release";
+
 /// The ID of this node's original cluster, if it bootstrapped a second one after losing its disk.
 pub(super) const FIRST_CLUSTER: &str = "first-cluster.uid";
 

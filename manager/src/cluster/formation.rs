@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::change::ChangeOptions;
 use super::membership::Membership;
-use super::{Cluster, MetaGroup};
+use super::{Cluster, MetaGroup, releases};
 use crate::meta::{MetaState, NodeStanding};
 
 /// Bootstraps the cluster and adds its configured members.
@@ -81,6 +81,8 @@ impl Formation {
     /// Proposes the bootstrap command, and returns whether it was recorded.
     async fn record_bootstrap(&self, group: &dyn MetaGroup) -> bool {
         let (cluster, meta_name) = (&self.cluster, &self.cluster.meta_name);
+        // The first command of every group is then applied under the members' release.
+        releases::offer(cluster).await;
         let (uid, id) = (cluster.transport().cluster_uid(), group.id().get());
         let command = cluster.spec.bootstrap_command(uid, meta_name, Some(id));
         let recorded = cluster.record(command, cluster.ask_deadline()).await;

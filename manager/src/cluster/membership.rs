@@ -11,12 +11,12 @@ use super::change::{Change, ChangeOptions, ChangeReport, ChangeStep, Spreader};
 use super::error::ClusterError;
 use super::replicas::Replicas;
 use super::spec::check_group_id;
-use super::{Cluster, at_most};
-use crate::GroupName;
+use super::{Cluster, at_most, broadcast};
 use crate::meta::{
     GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NewGroup, NodeRecord,
     NodeStanding,
 };
+use crate::{GroupAction, GroupName, compare};
 
 /// Adds, moves and removes the cluster's nodes and groups.
 pub(crate) struct Membership {
@@ -77,6 +77,53 @@ impl Membership {
         change.record(ChangeStep::NotePlace, place).await?;
         change.settle(|name, _| groups.has(name)).await?;
         Ok(change.into_report())
+    }
+
+    /// Replaces the replica of `group` on `node` with a copy of the leader's state.
+    pub(crate) async fn rebuild(
+        &self,
+        group: &GroupName,
+        node: u64,
+        options: &ChangeOptions,
+    ) -> Result<(), ClusterError> {
+        let (cluster, deadline) = (&self.cluster, options.deadline);
+        let failed = |reason: &str| ClusterError::NotRebuilt {
+            node,
+            group: group.clone(),
+            reason: reason.to_owned(),
+        };
+        let only = || GroupSelection::Some([group.clone()].into());
+        let state = cluster.current_state(deadline).await?;
+        let role = state.groups.get(group).and_then(|it| it.role(node));
+        let (groups, role) = (only(), role.or(Some(GroupRole::Voter)));
+        state.check(&MetaCommand::Place {
+            node,
+            groups,
+            role: None,
+        })?;
+        // A node that is down would keep its data, and could not be added again.
+        if !cluster.responds(node, deadline).await {
+            return Err(failed("the node does not respond; start it"));
+        }
+        self.place(node, only(), None, options).await?;
+        // The node must get a snapshot, because replaying the log may be what made it differ. If
+        // this fails, the comparison below shows whether that mattered.
+        let client = cluster.directory.placed(group);
+        let client = client.map_err(|error| failed(&error.to_string()))?;
+        if let Ok(progress) = client.progress(deadline).await {
+            for action in [GroupAction::Snapshot, GroupAction::Purge { upto: 1 }] {
+                let leader = Some([progress.leader].into());
+                broadcast::act(cluster, leader, only(), action, deadline).await;
+            }
+        }
+        self.place(node, only(), role, options).await?;
+        let compared = compare::request(&client, deadline).await;
+        if compared.is_ok_and(|it| it.outvoted().contains(&node)) {
+            return Err(failed(
+                "it differs again; check that the state machine is deterministic",
+            ));
+        }
+        Ok(())
     }
 
     /// Removes a node from all groups and from the cluster.

@@ -8,7 +8,7 @@
 //! | `runtime` | Builds the other parts and starts their tasks. |
 //! | `formation`, `roster`, `own_address` | Keep the cluster's members and their addresses up to date. |
 //! | `membership`, `change` | Add, move and remove nodes and groups. |
-//! | `placement`, `removal` | React to changes in what the cluster assigns to this node. |
+//! | `placement`, `removal`, `releases` | React to changes in what the cluster assigns to this node or requires of it. |
 //! | `replicas`, `group_bootstrap`, `catch_up`, `restore` | Open, bootstrap, catch up and delete replicas. |
 //! | `join`, `admission`, `second_cluster` | Decide whether this node or a peer may enter the cluster. |
 //! | `inventory`, `zones`, `broadcast` | Record the local groups, record zones, and query all nodes. |
@@ -32,6 +32,7 @@ mod meta_group;
 mod own_address;
 mod placement;
 mod progress;
+pub(crate) mod releases;
 mod removal;
 mod replicas;
 mod restore;

@@ -43,7 +43,7 @@ pub(super) async fn watch(cluster: Arc<Cluster>, replicas: Arc<Replicas>) {
 
 /// Makes the requests to every local group fail immediately, including groups that are still
 /// opening. No peer would respond, so the requests would otherwise wait until their deadlines.
-async fn fail_requests(local: &LocalGroups, replicas: &Replicas) {
+pub(super) async fn fail_requests(local: &LocalGroups, replicas: &Replicas) {
     let mut opening = replicas.watch_opening();
     loop {
         for name in local.group_names() {

@@ -339,6 +339,7 @@ impl Replicas {
             report(error.to_string());
             cluster.pause().await;
         }
+        cluster.local.findings.forget(GroupId::new(id)).await;
         // If this fails, the next incarnation deletes the group again.
         let forgotten = self.inventory.update(|it| drop(it.stored.remove(&id)));
         drop(forgotten.await);

@@ -18,7 +18,8 @@ use super::replicas::Replicas;
 use super::restore::finish_restore;
 use super::roster::RosterSync;
 use super::zones::announce_zone;
-use super::{Cluster, ClusterError, ClusterSpec, GroupFactory, removal, second_cluster};
+use super::{Cluster, ClusterError, ClusterSpec, GroupFactory, releases, removal, second_cluster};
+use crate::compare::compare_periodically;
 use crate::control::ControlService;
 use crate::control::wire::CONTROL;
 use crate::group::{Group, InCluster};
@@ -56,6 +57,8 @@ impl ClusterRuntime {
                  that it leaves; pass Incarnation::persisted(directory) to the transport's builder"
             );
         }
+        let active = releases::stored(manager.transport())?;
+        manager.known_release().send_replace(active);
         let inventory = Inventory::open(manager.transport(), startup.blank);
         let inventory = Arc::new(inventory.map_err(ClusterError::GroupNotes)?);
         let directory = manager.directory().clone();
@@ -119,6 +122,10 @@ impl ClusterRuntime {
         cluster.spawn(placement.delete_left_groups());
         cluster.spawn(second_cluster::watch(shared()));
         cluster.spawn(finish_restore(shared(), Arc::clone(&self.inventory)));
+        let (replicas, known) = (Arc::clone(&self.replicas), self.manager.known_release());
+        cluster.spawn(releases::follow(shared(), replicas, known.clone()));
+        cluster.spawn(releases::offer_until_active(shared()));
+        cluster.spawn(compare_periodically(Arc::clone(&cluster.local)));
         let formation = Formation {
             cluster: shared(),
             membership: membership(),

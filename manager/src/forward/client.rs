@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::ask::{Nowhere, Question};
 use super::{Guide, MemberError, Origin, encoded, method};
 use crate::{
-    Changed, GroupGoal, GroupName, GroupProgress, GroupRefusal, GroupStep, OperationError,
-    RequestError, Transferred,
+    Changed, Comparison, GroupGoal, GroupName, GroupProgress, GroupRefusal, GroupStep,
+    OperationError, RequestError, Transferred,
 };
 
 /// An untyped handle for administering a group from any node, including nodes that do not host it.
@@ -128,6 +128,13 @@ impl GroupClient {
             self.request(method::TRANSFER, &to, deadline, |_| true)
                 .await?,
         )
+    }
+
+    /// Asks the leader to compare the group's replicas.
+    pub(crate) async fn compare(&self, deadline: Instant) -> Result<Comparison, OperationError> {
+        // Every group is compared eventually, which must not give each one a time series.
+        let compared = self.request(method::COMPARE, &(), deadline, |_| false);
+        Ok(compared.await?.1)
     }
 
     /// Sends a request to the leader, and returns the leader's ID and its response.

@@ -69,6 +69,8 @@ pub(crate) struct Origin {
     removed: AtomicBool,
     /// Whether the local replica stores no more entries, because its disk is almost full.
     spared: AtomicBool,
+    /// Whether the state of the local replica differs from that of the majority.
+    outvoted: AtomicBool,
     concerns: Concerns,
 }
 
@@ -87,6 +89,7 @@ impl Origin {
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),
             spared: AtomicBool::new(false),
+            outvoted: AtomicBool::new(false),
             concerns,
             name,
             id,
@@ -152,10 +155,24 @@ impl Origin {
         self.spared.load(Ordering::Relaxed)
     }
 
+    /// Sets whether the local replica refuses requests because it differs from the majority.
+    pub(crate) fn set_outvoted(&self, is_outvoted: bool) {
+        self.outvoted.store(is_outvoted, Ordering::Relaxed);
+    }
+
+    /// Returns the value of the last call to [`Origin::set_outvoted`].
+    pub(crate) fn is_outvoted(&self) -> bool {
+        self.outvoted.load(Ordering::Relaxed)
+    }
+
     /// Checks that the application may start a proposal or a read.
     pub(crate) fn accepts(&self) -> Result<(), RequestError> {
         if self.refusing.load(Ordering::Relaxed) {
             return Err(self.stopped());
+        }
+        if self.is_outvoted() {
+            let (group, node) = (self.name.clone(), self.me());
+            return Err(RequestError::Outvoted { group, node });
         }
         Ok(())
     }

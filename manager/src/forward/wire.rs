@@ -37,6 +37,10 @@ pub(crate) mod method {
     /// Asks any member for the duration of the lease that it grants to a leader. The response is in
     /// milliseconds.
     pub(crate) const LEASE: u16 = 0x106;
+    /// Asks the leader to compare the group's replicas. The response is the result.
+    pub(crate) const COMPARE: u16 = 0x107;
+    /// Asks any member to take one step of a comparison.
+    pub(crate) const DIGEST: u16 = 0x108;
 
     /// Returns the method number to use instead of `method` when application types are encoded in
     /// `form`.

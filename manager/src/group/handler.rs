@@ -22,11 +22,11 @@ use super::leader::LeaderState;
 use super::reads::Reader;
 use super::transfer::Transfer;
 use super::writes::Writer;
-use super::{LocalRaft, leases};
-use crate::ClusterNode;
+use super::{LocalRaft, errors, leases};
 use crate::forward::{
     Answer, Checked, GroupRefusal, Guide, MemberError, answer_bytes_max, encoded, fits_log, method,
 };
+use crate::{ClusterNode, Comparison};
 
 /// Decodes each request, passes it to the type that is responsible, and encodes the response.
 pub(super) struct RequestHandler<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -120,12 +120,33 @@ where
                 let () = decoded(&body)?;
                 encoded(&leases::granted_millis(&self.raft))
             }
+            method::COMPARE => {
+                let () = decoded(&body)?;
+                Answer::from(self.compare(deadline).boxed().await).encode()
+            }
+            method::DIGEST => {
+                let step = decoded(&body)?;
+                encoded(&self.raft.participant.serve(&step, deadline).boxed().await)
+            }
             other => {
                 let text = format!("method {other} is not served here");
                 return Err(Refusal::new(RefusalCode::UnknownMethod, text));
             }
         };
         response.map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
+    }
+
+    async fn compare(&self, deadline: Instant) -> Result<Comparison, MemberError> {
+        let raft = &*self.raft;
+        let progress = || LeaderState::of(raft).map(|state| state.progress());
+        let write_blank = async {
+            raft.timers.check_quorum()?;
+            let written = raft.write_blank().await;
+            written.map(drop).map_err(|it| errors::of_write(raft, it))
+        };
+        raft.participant
+            .lead(&progress, write_blank.boxed(), deadline)
+            .await
     }
 
     /// Checks that nodes on an older protocol version can decode a forwarded command. The sender

@@ -23,6 +23,7 @@ use quicraft_transport::{NodeId, Refusal, RefusalCode};
 
 use super::returning::Restrictions;
 use super::timers::Timers;
+use crate::compare::Participant;
 use crate::forward::{MemberError, Origin};
 use crate::{FollowerSample, GroupStatus};
 
@@ -39,6 +40,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) origin: Arc<Origin>,
     pub(crate) restrictions: Arc<Restrictions<C>>,
     pub(super) timers: Timers,
+    pub(super) participant: Participant,
     /// The errors of the state machines on this group's disk, if the application has named it.
     pub(super) snapshot_errors: Option<SnapshotErrors>,
 }

@@ -41,19 +41,20 @@ use openraft::errors::Fatal;
 use openraft::metrics::{Metric, WaitError};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ReadPolicy};
+use quicraft_storage::Digests;
 use quicraft_transport::openraft_010::compat::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, RaftFactory, SnapshotIo};
-use quicraft_transport::{GroupId, Registration, TransportHandle};
+use quicraft_transport::{GroupId, Registration};
 use tokio::time::{Instant, timeout_at};
 
 pub use action::{ActionOutcome, GroupAction};
 pub use operations::{GroupOperations, GroupStatus};
 
-use crate::config::RaftManagerConfig;
-use crate::forward::{Concerns, GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
+use crate::compare::Participant;
+use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::health::LogSizes;
+use crate::local_groups::LocalGroups;
 use crate::raft_config::staggered;
-use crate::timing::Probes;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
 use errors::with_timing_hint;
 use handler::RequestHandler;
@@ -84,6 +85,9 @@ pub struct GroupSpec<L, SM, S> {
     /// Reports the size of the log. If this is `None`, the log is limited only by its number of
     /// entries.
     pub log_sizes: Option<Arc<dyn LogSizes>>,
+    /// Provides the digests with which [replicas are compared](crate::RaftManager::compare_replicas).
+    /// `StoredGroup::open` sets this field. If it is `None`, the replica is left out of comparisons.
+    pub digests: Option<Digests>,
 }
 
 impl<L, SM, S> GroupSpec<L, SM, S> {
@@ -104,6 +108,7 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
             machine,
             snapshots,
             log_sizes: None,
+            digests: None,
         }
     }
 
@@ -207,21 +212,18 @@ where
     /// A node that is rejoining the group starts no elections until [it has caught
     /// up](crate::cluster::Cluster::bring_back).
     pub(crate) async fn start<L, S>(
-        handle: &TransportHandle,
-        config: Arc<RaftManagerConfig>,
+        local: &LocalGroups,
         mut spec: GroupSpec<L, SM, S>,
         ids: NodeIds<C::NodeId>,
         in_cluster: InCluster,
-        probes: Option<Arc<Probes>>,
-        concerns: Concerns,
     ) -> Result<Self, StartGroupError>
     where
         C::Node: ClusterNode,
         L: RaftLogStorage<C>,
         S: SnapshotIo<Data = SM::SnapshotData> + Clone,
     {
-        let id = spec.id;
-        let origin = Arc::new(Origin::new(spec.name, id, handle.clone(), config, concerns));
+        let (handle, id) = (&local.transport, spec.id);
+        let origin = Arc::new(local.origin(spec.name, id));
         let failed = |reason: String| StartGroupError::Raft {
             group: origin.name.clone(),
             reason,
@@ -243,7 +245,8 @@ where
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
         let mut settings = raft_settings(&spec.raft, &origin, campaigns);
         let entries_wanted = purging::keep_more(&mut settings, origin.config.catch_up_entries_max);
-        let timers = Timers::new(id, probes, &mut settings);
+        let timers = Timers::new(id, local.probes(), &mut settings);
+        let participant = Participant::new(&origin, spec.digests, &local.findings);
         let machine = MachineTracker::default();
         let log = machine.wrap(spec.log);
         let built = Raft::build(me, Arc::new(settings), factory, log, spec.machine).await;
@@ -258,6 +261,7 @@ where
             origin: Arc::clone(&origin),
             restrictions,
             timers,
+            participant,
             snapshot_errors: disk.map(|disk| disk.snapshot_errors().clone()),
         });
         machine.attach(&raft);

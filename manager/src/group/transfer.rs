@@ -47,7 +47,14 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> Transfer<'a, C, SM> {
         let until = respond_by(self.deadline).min(Instant::now() + self.raft.silence());
         let mut changes = self.raft.metrics();
         loop {
-            let refusal = match choose(&LeaderState::of(self.raft)?.view()) {
+            let mut view = LeaderState::of(self.raft)?.view();
+            let outvoted = self
+                .raft
+                .participant
+                .findings
+                .outvoted_in(self.raft.origin.id);
+            view.lag.retain(|node, _| !outvoted.contains(node));
+            let refusal = match choose(&view) {
                 Ok(chosen) => return Ok(chosen),
                 Err(refusal) => refusal,
             };

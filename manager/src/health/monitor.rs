@@ -272,7 +272,7 @@ impl Monitor {
             of_node => {
                 reasons.extend(of_node);
                 reasons.extend(state.reasons_of(&groups, &local.transport));
-                reasons.extend(failed_snapshots);
+                reasons.extend(failed_snapshots.into_iter().chain(local.findings.reason()));
             }
         }
         let low = state.low_on_space(self.me);

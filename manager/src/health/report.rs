@@ -115,6 +115,16 @@ pub enum Reason {
         /// The IDs of those nodes, sorted.
         nodes: Vec<u64>,
     },
+    /// A [comparison](crate::RaftManager::compare_replicas) has found that the replicas of some
+    /// groups differ.
+    ReplicasDiffer {
+        /// The groups whose replicas differ.
+        groups: Vec<GroupName>,
+        /// The nodes that differ in one of those groups.
+        detail: String,
+        /// Whether one of this node's replicas differs from a majority, and so refuses requests.
+        is_outvoted: bool,
+    },
 }
 
 impl Reason {
@@ -136,7 +146,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(super) const LABELS: [&str; 10] = [
+    pub(super) const LABELS: [&str; 11] = [
         "starting",
         "stopping",
         "excluded",
@@ -147,6 +157,7 @@ impl Reason {
         "low_disk_space",
         "peers_low_on_space",
         "snapshot_failed",
+        "replicas_differ",
     ];
 
     /// Returns a short, stable name for use in metrics and logs.
@@ -162,15 +173,19 @@ impl Reason {
             Self::LowDiskSpace { .. } => 7,
             Self::PeersLowOnSpace { .. } => 8,
             Self::SnapshotFailed { .. } => 9,
+            Self::ReplicasDiffer { .. } => 10,
         }]
     }
 
     /// Returns whether this reason makes [`Health::is_ready`] return `false`.
     pub const fn affects_readiness(&self) -> bool {
-        !matches!(
-            self,
-            Self::LowDiskSpace { .. } | Self::PeersLowOnSpace { .. } | Self::SnapshotFailed { .. }
-        )
+        match self {
+            Self::LowDiskSpace { .. }
+            | Self::PeersLowOnSpace { .. }
+            | Self::SnapshotFailed { .. } => false,
+            Self::ReplicasDiffer { is_outvoted, .. } => *is_outvoted,
+            _ => true,
+        }
     }
 
     /// Returns whether this reason makes [`Health::is_live`] return `false`. That is the case for a
@@ -238,6 +253,11 @@ impl fmt::Display for Reason {
             Self::PeersLowOnSpace { nodes } => write!(
                 f,
                 "nodes {nodes:?} are low on disk space, so groups that need them refuse new data"
+            ),
+            Self::ReplicasDiffer { groups, detail, .. } => write!(
+                f,
+                "the replicas of {} differ ({detail}); see docs/replicas.md",
+                named(groups)
             ),
         }
     }

@@ -1,5 +1,6 @@
 //! The background tasks that probe peers, measure free space, and move leaderships off a node whose
-//! disk has stalled or is almost full. The tasks do not keep the manager alive.
+//! disk has stalled or is almost full, or whose replica is outvoted. The tasks do not keep the
+//! manager alive.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -37,9 +38,11 @@ pub(crate) async fn monitor_health(monitor: Weak<Monitor>) {
             _ = ticks.tick() => {
                 let Some(monitor) = monitor.upgrade() else { return };
                 let is_stalled = is_stalled(&monitor.assess());
-                let spared = monitor.spare_disk();
+                let (local, mut unfit) = (monitor.local(), monitor.spare_disk());
                 if transfers.is_empty() {
-                    let groups = if is_stalled { monitor.local().running() } else { spared };
+                    let outvoted = local.findings.outvoted_here();
+                    unfit.extend(outvoted.iter().filter_map(|it| local.operations(it).ok()));
+                    let groups = if is_stalled { local.running() } else { unfit };
                     let groups = groups.into_iter();
                     transfers.extend(groups.filter_map(|group| resign(&monitor, group)));
                 }
@@ -78,6 +81,8 @@ fn resign(
     let sample = group.sample();
     let mut fit = sample.followers?;
     fit.retain(|it| sample.status.voters.contains(&it.node) && monitor.is_available(it.node));
+    let outvoted = monitor.local().findings.outvoted_in(group.id());
+    fit.retain(|it| !outvoted.contains(&it.node));
     let low = monitor.low_on_space();
     // The group ID breaks ties, which spreads the groups over the followers.
     let best = fit.iter().max_by_key(|it| {
@@ -88,7 +93,7 @@ fn resign(
         best?.node,
         Instant::now() + monitor.local().config.transfer_timeout,
     );
-    // A failed transfer is repeated for as long as the disk has the problem.
+    // A failed transfer is repeated for as long as the problem lasts.
     Some(async move { drop(group.transfer(to, deadline).await) })
 }
 

@@ -99,7 +99,7 @@ impl<'a> Leaders<'a> {
     ) -> Result<Transferred, OperationError> {
         let client = self.directory.find(group)?;
         let progress = client.progress(deadline).await?;
-        let fit = others(&progress).filter(|&node| self.could_lead(&progress, node));
+        let fit = others(&progress).filter(|&node| self.could_lead(&client, &progress, node));
         let successor = fit.min_by_key(|&node| (lag(&progress, node), node));
         let successor = successor.ok_or_else(|| self.no_successor(group, &progress))?;
         client.transfer(successor, deadline).await
@@ -186,19 +186,20 @@ impl<'a> Leaders<'a> {
             leader: progress.leader,
             ranks: voters.clone().map(rank).collect(),
             candidates: voters
-                .filter(|&node| self.could_lead(progress, node))
+                .filter(|&node| self.could_lead(group, progress, node))
                 .collect(),
         }
     }
 
     /// Returns whether `node` is able to lead the group now. That is the case if the node is
-    /// already the leader, or if it responded recently and has little lag.
-    fn could_lead(&self, progress: &GroupProgress, node: u64) -> bool {
+    /// already the leader, or if it responded recently, has little lag and is not outvoted.
+    fn could_lead(&self, group: &GroupClient, progress: &GroupProgress, node: u64) -> bool {
         let silent = progress.since_acked.get(&node).copied().flatten();
         // Check the link too, because a node that has just stopped still responded recently.
         let is_gone = progress.leader == self.local.me() && !reaches(&self.local.transport, node);
         node == progress.leader
             || (!is_gone
+                && !self.local.findings.outvoted_in(group.id()).contains(&node)
                 && lag(progress, node).is_some_and(|lag| lag <= self.local.config.promote_lag_max)
                 && silent.is_some_and(|silent| silent <= self.local.config.candidate_silence_max))
     }

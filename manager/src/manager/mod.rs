@@ -2,11 +2,13 @@
 //! other modules.
 //!
 //! This file covers the manager's lifetime and its local groups, `cluster` covers formation and
-//! membership, and `operations` covers leadership, health, status and backups.
+//! membership, `operations` covers leadership, health, status and backups, and `replicas` covers
+//! the releases and comparisons that keep replicas equal.
 
 mod cluster;
 mod operations;
 pub(crate) mod renamed;
+mod replicas;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -17,7 +19,7 @@ use openraft::RaftTypeConfig;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
 use quicraft_transport::{GroupId, TransportHandle};
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
 use crate::cluster::{
@@ -53,6 +55,8 @@ struct Shared {
     directory: Directory,
     cluster: Mutex<Option<Arc<ClusterRuntime>>>,
     monitor: Arc<Monitor>,
+    /// The highest release that this node has known to be active.
+    known_release: watch::Sender<u64>,
 }
 
 /// The result of shutting down one group.
@@ -95,6 +99,7 @@ impl RaftManager {
                 monitor: Arc::new(Monitor::new(directory.clone())),
                 directory,
                 cluster: Mutex::default(),
+                known_release: watch::Sender::new(0),
             }
         });
         // Start the watcher last: its task exits if it runs before `shared` exists.
@@ -107,6 +112,10 @@ impl RaftManager {
 
     pub(crate) fn monitor(&self) -> &Arc<Monitor> {
         &self.shared.monitor
+    }
+
+    pub(crate) fn known_release(&self) -> &watch::Sender<u64> {
+        &self.shared.known_release
     }
 
     pub(crate) fn directory(&self) -> &Directory {
@@ -140,7 +149,7 @@ impl RaftManager {
     /// The set of nodes comes from the locally applied state of the `meta` group. The result is
     /// `None` until that state includes this node's admission to the cluster. It is also `None`
     /// until every node has been connected to this process at least once. If no cluster was
-    /// started, this returns the transport's value.
+    /// started, this returns the transport's value. [`RaftManager::active_release`] is always known.
     pub fn lowest_release(&self) -> Option<u64> {
         Watched::lowest_release(&*self.shared)
     }
@@ -213,7 +222,6 @@ impl RaftManager {
     {
         let local = self.local();
         let reservation = local.table.reserve(&spec.name, spec.id)?;
-        let config = Arc::clone(&local.config);
         let cluster = self.shared.runtime();
         let (transport, id) = (&local.transport, spec.id.get());
         if cluster.is_none() && needs_cluster(transport, id) {
@@ -223,9 +231,7 @@ impl RaftManager {
             .as_ref()
             .map(|it| it.in_cluster(&spec.name, spec.id));
         let in_cluster = in_cluster.unwrap_or(InCluster::NO);
-        let (probes, concerns) = (local.probes(), local.concerns.clone());
-        let group =
-            Group::start(transport, config, spec, ids, in_cluster, probes, concerns).await?;
+        let group = Group::start(local, spec, ids, in_cluster).await?;
         let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
         let watched = Arc::downgrade(&operations);
         if let Err(stopping) = reservation.fill((operations, group.inner.client.clone())) {

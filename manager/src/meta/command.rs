@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::node_record::{NodeRecord, NodeStanding};
+use super::release::ReleaseCommand;
 use crate::GroupName;
 use crate::zones::ZoneCommand;
 
@@ -185,6 +186,11 @@ pub enum MetaCommand {
     /// Replaces the whole cluster state. Only a [restore or recovery](crate::recovery) writes this
     /// command, on a stopped node, and it is never sent to a peer.
     Reset(Box<super::MetaState>),
+    /// Switches the application's release, or holds the switch back. Nodes that use a protocol
+    /// version below 6 cannot decode this command, so propose it only through
+    /// [`RaftManager::activate_release`](crate::RaftManager::activate_release) and the related
+    /// calls, which check the versions.
+    Release(ReleaseCommand),
 }
 
 /// Formats a short summary of the command. openraft requires `Display` for the command type of a
@@ -208,6 +214,7 @@ impl fmt::Display for MetaCommand {
             Self::RemoveGroup { group, .. } => write!(f, "remove group {group}"),
             Self::Zones(_) => f.write_str("change zones"),
             Self::Reset(state) => write!(f, "reset to cluster {:032x}", state.uid),
+            Self::Release(command) => write!(f, "change the release: {command:?}"),
         }
     }
 }

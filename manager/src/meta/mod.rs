@@ -3,6 +3,7 @@
 
 mod command;
 mod node_record;
+mod release;
 mod state;
 mod stored;
 #[cfg(test)]
@@ -14,6 +15,8 @@ use tokio::sync::watch;
 
 pub use command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaReply, NewGroup};
 pub use node_record::{ClusterNode, DATA_BYTES_MAX, InvalidNode, NodeRecord, NodeStanding};
+pub(crate) use release::RELEASES_SINCE;
+pub use release::{ReleaseCommand, ReleaseState};
 pub(crate) use state::NUMBERS_END;
 pub use state::{GroupRecord, META_VOTERS_MAX, MetaState, NodeEntry};
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, NewGroup};
 use super::node_record::{NodeRecord, NodeStanding};
+use super::release::ReleaseState;
 use crate::GroupName;
 use crate::zones::Zones;
 
@@ -92,7 +93,7 @@ fn numbered<'a>(
 /// The state of the cluster, as applied by its `meta` group.
 ///
 /// Every release can deserialize the state that an earlier release serialized. Earlier releases can
-/// deserialize this state as long as the cluster has never used zones.
+/// deserialize this state as long as the cluster has used neither zones nor an active release.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MetaState {
@@ -109,6 +110,9 @@ pub struct MetaState {
     /// The zones of the nodes and the zone settings of the groups, or `None` if the cluster has
     /// never used zones.
     pub zones: Option<Zones>,
+    /// The application's active release, or `None` if the cluster has never switched to a release
+    /// or held a switch back.
+    pub release: Option<ReleaseState>,
 }
 
 impl MetaState {
@@ -148,6 +152,11 @@ impl MetaState {
             } => self.found(*uid, founder, joining, meta, groups),
             MetaCommand::Reset(state) => {
                 self.clone_from(state);
+                Ok(())
+            }
+            // A new cluster switches before it has any groups.
+            MetaCommand::Release(command) => {
+                self.release.get_or_insert_default().apply(*command);
                 Ok(())
             }
             _ if self.uid == 0 => Err(MetaRefusal::NotFounded),

@@ -2,8 +2,8 @@
 //!
 //! Applications store the state themselves, often with bincode and followed by data of their own.
 //! A reader of such a format cannot tell whether an optional last field is present. A state without
-//! zones is therefore written exactly as releases `25a1ee9` and `b5741c3` wrote it. A state with
-//! zones announces the additional field by appending [`HAS_ZONES`] to `retired`.
+//! optional fields is therefore written exactly as releases `25a1ee9` and `b5741c3` wrote it. Each
+//! optional field that is present announces itself by appending a marker to `retired`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,12 +12,23 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{GroupRecord, MetaState, NodeEntry};
+use super::{GroupRecord, MetaState, NodeEntry, ReleaseState};
 use crate::GroupName;
 use crate::zones::Zones;
 
-/// The marker at the end of `retired`. It cannot occur in a real set, because it repeats a value.
+/// The markers at the end of `retired`, in this order. They cannot occur in a real set, because each
+/// repeats a value.
 const HAS_ZONES: [u64; 2] = [u64::MAX; 2];
+const HAS_RELEASE: [u64; 2] = [u64::MAX - 1; 2];
+
+/// Splits `retired` into the group IDs, and whether `zones` and `release` follow.
+fn without_markers(retired: &[u64]) -> (&[u64], bool, bool) {
+    let before_release = retired.strip_suffix(&HAS_RELEASE);
+    let rest = before_release.unwrap_or(retired);
+    let before_zones = rest.strip_suffix(&HAS_ZONES);
+    let ids = before_zones.unwrap_or(rest);
+    (ids, before_zones.is_some(), before_release.is_some())
+}
 
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
@@ -33,6 +44,8 @@ struct Written<'a> {
     retired: Vec<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     zones: Option<&'a Zones>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    release: Option<ReleaseState>,
 }
 
 #[derive(Deserialize)]
@@ -43,11 +56,13 @@ struct Read {
     meta: Option<GroupName>,
     retired: Vec<u64>,
     zones: Option<Zones>,
+    release: Option<ReleaseState>,
 }
 
 impl Serialize for MetaState {
     fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
         let marker = self.zones.iter().flat_map(|_| HAS_ZONES);
+        let marker = marker.chain(self.release.iter().flat_map(|_| HAS_RELEASE));
         let written = Written {
             uid: Uid(self.uid),
             nodes: &self.nodes,
@@ -55,6 +70,7 @@ impl Serialize for MetaState {
             meta: &self.meta,
             retired: self.retired.iter().copied().chain(marker).collect(),
             zones: self.zones.as_ref(),
+            release: self.release,
         };
         written.serialize(into)
     }
@@ -62,16 +78,19 @@ impl Serialize for MetaState {
 
 impl<'de> Deserialize<'de> for MetaState {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        const FIELDS: &[&str] = &["uid", "nodes", "groups", "meta", "retired", "zones"];
+        const FIELDS: &[&str] = &[
+            "uid", "nodes", "groups", "meta", "retired", "zones", "release",
+        ];
         let read = from.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
-        let retired = read.retired.strip_suffix(&HAS_ZONES);
+        let (retired, ..) = without_markers(&read.retired);
         Ok(Self {
             uid: read.uid.0,
             nodes: read.nodes,
             groups: read.groups,
             meta: read.meta,
-            retired: retired.unwrap_or(&read.retired).iter().copied().collect(),
+            retired: retired.iter().copied().collect(),
             zones: read.zones,
+            release: read.release,
         })
     }
 }
@@ -97,9 +116,14 @@ impl<'de> Visitor<'de> for ReadVisitor {
             meta: next(&mut fields, "meta")?,
             retired: next(&mut fields, "retired")?,
             zones: None,
+            release: None,
         };
-        if read.retired.ends_with(&HAS_ZONES) {
+        let (_, has_zones, has_release) = without_markers(&read.retired);
+        if has_zones {
             read.zones = next(&mut fields, "zones")?;
+        }
+        if has_release {
+            read.release = next(&mut fields, "release")?;
         }
         Ok(read)
     }

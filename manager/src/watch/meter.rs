@@ -10,12 +10,13 @@ use crate::forward::method;
 use crate::{GroupName, RequestError};
 
 /// The value of the `operation` metric label for each RPC method.
-const OPERATIONS: [(u16, &str); 5] = [
+const OPERATIONS: [(u16, &str); 6] = [
     (method::PROPOSE, "propose"),
     (method::READ_POINT, "read"),
     (method::CHANGE, "change"),
     (method::PROGRESS, "progress"),
     (method::TRANSFER, "transfer"),
+    (method::COMPARE, "compare"),
 ];
 
 /// The value of the `outcome` metric label for a successful request.
@@ -28,7 +29,7 @@ const fn outcome(error: &RequestError) -> &'static str {
         RequestError::Overloaded { .. } => "overloaded",
         RequestError::TooLarge { .. } => "too_large",
         RequestError::Unsendable { .. } => "unsendable",
-        RequestError::Stopped { .. } => "stopped",
+        RequestError::Stopped { .. } | RequestError::Outvoted { .. } => "stopped",
         RequestError::Unknown { .. } => "unknown",
         RequestError::Failed { .. } => "failed",
     }

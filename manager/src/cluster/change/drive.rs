@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::step::{ChangePoint, ChangeStep};
 use super::{ChangeOptions, ChangeReport, GroupChange};
 use crate::cluster::replicas::Replicas;
-use crate::cluster::{Cluster, ClusterError, at_most};
+use crate::cluster::{Cluster, ClusterError, at_most, releases};
 use crate::control::wire::{Close, method};
 use crate::forward::GroupGoal;
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
@@ -185,10 +185,11 @@ impl<'a> Change<'a> {
         let (node, started) = (self.node, Instant::now());
         self.at(None, ChangeStep::AwaitSeat, false).await;
         let is_registered = |state: &MetaState| state.nodes.get(&node).is_some_and(|it| it.seated);
-        let registered = self
-            .cluster
-            .wait_until(self.options.deadline, is_registered)
-            .await;
+        let registered = tokio::select! {
+            biased;
+            state = self.cluster.wait_until(self.options.deadline, is_registered) => state,
+            error = releases::refusal_of(self.cluster, node) => return Err(error),
+        };
         registered.ok_or_else(|| ClusterError::NotSeated {
             node,
             waited: started.elapsed(),

@@ -271,7 +271,11 @@ impl Task {
         let rivals = present
             .keys()
             .filter(|&&node| Some(node) != leader && !timers.is_slow(node));
-        let rank = rivals.filter(|&&node| order(node) < order(me)).count();
+        // An outvoted replica could only pass on its log and step down again, so it comes last.
+        let is_outvoted = raft.origin.is_outvoted();
+        let rank = rivals
+            .filter(|&&node| is_outvoted || order(node) < order(me))
+            .count();
         let used = timers
             .signals
             .last_request()

@@ -83,6 +83,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         }
         self.raft.timers.record_request();
         self.raft.timers.check_quorum()?;
+        // The response would come from a wrong state.
+        if self.raft.origin.is_outvoted() {
+            let text = "its replica differs from the majority, so it is stepping down";
+            return Err(MemberError::NotNow(text.to_owned()));
+        }
         let queued = match self.queue.admit(command, bytes, deadline) {
             Admitted::Queued(queued) => queued,
             Admitted::Alone(command, _permit) => return self.write_alone(command, deadline).await,

@@ -1,0 +1,202 @@
+//! Switches the cluster to a new release of the application, and keeps older releases out afterwards.
+//!
+//! The switch is a command in the meta group. Each node also stores the active release in a file,
+//! because its meta state is outdated for a moment after every restart.
+
+use std::sync::Arc;
+
+use quicraft_transport::{NodeId, TransportHandle};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::Cluster;
+use super::error::ClusterError;
+use super::files::{RELEASE, keep};
+use super::progress::Phase;
+use super::removal::fail_requests;
+use super::replicas::Replicas;
+use crate::control::wire::{Identity, method};
+use crate::meta::{MetaCommand, MetaState, RELEASES_SINCE, ReleaseCommand};
+
+/// Returns the active release in `state`.
+pub(crate) fn active_in(state: &MetaState) -> u64 {
+    state.release.map_or(0, |it| it.active)
+}
+
+/// Returns the active release that this node has stored, after checking that it may still start.
+pub(crate) fn stored(transport: &TransportHandle) -> Result<u64, ClusterError> {
+    // The meta group's log repairs a file that is missing or damaged.
+    let text = transport.kept(RELEASE).ok().flatten();
+    let active = text.and_then(|it| it.trim().parse().ok()).unwrap_or(0);
+    check_not_older(transport.node_id().get(), transport.release(), active)?;
+    Ok(active)
+}
+
+const fn check_not_older(node: u64, release: u64, active: u64) -> Result<(), ClusterError> {
+    match release < active {
+        true => Err(ClusterError::ReleaseTooOld {
+            node,
+            release,
+            active,
+        }),
+        false => Ok(()),
+    }
+}
+
+/// Returns the protocol version and the release of `node`, if it is connected.
+fn connected(cluster: &Cluster, node: u64) -> Option<(u16, u64)> {
+    let peer = cluster.transport().peer(NodeId::new(node).ok()?);
+    let known = peer.version().zip(peer.status().release);
+    known.filter(|_| peer.is_linked())
+}
+
+/// Protocol rule M9: checks that `node` is new enough to join the cluster, as far as this node can tell.
+pub(super) fn check_joiner(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
+    let state = cluster.meta.state();
+    let Some((state, (version, release))) = state.release.zip(connected(cluster, node)) else {
+        return Ok(());
+    };
+    check_not_older(node, release, state.active)?;
+    check_protocol(node, version)
+}
+
+/// Waits until `node` turns out to be too old to join the cluster, and returns the reason.
+pub(super) async fn refusal_of(cluster: &Cluster, node: u64) -> ClusterError {
+    loop {
+        match check_joiner(cluster, node) {
+            Ok(()) => sleep(cluster.config().watch_interval).await,
+            Err(error) => return error,
+        }
+    }
+}
+
+fn check_protocol(node: u64, version: u16) -> Result<(), ClusterError> {
+    if version >= RELEASES_SINCE {
+        return Ok(());
+    }
+    let reason = format!(
+        "it uses protocol version {version}, but version {RELEASES_SINCE} is needed; upgrade it"
+    );
+    Err(ClusterError::NotUpgraded { node, reason })
+}
+
+/// Checks that all nodes in `state`, or all configured nodes before the bootstrap, run `release` or
+/// a later one right now. A node that is down may be in the middle of a rollback.
+async fn check_all(
+    cluster: &Cluster,
+    state: &MetaState,
+    release: u64,
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    let nodes = match state.uid {
+        0 => cluster.spec.configured(),
+        _ => state.admitted().map(|it| it.record.node).collect(),
+    };
+    let deadline = deadline.min(cluster.ask_deadline());
+    let responses = cluster.ask_all::<Identity>(nodes, method::IDENTITY, &(), deadline);
+    for (node, response) in responses.await {
+        let refuse = |reason| Err(ClusterError::NotUpgraded { node, reason });
+        match response.map(|_| connected(cluster, node)) {
+            Ok(Some((_, theirs))) if theirs < release => {
+                return refuse(format!("it runs release {theirs}; upgrade it to {release}"));
+            }
+            Ok(Some((version, _))) => check_protocol(node, version)?,
+            // The node is checked when it registers.
+            _ if state.nodes.get(&node).is_some_and(|it| !it.seated) => {}
+            Ok(None) => return refuse("it has disconnected; start it or remove it".to_owned()),
+            Err(why) => return refuse(format!("{why}; start it or remove it")),
+        }
+    }
+    Ok(())
+}
+
+/// Records an operator's `command`, and waits until this node has applied it.
+pub(crate) async fn record(
+    cluster: &Cluster,
+    command: ReleaseCommand,
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    let state = cluster.current_state(deadline).await?;
+    let release = match command {
+        ReleaseCommand::Hold => 0,
+        ReleaseCommand::Offer(release) | ReleaseCommand::Activate(release) => release,
+    };
+    if state.release.is_none_or(|it| it.active < release) {
+        check_all(cluster, &state, release, deadline).await?;
+    }
+    cluster
+        .record(MetaCommand::Release(command), deadline)
+        .await?;
+    cluster.current_state(deadline).await.map(drop)
+}
+
+/// Returns whether this node should try to switch the cluster to its own release.
+fn is_pending(cluster: &Cluster) -> bool {
+    let active = active_in(&cluster.meta.state());
+    cluster.config().activates_releases && active < cluster.transport().release()
+}
+
+/// Switches to this node's release if all nodes run it, unless the switch is held back.
+pub(super) async fn offer(cluster: &Cluster) {
+    let is_held = cluster.meta.state().release.is_some_and(|it| it.is_held);
+    if !is_pending(cluster) || is_held {
+        return;
+    }
+    let offer = ReleaseCommand::Offer(cluster.transport().release());
+    if let Err(error) = record(
+        cluster,
+        offer,
+        Instant::now() + cluster.config().step_timeout,
+    )
+    .await
+    {
+        tracing::debug!(
+            target: "quicraft::cluster",
+            node = cluster.me(), %error, "cannot switch to this node's release yet"
+        );
+    }
+}
+
+/// Keeps offering this node's release whenever the node leads the meta group, until it is active.
+pub(super) async fn offer_until_active(cluster: Arc<Cluster>) {
+    while is_pending(&cluster) {
+        sleep(cluster.config().watch_interval).await;
+        if cluster.group().and_then(|it| it.leader()) == Some(cluster.me()) {
+            offer(&cluster).await;
+        }
+    }
+}
+
+/// Publishes the active release in `known` and stores it. Excludes this node if it is too old.
+pub(super) async fn follow(
+    cluster: Arc<Cluster>,
+    replicas: Arc<Replicas>,
+    known: watch::Sender<u64>,
+) {
+    let (node, own) = (cluster.me(), cluster.transport().release());
+    let (mut changes, gauge) = (
+        cluster.meta.changes(),
+        metrics::gauge!("quicraft_active_release"),
+    );
+    let error = loop {
+        let before = *known.borrow();
+        gauge.set(before as f64);
+        let risen = changes.wait_for(|it| active_in(it) > before).await;
+        let Ok(active) = risen.map(|it| active_in(&it)) else {
+            return;
+        };
+        known.send_replace(active);
+        tracing::info!(target: "quicraft::cluster", node, "release {active} is now active");
+        if let Err(error) = keep(cluster.transport(), RELEASE, active.to_string()).await {
+            tracing::warn!(
+                target: "quicraft::cluster", node, error, "cannot store the active release"
+            );
+        }
+        if let Err(error) = check_not_older(node, own, active) {
+            break error;
+        }
+    };
+    tracing::error!(target: "quicraft::cluster", node, "{error}");
+    cluster.set_phase(Phase::Failed(error));
+    fail_requests(&cluster.local, &replicas).await;
+}

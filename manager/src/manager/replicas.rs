@@ -1,0 +1,137 @@
+//! The methods that keep replicas equal: release switches, comparisons and rebuilds.
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::RaftManager;
+use crate::cluster::{ClusterError, releases};
+use crate::many::each_group;
+use crate::{
+    ChangeOptions, Comparison, GroupName, GroupResult, GroupSelection, ReleaseCommand, compare,
+};
+
+/// The number of groups that are compared concurrently on request. Each one keeps a core busy on
+/// every node, and makes its commands wait.
+const COMPARISONS_MAX: usize = 4;
+
+impl RaftManager {
+    /// Returns the application release that the cluster has switched to, or 0 if it has never
+    /// switched. Every member runs this release or a later one, so its commands are safe to propose.
+    ///
+    /// Unlike [`lowest_release`](Self::lowest_release), the value is stored and never falls. After a
+    /// switch, a node with an older [release](quicraft_transport::TransportBuilder::release) fails
+    /// with [`ClusterError::ReleaseTooOld`] when it starts or joins.
+    ///
+    /// The cluster switches when you call [`activate_release`](Self::activate_release), or by itself
+    /// with [`activates_releases`](crate::RaftManagerConfig::activates_releases).
+    pub fn active_release(&self) -> u64 {
+        let applied = self.directory().state().map(|it| releases::active_in(&it));
+        applied.unwrap_or(0).max(*self.known_release().borrow())
+    }
+
+    /// Returns a receiver for the [active release](Self::active_release).
+    pub fn watch_active_release(&self) -> watch::Receiver<u64> {
+        self.known_release().subscribe()
+    }
+
+    /// Stops the cluster from switching to a new release by itself, until
+    /// [`activate_release`](Self::activate_release) is called. Call this before an upgrade, to keep
+    /// a rollback possible. Returns the release that stays active.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotUpgraded`] if the cluster has never switched or held a release,
+    /// and a node is down or uses a protocol version below 6. Use [`ClusterError::is_retryable`] to
+    /// decide whether to retry after any other error.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the hold may or may not be recorded. It is safe to call again.
+    pub async fn hold_release(&self, deadline: Instant) -> Result<u64, ClusterError> {
+        self.record_release(ReleaseCommand::Hold, deadline).await
+    }
+
+    /// Switches the cluster to this node's release, and ends any [hold](Self::hold_release). Returns
+    /// the active release. **The switch cannot be undone.**
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotUpgraded`] if a node is down, runs an older release, or uses a
+    /// protocol version below 6. Use [`ClusterError::is_retryable`] to decide whether to retry after
+    /// any other error.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the cluster may or may not switch. It is safe to call again.
+    pub async fn activate_release(&self, deadline: Instant) -> Result<u64, ClusterError> {
+        let command = ReleaseCommand::Activate(self.transport().release());
+        self.record_release(command, deadline).await
+    }
+
+    async fn record_release(
+        &self,
+        command: ReleaseCommand,
+        deadline: Instant,
+    ) -> Result<u64, ClusterError> {
+        releases::record(&self.runtime()?.cluster, command, deadline).await?;
+        Ok(self.active_release())
+    }
+
+    /// Compares the replicas of each of `groups` at one log index, and returns the results sorted by
+    /// name. The `meta` group is left out. A group must [provide digests](crate::GroupSpec::digests).
+    ///
+    /// A mismatch is also logged, and appears in the health report and the metrics. An
+    /// [outvoted](Comparison::outvoted) replica refuses requests until it has been
+    /// [rebuilt](Self::rebuild_replica), or until a later comparison finds it equal. It still stores
+    /// the log and votes, so the group's majority is not affected.
+    ///
+    /// # Errors
+    ///
+    /// Each group has its own result. That is an error if the group does not exist, has no leader
+    /// for [`step_timeout`](crate::RaftManagerConfig::step_timeout), or has a leader that uses a
+    /// protocol version below 6.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, comparisons that have begun may still take effect.
+    pub async fn compare_replicas(
+        &self,
+        groups: GroupSelection,
+        deadline: Instant,
+    ) -> Vec<GroupResult<Comparison>> {
+        let directory = self.directory();
+        let mut names = match groups {
+            GroupSelection::All => directory.all().iter().map(|it| it.name().clone()).collect(),
+            GroupSelection::Some(names) => names,
+        };
+        let meta = directory.state().and_then(|state| state.meta.clone());
+        names.retain(|name| Some(name) != meta.as_ref());
+        let named = names.into_iter().map(|name| (name.clone(), name));
+        each_group(named.collect(), COMPARISONS_MAX, |name| async move {
+            compare::request(&directory.find(&name)?, deadline).await
+        })
+        .await
+    }
+
+    /// Deletes the replica of `group` on `node`, and copies the leader's state to that node. The
+    /// node leaves the group in the meantime, so a majority of the other voters must be up.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotRebuilt`] if the node is down, or if its replica is outvoted again
+    /// afterwards. Otherwise returns the errors of [`RaftManager::place`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped or the call fails, the node may have left the group. Call this method
+    /// again, which adds the node as a voter.
+    pub async fn rebuild_replica(
+        &self,
+        group: &GroupName,
+        node: u64,
+        options: &ChangeOptions,
+    ) -> Result<(), ClusterError> {
+        let runtime = self.runtime()?;
+        runtime.membership.rebuild(group, node, options).await
+    }
+}
