@@ -250,7 +250,10 @@ impl From<ClusterError> for Error {
     fn from(error: ClusterError) -> Self {
         let kind = match error {
             _ if error.is_retryable() => ErrorKind::Unavailable,
-            ClusterError::Refused(_) | ClusterError::UpgradeNeeded { .. } => ErrorKind::Rejected,
+            ClusterError::Refused(_)
+            | ClusterError::UpgradeNeeded { .. }
+            | ClusterError::NotUpgraded { .. }
+            | ClusterError::NotRebuilt { .. } => ErrorKind::Rejected,
             ClusterError::NotStarted | ClusterError::ShuttingDown | ClusterError::Gone { .. } => {
                 ErrorKind::Stopped
             }

@@ -45,6 +45,8 @@
 //! - [`Shard::propose`] retries across failovers, and the command is still applied only once.
 //! - Reads are linearizable: they reflect every command that was acknowledged before they began.
 //! - Each shard is a separate Raft group. There are no transactions across shards.
+//! - A new release changes its behaviour at the same log index on every node, and replicas are
+//!   compared in the background.
 //! - Nodes authenticate each other with certificates, which are reloaded when their files change.
 //! - Timeouts adapt to the network, and idle shards use almost no CPU time.
 //!
@@ -57,7 +59,7 @@
 //! | [`NodeBuilder`] | Configure and start a node. Restore or recover a stopped one. |
 //! | [`Shards`], [`Shard`] | Map keys to shards, propose commands and read. |
 //! | [`Proposal`] | Send a command again after its outcome was unknown. |
-//! | [`Node`] | Check health, add and remove nodes, set zones and take backups. |
+//! | [`Node`] | Check health, add and remove nodes, switch releases, compare replicas and take backups. |
 //! | [`Error`], [`ErrorKind`] | Find out whether a failed command may have been applied. |
 //! | [`Node::manager`], [`Node::transport`] | Use the lower levels directly. |
 //!
@@ -65,6 +67,7 @@
 //!
 //! - `testing`: enables the `testing` module, which runs a cluster inside a test.
 
+mod context;
 mod error;
 mod node;
 mod shard;
@@ -72,10 +75,12 @@ mod state_machine;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+pub use context::Context;
 pub use error::{Error, ErrorKind};
 #[doc(hidden)]
 pub use node::Simulation;
 pub use node::{Node, NodeBuilder};
+pub use quicraft_storage::Digest;
 pub use shard::{Proposal, Shard, Shards};
 pub use state_machine::{StateMachine, StreamingStateMachine};
 pub use {

@@ -1,18 +1,25 @@
 //! The two traits through which an application defines its replicated state.
 
 use std::io::{self, Read, Write};
+use std::ops::RangeInclusive;
 use std::path::Path;
 
-use quicraft_transport::openraft_010::LargeValue;
+use quicraft_transport::openraft_010::{CodecError, LargeValue};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::{Context, Digest};
 
 /// A replicated state that fits in memory. Every shard starts from the default value.
 ///
 /// Snapshots are made with serde. The state must round-trip through serde_json, except that maps
 /// may have keys of any type. In particular, it must not contain `Some(None)` or `Some(())`,
-/// or be nested more than 136 levels deep. A snapshot that would not restore the same state is
-/// [refused](crate::Node::snapshot_errors).
+/// or be nested more than 136 levels deep. A snapshot that would not restore the serialized fields
+/// is [refused](crate::Node::snapshot_errors). A field with `#[serde(skip)]` is reset whenever a
+/// snapshot is loaded, so `apply` must not depend on it.
+///
+/// Replicas are [compared](crate::Node::compare_replicas) through serde too. The order of a `Vec`
+/// counts, so sort the entries of a `HashMap` if you serialize them as one.
 ///
 /// A shard's commands wait while its state is serialized into memory, but not while the snapshot is
 /// verified and written. If a shard holds more than about 50 MB, use more shards or implement
@@ -39,6 +46,85 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// This is called only on the node that proposes the command, so a new release may change it.
     fn frees_space(command: &Self::Command) -> bool {
         let _ = command;
+        false
+    }
+
+    /// Migrates the state when the shard switches to a new [release](crate::NodeBuilder::release).
+    /// `releases` covers the numbers after the previous active release, up to the new one. A new
+    /// shard starts at release 0.
+    ///
+    /// Every node calls this at the same log index, once all nodes run the new release. It must be
+    /// deterministic, like [`apply`](Self::apply). Until then, `apply` must behave as it did before.
+    ///
+    /// ```
+    /// use std::ops::RangeInclusive;
+    ///
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Account {
+    ///     balance: u64,
+    ///     /// Release 2 has added this field.
+    ///     #[serde(default)]
+    ///     limit: Option<u64>,
+    /// }
+    ///
+    /// impl quicraft::StateMachine for Account {
+    ///     type Command = u64;
+    ///     type Response = bool;
+    ///
+    ///     fn upgrade(&mut self, releases: RangeInclusive<u64>) {
+    ///         if releases.contains(&2) {
+    ///             self.limit = Some(1_000);
+    ///         }
+    ///     }
+    ///
+    ///     fn apply(&mut self, amount: u64) -> bool {
+    ///         let is_allowed = self.limit.is_none_or(|limit| amount <= limit);
+    ///         if is_allowed {
+    ///             self.balance += amount;
+    ///         }
+    ///         is_allowed
+    ///     }
+    /// }
+    /// ```
+    fn upgrade(&mut self, releases: RangeInclusive<u64>) {
+        let _ = releases;
+    }
+
+    /// Receives the context of a command, just before [`apply`](Self::apply) receives the command.
+    /// Copy what `apply` needs into the state. Such a field may have `#[serde(skip)]`.
+    ///
+    /// ```
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Names {
+    ///     names: Vec<String>,
+    ///     #[serde(skip)]
+    ///     release: u64,
+    /// }
+    ///
+    /// impl quicraft::StateMachine for Names {
+    ///     type Command = String;
+    ///     type Response = ();
+    ///
+    ///     fn observe(&mut self, context: &quicraft::Context) {
+    ///         self.release = context.release();
+    ///     }
+    ///
+    ///     fn apply(&mut self, name: String) {
+    ///         self.names.push(if self.release >= 2 { name.to_lowercase() } else { name });
+    ///     }
+    /// }
+    /// ```
+    fn observe(&mut self, context: &Context) {
+        let _ = context;
+    }
+
+    /// Returns whether a snapshot may be loaded although this type ignores its data in a field with
+    /// the name `field`. Defaults to `false`, so that such a snapshot stops the shard on this node.
+    /// Return `true` for a field that you have removed on purpose.
+    ///
+    /// A field that is zero, `false`, `None` or empty has no data, and is always ignored.
+    fn may_ignore(field: &str) -> bool {
+        let _ = field;
         false
     }
 }
@@ -86,6 +172,34 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
         false
     }
 
+    /// Migrates the state to a new release. See [`StateMachine::upgrade`].
+    ///
+    /// # Errors
+    ///
+    /// An error stops the shard on this node.
+    fn upgrade(&mut self, releases: RangeInclusive<u64>) -> io::Result<()> {
+        let _ = releases;
+        Ok(())
+    }
+
+    /// Receives the context of the next command. See [`StateMachine::observe`].
+    fn observe(&mut self, context: &Context) {
+        let _ = context;
+    }
+
+    /// Returns the digest with which [replicas are compared](crate::Node::compare_replicas).
+    /// Defaults to `None`, so that they are not compared. Commands wait until this method returns.
+    ///
+    /// If equal states always save the same bytes, pass a [checkpoint](Self::checkpoint) and
+    /// [`save`](Self::save) to [`Digest::of_stream`]. That may run while a snapshot is being saved.
+    ///
+    /// # Errors
+    ///
+    /// After an error, this replica is left out of the comparison.
+    fn digest(&self) -> io::Result<Option<Digest>> {
+        Ok(None)
+    }
+
     /// Captures the current state for a snapshot, or to measure the size that a snapshot would
     /// have. Commands wait until this method returns.
     ///
@@ -131,6 +245,19 @@ impl<S: StateMachine> StreamingStateMachine for S {
         <S as StateMachine>::frees_space(command)
     }
 
+    fn upgrade(&mut self, releases: RangeInclusive<u64>) -> io::Result<()> {
+        StateMachine::upgrade(self, releases);
+        Ok(())
+    }
+
+    fn observe(&mut self, context: &Context) {
+        StateMachine::observe(self, context);
+    }
+
+    fn digest(&self) -> io::Result<Option<Digest>> {
+        Digest::of(self).map(Some)
+    }
+
     fn checkpoint(&self) -> io::Result<LargeValue<S>> {
         LargeValue::encode(self).map_err(io::Error::other)
     }
@@ -142,7 +269,13 @@ impl<S: StateMachine> StreamingStateMachine for S {
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes)?;
-        *self = LargeValue::decode(&bytes).map_err(io::Error::other)?;
+        *self = LargeValue::decode_all(&bytes, S::may_ignore).map_err(|error| match error {
+            CodecError::IgnoredField { .. } => io::Error::other(format!(
+                "{error}; run a release that has this field, or allow the loss with \
+                 StateMachine::may_ignore"
+            )),
+            error => io::Error::other(error),
+        })?;
         Ok(())
     }
 }

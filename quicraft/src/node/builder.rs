@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quicraft_identity::{CredentialFiles, CredentialStore};
 use quicraft_manager::zones::Zone;
@@ -20,6 +21,9 @@ use crate::shard::{Declaration, Settings};
 /// up the others.
 const SESSIONS: SessionLimits = SessionLimits::new(256, 1 << 16);
 
+/// Three nodes compare 16 shards in three minutes, and 1,000 shards in three hours.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
+
 /// Configures a node, from [`Node::builder`](crate::Node::builder). Use the same settings at every
 /// start.
 ///
@@ -34,7 +38,6 @@ pub struct NodeBuilder {
     pub(super) shards: Vec<Declaration>,
     pub(super) bind: Option<SocketAddr>,
     pub(super) zone: Option<Zone>,
-    pub(super) release: u64,
     pub(super) discarded: Vec<GroupName>,
     pub(super) settings: Settings,
     pub(super) raft: openraft::Config,
@@ -51,6 +54,9 @@ impl NodeBuilder {
             log_stage_capacity: Some(1),
             ..raft_config::datacenter()
         };
+        let mut manager = RaftManagerConfig::adaptive();
+        manager.activates_releases = true;
+        manager.compare_interval = Some(COMPARE_INTERVAL);
         Self {
             directory: DataDirectory(directory),
             credentials: None,
@@ -58,13 +64,13 @@ impl NodeBuilder {
             shards: Vec::new(),
             bind: None,
             zone: None,
-            release: 0,
             discarded: Vec::new(),
             settings: Settings {
                 sessions: SESSIONS,
                 snapshot_after_bytes: 1 << 20,
+                release: 0,
             },
-            manager: RaftManagerConfig::adaptive(),
+            manager,
             transport: TransportConfig::default().with_timing(RaftTiming::derive(&raft)),
             raft,
         }
@@ -132,10 +138,14 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the application's release number. Defaults to 0. See
-    /// [`Node::lowest_release`](crate::Node::lowest_release).
+    /// Sets the application's release number. Defaults to 0. Raise it whenever you change a state
+    /// machine, its state or its commands.
+    ///
+    /// Once all nodes run a new release, the cluster [switches](crate::Node::active_release) to it,
+    /// and each shard calls [`upgrade`](crate::StateMachine::upgrade). Older releases cannot start
+    /// afterwards, unless you have [held the switch back](crate::Node::hold_release).
     pub const fn release(mut self, release: u64) -> Self {
-        self.release = release;
+        self.settings.release = release;
         self
     }
 
@@ -155,7 +165,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Changes the manager's settings, such as the reserve of free disk space.
+    /// Changes the manager's settings, such as the reserve of free disk space. Unlike the manager
+    /// alone, a node uses adaptive timing, switches releases by itself, and compares the replicas of
+    /// one shard every 30 s.
     pub fn configure_manager(mut self, change: impl FnOnce(&mut RaftManagerConfig)) -> Self {
         change(&mut self.manager);
         self

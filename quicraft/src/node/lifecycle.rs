@@ -8,10 +8,11 @@ use futures_util::future::{BoxFuture, Shared};
 use quicraft_manager::RaftManager;
 use quicraft_storage::StorageError;
 use quicraft_transport::Transport;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::Problem;
-use crate::shard::{Host, Local};
+use crate::shard::{Host, Local, take_final_snapshots};
 use crate::{Error, ErrorKind};
 
 /// How long the transport may take to close its links. No calls are in flight by then, so this only
@@ -80,7 +81,8 @@ impl Parts {
         let node = self.manager.transport().node_id().get();
         let stopped = Error::from(Problem::Stopped { node });
         // A fatal error may already be the reason.
-        drop(self.host.stopped.set(stopped.clone()));
+        let is_graceful = self.host.stopped.set(stopped.clone()).is_ok();
+        let replicas = self.host.families.in_memory();
         let reason = self.host.stopped.get().unwrap_or(&stopped);
         for slot in self.host.families.slots() {
             slot.set(Local::Ended(reason.clone()));
@@ -91,6 +93,11 @@ impl Parts {
             if let Err(error) = group.result {
                 tracing::warn!(target: "quicraft::node", %error, "a shard did not stop gracefully");
             }
+        }
+        if is_graceful {
+            // The remaining shards replay their logs at the next start.
+            let limit = self.manager.config().shutdown_timeout;
+            drop(timeout(limit, take_final_snapshots(replicas)).await);
         }
         let closed = self.host.storage.close().await;
         if let Some(transport) = self.transport {

@@ -5,6 +5,7 @@ mod builder;
 mod credentials;
 mod directory;
 mod lifecycle;
+mod replicas;
 mod socket;
 mod start;
 
@@ -201,10 +202,8 @@ impl Node {
     }
 
     /// Returns the lowest [release](NodeBuilder::release) that any member runs, or `None` until this
-    /// node has heard from all members.
-    ///
-    /// A node that cannot decode a command stops the shard, so propose a new kind of command only
-    /// once this has reached the release that introduced it.
+    /// node has heard from all members. This shows the progress of an upgrade. To decide whether a
+    /// new command may be proposed, use [`Node::active_release`].
     pub fn lowest_release(&self) -> Option<u64> {
         self.manager().lowest_release()
     }
@@ -322,7 +321,8 @@ impl Node {
     }
 
     /// Shuts the node down gracefully. It refuses new requests, transfers its leaderships to other
-    /// nodes, and then releases its data directory and its port.
+    /// nodes, spends up to 10 s on snapshots of the states in memory that have changed, and then
+    /// releases its data directory and its port.
     ///
     /// # Errors
     ///

@@ -46,8 +46,8 @@ impl NodeBuilder {
     /// # Errors
     ///
     /// Returns an error if the settings or the certificate are invalid, if the address is in use,
-    /// or if the data directory is locked, is damaged or belongs to another node. Problems that are
-    /// found later are reported by [`Node::failed`].
+    /// or if the data directory is locked, is damaged, or belongs to another node or a newer
+    /// release. Problems that are found later are reported by [`Node::failed`].
     ///
     /// # Cancel safety
     ///
@@ -79,6 +79,7 @@ impl NodeBuilder {
         self.raft.max_in_snapshot_log_to_keep = parts.entries_kept;
         self.raft.snapshot_policy = openraft::SnapshotPolicy::LogsSinceLast(parts.entries_kept);
         self.settings.sessions = parts.sessions;
+        self.settings.release = parts.manager.transport().release();
         async move {
             let families = Families::new(&self.shards)?;
             let cluster = self.cluster(parts.manager.transport().node_id().get(), &families)?;
@@ -150,7 +151,7 @@ impl NodeBuilder {
             let transport = connect(Transport::builder(checked.credentials))
                 .incarnation(incarnation.await?)
                 .config(self.transport.clone())
-                .release(self.release)
+                .release(self.settings.release)
                 .start()?;
             if let Some(files) = checked.files {
                 transport.follow_credentials(files, CredentialSettings::default());

@@ -4,17 +4,19 @@
 //! crate and not again in every application.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use openraft::ReadPolicy;
 use quicraft_manager::{ClientSession, RemoteGroup, RequestError, Reservation};
 use tokio::time::{Instant, timeout_at};
 
-use super::entry::{Command, Response, Types};
+use super::entry::{Command, Parts, Response, Types};
 use super::family::Family;
 use super::payload::Payload;
+use super::releases::commit_marker;
 use super::slot::{Local, Replica, Slot};
 use crate::error::Problem;
 use crate::{Error, ErrorKind, Node};
@@ -56,6 +58,11 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn slot(&self) -> &Slot {
         &self.scope.family.slots[self.number as usize]
+    }
+
+    fn active_release(&self) -> u64 {
+        let node = &self.scope.node;
+        node.host().active_release.get(node.manager())
     }
 
     /// Proposes an encoded command, and returns the encoded response. `progress` is accurate even if
@@ -116,7 +123,13 @@ impl Client {
             *progress = Progress::Unknown(reservation);
             first
         };
-        let command = Command::new(id, oldest, value);
+        let release = self.active_release();
+        let command = Command::new(Parts {
+            id,
+            oldest,
+            release,
+            value,
+        });
         let proposed = match session.send(deadline, command).await {
             Ok(proposed) => proposed,
             Err(error) => {
@@ -157,12 +170,19 @@ impl Client {
         }
     }
 
-    /// Waits until the local replica reflects every command that has been acknowledged.
+    /// Waits until the local replica reflects every command that has been acknowledged, and the
+    /// active release.
     pub(super) fn catch_up(&self, deadline: Instant) -> BoxFuture<'_, Result<Arc<Replica>, Error>> {
         async move {
             let replica = self.wait_for(deadline, || self.replica()).await?;
-            let read = replica.group.read(ReadPolicy::ReadIndex, deadline).await;
-            read.map_err(|error| self.without_effect(error))?;
+            let release = self.active_release();
+            let read = || replica.group.read(ReadPolicy::ReadIndex, deadline);
+            read().await.map_err(|error| self.without_effect(error))?;
+            if replica.release.load(Ordering::Acquire) < release {
+                let marker = commit_marker(&replica.group, release, deadline);
+                let upgraded = marker.and_then(|()| read()).boxed().await;
+                upgraded.map_err(|error| self.without_effect(error))?;
+            }
             Ok(replica)
         }
         .boxed()

@@ -15,10 +15,15 @@ use serde::{Deserialize, Serialize};
 
 use super::payload::{INLINE_BYTES, Payload};
 
-/// The version of the layout of a [`Command`].
-const VERSION: u8 = 2;
-/// The size of the longest header. A typical header has 14 bytes.
-const HEADER_BYTES_MAX: usize = 1 + 8 + 3 * 9;
+/// The version of a [`Command`] that has no optional fields. Every release can read it.
+const PLAIN: u8 = 2;
+/// The version of a [`Command`] whose header is followed by a byte of flags, and then by one integer
+/// for each flag that is set. A command with an unknown flag is refused.
+const EXTENDED: u8 = 3;
+/// The flag for the release that was active on the proposing node.
+const HAS_RELEASE: u8 = 1;
+/// The size of the longest header with its optional fields. A typical header has 14 bytes.
+const HEADER_BYTES_MAX: usize = 1 + 8 + 3 * 9 + 1 + 9;
 
 thread_local! {
     /// A reusable buffer for encoding short values.
@@ -43,41 +48,103 @@ type Header = (u8, [u8; 8], u64, u64, u64);
 #[serde(transparent)]
 pub(crate) struct Command(Payload);
 
+/// The contents of a [`Command`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Parts<'a> {
+    pub(crate) id: CommandId,
+    /// The sequence number of the session's oldest command in flight.
+    pub(crate) oldest: u64,
+    /// The shard switches to this release first, unless it has already done so. A command that
+    /// needs a release therefore never overtakes the marker.
+    pub(crate) release: u64,
+    pub(crate) value: &'a [u8],
+}
+
 impl Command {
-    /// Creates a command. `oldest` is the sequence number of the session's oldest command in flight.
-    pub(crate) fn new(id: CommandId, oldest: u64, value: &[u8]) -> Self {
+    pub(crate) fn new(parts: Parts<'_>) -> Self {
+        let Parts {
+            id,
+            oldest,
+            release,
+            value,
+        } = parts;
         let [_, _, _, _, _, _, _, _, client @ ..] = id.client.to_be_bytes();
-        let header: Header = (
-            VERSION,
-            client,
-            id.opened,
-            id.sequence,
-            id.sequence - oldest,
-        );
+        let header = |version| -> Header {
+            (
+                version,
+                client,
+                id.opened,
+                id.sequence,
+                id.sequence - oldest,
+            )
+        };
         let mut bytes = [0; HEADER_BYTES_MAX];
-        let length = bincode::encode_into_slice(header, &mut bytes, standard());
+        let length = match release {
+            0 => bincode::encode_into_slice(header(PLAIN), &mut bytes, standard()),
+            _ => bincode::encode_into_slice(
+                (header(EXTENDED), HAS_RELEASE, release),
+                &mut bytes,
+                standard(),
+            ),
+        };
         #[expect(clippy::expect_used, reason = "the buffer fits the longest header")]
         let length = length.expect("the header fits");
         Self(Payload::concat(&[&bytes[..length], value]))
     }
 
-    /// Returns the arguments of [`Command::new`], or `None` if the command has an unknown layout.
-    pub(crate) fn parts(&self) -> Option<(CommandId, u64, &[u8])> {
-        let (header, length) = bincode::decode_from_slice(&self.0, standard()).ok()?;
-        let (VERSION, client, opened, sequence, ahead): Header = header else {
-            return None;
-        };
+    /// Creates a command that only switches the shard to `release`. No session uses the sequence
+    /// number 0, so the command is skipped afterwards.
+    pub(crate) fn marker(release: u64) -> Self {
         let id = CommandId {
-            client: u64::from_be_bytes(client).into(),
-            opened,
-            sequence,
+            client: 0,
+            opened: 0,
+            sequence: 0,
         };
-        Some((id, sequence.checked_sub(ahead)?, &self.0[length..]))
+        Self::new(Parts {
+            id,
+            oldest: 0,
+            release,
+            value: &[],
+        })
+    }
+
+    /// Returns the contents, or `None` if the command has an unknown layout.
+    pub(crate) fn parts(&self) -> Option<Parts<'_>> {
+        let mut rest = &self.0[..];
+        let (version, client, opened, sequence, ahead): Header = take(&mut rest)?;
+        let flags = match version {
+            PLAIN => 0,
+            EXTENDED => take(&mut rest)?,
+            _ => return None,
+        };
+        let release = match flags {
+            0 => 0,
+            HAS_RELEASE => take(&mut rest)?,
+            _ => return None,
+        };
+        let client = u64::from_be_bytes(client).into();
+        Some(Parts {
+            id: CommandId {
+                client,
+                opened,
+                sequence,
+            },
+            oldest: sequence.checked_sub(ahead)?,
+            release,
+            value: rest,
+        })
     }
 
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
+}
+
+/// Decodes a value from the start of `bytes`, and advances past it.
+fn take<T: bincode::Decode<()>>(bytes: &mut &[u8]) -> Option<T> {
+    let (value, length) = bincode::decode_from_slice(bytes, standard()).ok()?;
+    *bytes = &bytes[length..];
+    Some(value)
 }
 
 /// Shows only the size, so that the application's data never appears in logs.
@@ -156,17 +223,26 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
 mod tests {
     use super::*;
 
-    const ID: CommandId = CommandId {
-        client: 2,
-        opened: 3,
-        sequence: 5,
-    };
-
     #[test]
     fn command_layout_is_stable() {
-        let command = Command::new(ID, 4, &[9]);
-        assert_eq!(*command.0, [2, 0, 0, 0, 0, 0, 0, 0, 2, 3, 5, 1, 9]);
-        assert_eq!(command.parts(), Some((ID, 4, &[9][..])));
+        let id = CommandId {
+            client: 2,
+            opened: 3,
+            sequence: 5,
+        };
+        let plain = [2, 0, 0, 0, 0, 0, 0, 0, 2, 3, 5, 1, 9];
+        let extended = [3, 0, 0, 0, 0, 0, 0, 0, 2, 3, 5, 1, 1, 7, 9];
+        for (release, bytes) in [(0, &plain[..]), (7, &extended)] {
+            let parts = Parts {
+                id,
+                oldest: 4,
+                release,
+                value: &[9],
+            };
+            let command = Command::new(parts);
+            assert_eq!(*command.0, *bytes);
+            assert_eq!(command.parts(), Some(parts));
+        }
     }
 
     #[test]
@@ -176,17 +252,29 @@ mod tests {
             opened: u64::MAX,
             sequence: u64::MAX,
         };
-        let command = Command::new(id, 0, &[]);
+        let parts = Parts {
+            id,
+            oldest: 0,
+            release: u64::MAX,
+            value: &[],
+        };
+        let command = Command::new(parts);
         assert_eq!(command.len(), HEADER_BYTES_MAX);
-        assert_eq!(command.parts(), Some((id, 0, &[][..])));
+        assert_eq!(command.parts(), Some(parts));
     }
 
     #[test]
     fn malformed_header_is_refused() {
-        let is_refused = |parts: &[&[u8]]| Command(Payload::concat(parts)).parts().is_none();
-        assert!(!is_refused(&[&[VERSION], &[0; 8], &[3, 5, 5]]));
-        assert!(is_refused(&[&[VERSION], &[0; 8], &[3, 5]]));
-        assert!(is_refused(&[&[VERSION], &[0; 8], &[3, 5, 6]]));
-        assert!(is_refused(&[&[VERSION + 1], &[0; 8], &[3, 5, 5]]));
+        let is_refused = |version, rest: &[u8]| {
+            let command = Command(Payload::concat(&[&[version], &[0; 8], rest]));
+            command.parts().is_none()
+        };
+        assert!(!is_refused(PLAIN, &[3, 5, 5]));
+        assert!(is_refused(PLAIN, &[3, 5]));
+        assert!(is_refused(PLAIN, &[3, 5, 6]));
+        assert!(!is_refused(EXTENDED, &[3, 5, 5, HAS_RELEASE, 7]));
+        assert!(is_refused(EXTENDED, &[3, 5, 5, HAS_RELEASE]));
+        assert!(is_refused(EXTENDED, &[3, 5, 5, 0x80 | HAS_RELEASE, 7, 7]));
+        assert!(is_refused(EXTENDED + 1, &[3, 5, 5, 0]));
     }
 }

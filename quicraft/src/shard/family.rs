@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quicraft_manager::{GroupName, MetaState, ShardFamily};
 
+use super::application::Constructor;
 use super::slot::Slot;
-use super::state::Constructor;
 use crate::error::Problem;
 use crate::{Error, StreamingStateMachine};
 

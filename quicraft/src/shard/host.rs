@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::{Config, SnapshotPolicy};
@@ -16,14 +16,16 @@ use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager,
 use quicraft_storage::Storage;
 use quicraft_transport::GroupId;
 use quicraft_transport::task::spawn_blocking;
-use tokio::sync::{Semaphore, SetOnce, watch};
+use tokio::sync::{Semaphore, SetOnce};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::application::remove_directory;
 use super::entry::Types;
 use super::family::{Declaration, Family};
+use super::releases::{ActiveRelease, commit_markers};
 use super::slot::{Local, Replica, ShardMachine, Slot};
 use super::snapshots::Schedule;
-use super::state::{Settings, ShardState, remove_directory};
+use super::state::{Published, Settings, ShardState};
 use crate::Error;
 use crate::error::Problem;
 
@@ -58,6 +60,17 @@ impl Families {
     pub(crate) fn slots(&self) -> impl Iterator<Item = &Arc<Slot>> {
         self.0.values().flat_map(|family| &family.slots)
     }
+
+    /// Returns the running replicas whose states are in memory.
+    pub(crate) fn in_memory(&self) -> Vec<Arc<Replica>> {
+        let families = self.0.values().filter(|it| it.constructor.is_in_memory);
+        let slots = families.flat_map(|family| &family.slots);
+        let running = slots.filter_map(|slot| match slot.local() {
+            Local::Running(replica) => Some(replica),
+            Local::Absent | Local::Ended(_) => None,
+        });
+        running.collect()
+    }
 }
 
 /// Runs the shards of a node on its storage.
@@ -71,6 +84,7 @@ pub(crate) struct Host {
     pub(crate) failure: SetOnce<Error>,
     /// The reason why the whole node has stopped.
     pub(crate) stopped: SetOnce<Error>,
+    pub(super) active_release: ActiveRelease,
     /// The permit to measure the size of a state.
     measuring: Semaphore,
     raft: Arc<Config>,
@@ -99,6 +113,7 @@ impl Host {
             settings,
             failure: SetOnce::new(),
             stopped: SetOnce::new(),
+            active_release: ActiveRelease::default(),
             measuring: Semaphore::new(1),
             raft,
             directory,
@@ -110,11 +125,11 @@ impl Host {
         &self,
         name: &GroupName,
         id: GroupId,
-    ) -> Result<(StoredGroup<Types, ShardState>, watch::Receiver<u64>), Error> {
+    ) -> Result<(StoredGroup<Types, ShardState>, Published), Error> {
         let state = self.empty_state(name, self.directory_of(id)).await?;
-        let (applied_bytes, raft) = (state.applied_bytes(), Arc::clone(&self.raft));
+        let (published, raft) = (state.published(), Arc::clone(&self.raft));
         let group = StoredGroup::open(&self.storage, name.clone(), id, raft, state);
-        Ok((group.await?, applied_bytes))
+        Ok((group.await?, published))
     }
 
     /// Creates an empty state for a shard, after deleting any files in `directory`.
@@ -122,7 +137,8 @@ impl Host {
         let (constructor, settings) =
             (self.families.get(name.family())?.constructor, self.settings);
         let failed = Error::io("create the state in", directory.clone());
-        let create = move || ShardState::new(constructor, directory, settings);
+        let name = name.clone();
+        let create = move || ShardState::new(name, constructor, directory, settings);
         let state = match constructor.is_in_memory {
             true => create(),
             false => blocking(create).await,
@@ -183,7 +199,13 @@ impl Host {
             Local::Running(_) | Local::Absent => slot.set(Local::Absent),
         }
         count.map_err(|error| self.fail(slot, error))?;
-        let (spec, applied_bytes) = match self.load(&name, id).await {
+        let (
+            spec,
+            Published {
+                applied_bytes,
+                release,
+            },
+        ) = match self.load(&name, id).await {
             Ok(loaded) => loaded,
             Err(error) if is_transient(&error) => return Err(error.into()),
             Err(error) => return Err(self.fail(slot, error).into()),
@@ -208,27 +230,41 @@ impl Host {
             log,
             applied_bytes,
         };
-        let task = Arc::clone(&self).supervise(Arc::clone(slot), schedule);
+        let markers = {
+            let (group, release) = (group.clone(), Arc::clone(&release));
+            let (me, active) = (
+                manager.transport().node_id().get(),
+                manager.watch_active_release(),
+            );
+            async move { commit_markers(&group, me, &release, active).await }
+        };
+        let task = Arc::clone(&self).supervise(Arc::clone(slot), schedule, markers);
         slot.set(Local::Running(Arc::new(Replica {
             group,
             machine,
+            release,
             _task: AbortOnDropHandle::new(tokio::spawn(task)),
         })));
         Ok(())
     }
 
-    /// Triggers a replica's snapshots until its Raft stops, and reports the cause if that is a
-    /// failure.
-    async fn supervise(self: Arc<Self>, slot: Arc<Slot>, schedule: Schedule) {
+    /// Runs `markers` and triggers a replica's snapshots until its Raft stops, and reports the cause
+    /// if that is a failure.
+    async fn supervise(
+        self: Arc<Self>,
+        slot: Arc<Slot>,
+        schedule: Schedule,
+        markers: impl Future<Output = ()>,
+    ) {
         let Schedule { raft, machine, .. } = &schedule;
         // These metrics change rarely, and their channel closes when the Raft stops.
         let mut changes = raft.server_metrics();
         let stopped = async { while changes.changed().await.is_ok() {} };
-        let snapshots = schedule.run(&self.measuring).then(|()| pending());
+        let work = join(schedule.run(&self.measuring), markers).then(|_| pending());
         tokio::select! {
             _ = machine.failed() => {}
             () = stopped => {}
-            () = snapshots => {}
+            () = work => {}
         }
         let state = raft.metrics().borrow_watched().running_state.clone();
         let source: FactoryError = match (machine.failure(), state) {

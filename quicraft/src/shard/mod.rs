@@ -1,11 +1,13 @@
 //! The typed handles through which an application proposes commands and reads its state.
 
+mod application;
 mod client;
 mod entry;
 mod family;
 mod host;
 mod payload;
 mod proposal;
+mod releases;
 mod session;
 mod slot;
 mod snapshots;
@@ -28,15 +30,16 @@ pub(crate) use self::host::{Factory, Families, Host};
 use self::payload::Payload;
 pub use self::proposal::Proposal;
 pub(crate) use self::slot::Local;
+pub(crate) use self::snapshots::take_final_snapshots;
 pub(crate) use self::state::Settings;
 use crate::error::Problem;
 use crate::{Error, Node, StreamingStateMachine};
 
 /// The default timeout of a proposal or a read. It covers several failovers on a slow network.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most bytes that the session's header and the manager's reserve add to a command in the log.
-const HEADERS_BYTES_MAX: usize = 170;
+const HEADERS_BYTES_MAX: usize = 180;
 
 /// A named set of shards that hold states of the type `S`, from [`Node::shards`]. May be cloned
 /// cheaply.
@@ -125,7 +128,7 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// If the leader fails, the command is sent to the next leader until the timeout expires. It is
     /// applied only once, however often it is sent.
     ///
-    /// A command may be nested 136 levels deep. With its field names and up to 170 bytes of headers,
+    /// A command may be nested 136 levels deep. With its field names and up to 180 bytes of headers,
     /// it must fit in a [log entry](quicraft_transport::TransportConfig::entry_bytes_max) of 4 MiB.
     /// A response must fit in a [frame](quicraft_transport::TransportConfig::frame_bytes_max) of
     /// 8 MiB. A node may have

@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::TIMEOUT;
-use super::entry::{Command, Types};
+use super::entry::{Command, Parts, Types};
 use super::payload::INLINE_BYTES;
 
 /// The size in bytes of the responses that are worth an extra log entry to release.
@@ -57,7 +57,12 @@ impl Session {
         let sequence = self.latest.load(Ordering::SeqCst);
         let is_idle = self.client.get().is_some_and(ClientSession::is_idle);
         if is_idle && self.retained_bytes.swap(0, Ordering::SeqCst) != 0 {
-            let command = Command::new(CommandId { sequence, ..id }, sequence, &[]);
+            let command = Command::new(Parts {
+                id: CommandId { sequence, ..id },
+                oldest: sequence,
+                release: 0,
+                value: &[],
+            });
             tokio::spawn(Arc::clone(self).release(command));
         }
     }

@@ -1,5 +1,6 @@
 //! This node's view of one shard: the local replica if there is one, and the client session.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quicraft_manager::{Group, GroupName};
@@ -19,7 +20,9 @@ pub(crate) type ShardMachine = Machine<Types, ShardState>;
 pub(crate) struct Replica {
     pub(crate) group: Group<Types, ShardMachine>,
     pub(crate) machine: ShardMachine,
-    /// The task that triggers snapshots and reports a failure.
+    /// The release that the replica's state has switched to.
+    pub(crate) release: Arc<AtomicU64>,
+    /// The task that triggers snapshots, commits release markers and reports a failure.
     pub(crate) _task: AbortOnDropHandle<()>,
 }
 

@@ -1,13 +1,16 @@
 //! Decides when a replica takes a snapshot.
 //!
 //! A snapshot is due when the log has grown as large as the last snapshot, when it would release
-//! disk space, and when the last attempt has failed. Quicraft cannot see what a command deletes, so
-//! it measures the state from time to time. All shards of a node share one budget for that.
+//! disk space, when the last attempt has failed, and when the node shuts down. Quicraft cannot see
+//! what a command deletes, so it measures the state from time to time. All shards of a node share
+//! one budget for that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::storage::RaftSnapshotBuilder as _;
 use openraft::{LogIdOptionExt as _, Raft};
 use quicraft_storage::LogSizes;
 use quicraft_transport::GroupId;
@@ -15,13 +18,17 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use super::entry::Types;
-use super::slot::ShardMachine;
+use super::slot::{Replica, ShardMachine};
 
 /// The size of the smallest snapshot that is worth shrinking while the disk has enough space.
 const SHRINK_BYTES_MIN: u64 = 1 << 20;
 
 /// The first and the longest pause before a failed snapshot is attempted again.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
+
+/// The number of snapshots that are taken concurrently during a shutdown. Each needs memory for two
+/// more copies of its state.
+const FINAL_SNAPSHOTS_MAX: usize = 4;
 
 /// The settings that determine how eagerly a node releases disk space.
 #[derive(Clone, Copy, Debug)]
@@ -173,4 +180,31 @@ impl Schedule {
             }
         }
     }
+}
+
+/// Takes a snapshot of each of `replicas` that has changed since its last one. Their Rafts must have
+/// stopped.
+///
+/// A node is often stopped in order to upgrade it. If the new release applies old commands in
+/// another way, replaying them would undo their acknowledged results on all nodes alike, which no
+/// comparison could detect.
+pub(crate) async fn take_final_snapshots(replicas: Vec<Arc<Replica>>) {
+    let take = |replica: Arc<Replica>| async move {
+        let covered = replica
+            .group
+            .raft()
+            .metrics()
+            .borrow_watched()
+            .snapshot
+            .index();
+        let mut machine = replica.machine.clone();
+        let has_changed = machine.read(|state| state.has_changed_since(covered)).await;
+        if has_changed.unwrap_or(false) {
+            // A failure is logged, and the log still has the commands.
+            drop(machine.build_snapshot().await);
+        }
+    };
+    stream::iter(replicas)
+        .for_each_concurrent(FINAL_SNAPSHOTS_MAX, take)
+        .await;
 }

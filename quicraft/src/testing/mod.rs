@@ -2,6 +2,7 @@
 //!
 //! The nodes use real loopback sockets and a temporary directory. Their certificates exist only in
 //! memory. They take a snapshot after every few commands, so that tests exercise snapshots too.
+//! [`TestCluster::shutdown`] compares the replicas, which reveals a non-deterministic `apply`.
 //!
 //! ```
 //! use quicraft::StateMachine;
@@ -42,14 +43,24 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
+use quicraft_manager::{Comparison, GroupSelection};
 use quicraft_transport::quinn::{Runtime as _, TokioRuntime};
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 use self::network::{Blocked, Socket};
+use crate::error::Problem;
 use crate::{Error, ErrorKind, Node, NodeBuilder};
 
 /// How long a new cluster may take to form. It allows for a busy CI machine.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0}; check that `apply` is deterministic, depends only on serialized fields, and applies \
+     commands as the active release did"
+)]
+struct Mismatch(Comparison);
 
 type Configure = Box<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
 
@@ -159,6 +170,79 @@ impl TestCluster {
         self.configure = Box::new(configure);
     }
 
+    /// Upgrades or rolls back the running nodes one at a time, to the settings that `configure` makes.
+    /// Then switches to the new [release](NodeBuilder::release) unless that is
+    /// [held back](Node::hold_release), and [compares the replicas](Self::compare_replicas).
+    ///
+    /// The first node is killed instead of stopped. Its new release therefore replays the latest
+    /// commands, and must arrive at the same state as the old release did on the other nodes.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a node cannot start or is not ready within a minute, if the switch is
+    /// refused because a node is down, or if replicas differ.
+    pub async fn upgrade(
+        &mut self,
+        configure: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> Result<(), Error> {
+        self.reconfigure(configure);
+        let ids: Vec<_> = self.live_nodes().map(Node::id).collect();
+        for (position, id) in ids.into_iter().enumerate() {
+            if position == 0 {
+                self.kill(id).await?;
+            }
+            self.restart(id).await?;
+            self.node(id).wait_until_ready(FORMATION_TIMEOUT).await?;
+        }
+        for node in self.live_nodes() {
+            let is_held = node.cluster().release.is_some_and(|it| it.is_held);
+            let is_automatic = node.manager().config().activates_releases && !is_held;
+            if is_automatic && node.active_release() < node.transport().release() {
+                node.activate_release().await?;
+            }
+        }
+        self.compare_replicas().await
+    }
+
+    /// Compares the replicas of every shard that has a majority outside of a partition.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error of the kind [`ErrorKind::ShardFailed`] if any replicas differ.
+    pub async fn compare_replicas(&self) -> Result<(), Error> {
+        let is_connected = |node: &&Node| !self.isolated.contains(&node.id());
+        let nodes: Vec<_> = self.live_nodes().filter(is_connected).collect();
+        let Some(first) = nodes.first() else {
+            return Ok(());
+        };
+        let failed: Vec<_> = nodes
+            .iter()
+            .map(|it| (it.id(), it.failed_shards()))
+            .collect();
+        let cluster = first.cluster();
+        let comparable = cluster.groups.iter().filter(|&(name, group)| {
+            let serving = failed
+                .iter()
+                .filter(|(id, failed)| group.voters.contains(id) && !failed.contains_key(name));
+            serving.count() > (group.voters.len() / 2).max(1)
+        });
+        let names = GroupSelection::Some(comparable.map(|(name, _)| name.clone()).collect());
+        let results = first
+            .manager()
+            .compare_replicas(names, Instant::now() + FORMATION_TIMEOUT);
+        let mut comparisons = results.await.into_iter().filter_map(|it| it.result.ok());
+        match comparisons.find(|it| !it.is_match()) {
+            Some(comparison) => Err(Error::new(ErrorKind::ShardFailed, Mismatch(comparison))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the running nodes that have not shut themselves down.
+    fn live_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes()
+            .filter(|node| !node.host().stopped.initialized())
+    }
+
     /// Shuts a node down gracefully, if it is running.
     ///
     /// # Errors
@@ -172,7 +256,7 @@ impl TestCluster {
     }
 
     /// Stops a node as a crash would: it goes silent, and its peers have to detect that. Writes
-    /// that it had already queued still reach its disk.
+    /// that it had already queued still reach its disk, but it takes no final snapshots.
     ///
     /// # Errors
     ///
@@ -182,6 +266,12 @@ impl TestCluster {
             return Ok(());
         };
         self.block(Some(id));
+        // A node that already has a reason to stop does not stop gracefully.
+        drop(
+            node.host()
+                .stopped
+                .set(Problem::Stopped { node: id }.into()),
+        );
         let stopped = node.shutdown().await;
         self.block(None);
         stopped
@@ -239,14 +329,15 @@ impl TestCluster {
         self.partition([]);
     }
 
-    /// Stops all nodes, and deletes their data.
+    /// [Compares the replicas](Self::compare_replicas), stops all nodes, and deletes their data.
     ///
     /// # Errors
     ///
     /// Returns the first [snapshot error](Node::snapshot_errors), which usually means that the state
-    /// cannot be serialized, or the error of [`Node::shutdown`].
+    /// cannot be serialized, the first mismatch between replicas, or the error of [`Node::shutdown`].
     pub async fn shutdown(self) -> Result<(), Error> {
         let error = self.nodes().flat_map(Node::snapshot_errors).next();
+        let error = error.or(self.compare_replicas().await.err());
         let stopped = join_all(self.nodes().map(Node::shutdown)).await;
         error.map_or_else(|| stopped.into_iter().collect(), Err)
     }

@@ -1,14 +1,13 @@
 //! Deleting data releases disk space.
 
 use std::fs;
-use std::time::Duration;
 
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, NodeBuilder, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-use crate::{PATIENCE, assert_error, snapshot};
+use crate::{PATIENCE, assert_error, eventually, snapshot};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Text(String);
@@ -57,12 +56,7 @@ async fn filled(bytes: usize) -> TestCluster {
 
 async fn wait_for_snapshot_below(cluster: &TestCluster, bytes: u64) {
     let file = cluster.directory(1).join("raft/snapshots/2.snapshot");
-    let deadline = Instant::now() + PATIENCE;
-    // No event announces a new snapshot.
-    while fs::metadata(&file).unwrap().len() >= bytes {
-        assert!(Instant::now() < deadline, "the snapshot has not shrunk");
-        sleep(Duration::from_millis(20)).await;
-    }
+    eventually(|| fs::metadata(&file).unwrap().len() < bytes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Take, Write};
 use std::path::{Path, PathBuf};
 
-use quicraft::StreamingStateMachine;
+use quicraft::{Digest, StreamingStateMachine};
 
 pub(crate) struct FileState {
     pub(crate) path: PathBuf,
@@ -41,6 +41,13 @@ impl StreamingStateMachine for FileState {
 
     fn save(mut checkpoint: Take<File>, output: &mut dyn Write) -> io::Result<()> {
         io::copy(&mut checkpoint, output).map(drop)
+    }
+
+    fn digest(&self) -> io::Result<Option<Digest>> {
+        let checkpoint = self.checkpoint()?;
+        Ok(Some(Digest::of_stream(|output| {
+            Self::save(checkpoint, output)
+        })))
     }
 
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {

@@ -9,6 +9,8 @@ mod disk_space;
 mod failures;
 mod file_state;
 mod limits;
+mod releases;
+mod replicas;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -17,6 +19,7 @@ use std::time::Duration;
 use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 /// The timeout of anything that is expected to succeed. It allows for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -83,4 +86,13 @@ fn assert_error(error: &quicraft::Error, kind: quicraft::ErrorKind, text: &str) 
         error.kind() == kind && format!("{error:#}").contains(text),
         "expected {kind:?} with {text:?}, but got: {error:?}"
     );
+}
+
+/// Waits until `condition` holds, for changes that raise no event.
+async fn eventually(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "the condition does not hold");
+        sleep(Duration::from_millis(20)).await;
+    }
 }

@@ -1,0 +1,97 @@
+//! Keeps the replicas of the shards equal: release switches, comparisons and rebuilds.
+
+use futures_util::FutureExt as _;
+use quicraft_manager::{Comparison, GroupName, GroupResult, GroupSelection};
+use tokio::time::Instant;
+
+use super::{Node, options};
+use crate::Error;
+use crate::shard::TIMEOUT;
+
+impl Node {
+    /// Returns the [release](crate::NodeBuilder::release) that the cluster has switched to. Every
+    /// member runs this release or a later one. The value is stored and never falls.
+    ///
+    /// A node that cannot decode a command stops the shard, so propose a new kind of command only
+    /// once this has reached the release that introduced it. Later proposals and reads on this node
+    /// find the state [upgraded](crate::StateMachine::upgrade) to that release.
+    pub fn active_release(&self) -> u64 {
+        self.manager().active_release()
+    }
+
+    /// Stops the cluster from switching to a new release until [`Node::activate_release`] is called.
+    /// Call this on any node before an upgrade, to keep a rollback possible. Returns the release
+    /// that stays active.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cluster has no majority for 10 s. If the cluster has never switched
+    /// or held a release, all nodes must be up and use protocol version 6.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the hold may or may not be recorded. It is safe to call again.
+    pub async fn hold_release(&self) -> Result<u64, Error> {
+        Ok(self
+            .manager()
+            .hold_release(Instant::now() + TIMEOUT)
+            .await?)
+    }
+
+    /// Switches the cluster to this node's release, and ends any [hold](Node::hold_release). Returns
+    /// the active release. **The switch cannot be undone.**
+    ///
+    /// # Errors
+    ///
+    /// Returns an error that names the node if one is down or runs an older release, and an error
+    /// if the cluster has no majority for 10 s.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the cluster may or may not switch. It is safe to call again.
+    pub async fn activate_release(&self) -> Result<u64, Error> {
+        Ok(self
+            .manager()
+            .activate_release(Instant::now() + TIMEOUT)
+            .await?)
+    }
+
+    /// Compares the replicas of every shard now, and returns the results sorted by name. Nodes also
+    /// compare shards in the background. A mismatch appears in [`Node::health`], the metrics and the
+    /// log, and a replica that differs from the majority refuses requests until it is
+    /// [rebuilt](Node::rebuild_replica).
+    ///
+    /// A shard's commands wait while the digest of a state in memory is computed, which is faster
+    /// than a snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Each shard has its own result. That is an error if the shard has no leader for 10 s, or if
+    /// its turn has not come after ten minutes.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, comparisons that have begun may still take effect.
+    pub async fn compare_replicas(&self) -> Vec<GroupResult<Comparison>> {
+        let (manager, deadline) = (self.manager(), options().deadline);
+        manager
+            .compare_replicas(GroupSelection::All, deadline)
+            .await
+    }
+
+    /// Deletes the replica of `shard` on the node `id`, and copies the leader's state to that node.
+    /// The other replicas keep serving.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if that node is down, if the shard would have no majority without it, if the
+    /// new replica differs again, or if the change does not finish. See
+    /// [changing the cluster](Node#changing-the-cluster).
+    pub async fn rebuild_replica(&self, shard: &GroupName, id: u64) -> Result<(), Error> {
+        Ok(self
+            .manager()
+            .rebuild_replica(shard, id, &options())
+            .boxed()
+            .await?)
+    }
+}

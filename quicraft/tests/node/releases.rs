@@ -1,0 +1,262 @@
+//! Upgrades and rollbacks of an application whose `apply` changes.
+
+use std::fs;
+use std::ops::RangeInclusive;
+
+use quicraft::testing::TestCluster;
+use quicraft::{Context, ErrorKind, Node, NodeBuilder, Shard, StateMachine};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::{PATIENCE, assert_error, eventually, snapshot};
+
+/// Release 1 accepts every deposit.
+#[derive(Default, Serialize, Deserialize)]
+struct Old {
+    balance: u64,
+}
+
+impl StateMachine for Old {
+    type Command = u64;
+    type Response = bool;
+
+    fn apply(&mut self, amount: u64) -> bool {
+        self.balance += amount;
+        true
+    }
+}
+
+/// Release 2 refuses large deposits from the release `SINCE` on, which should be 2.
+#[derive(Default, Serialize, Deserialize)]
+struct New<const SINCE: u64> {
+    balance: u64,
+    #[serde(default)]
+    opening_balance: u64,
+    #[serde(skip)]
+    release: u64,
+}
+
+impl<const SINCE: u64> StateMachine for New<SINCE> {
+    type Command = u64;
+    type Response = bool;
+
+    fn upgrade(&mut self, releases: RangeInclusive<u64>) {
+        if releases.contains(&2) {
+            self.opening_balance += self.balance;
+        }
+    }
+
+    fn observe(&mut self, context: &Context) {
+        assert_eq!(context.shard().to_string(), "account/0");
+        self.release = context.release();
+    }
+
+    fn apply(&mut self, amount: u64) -> bool {
+        let is_allowed = self.release < SINCE || amount <= 1_000;
+        self.balance += if is_allowed { amount } else { 0 };
+        is_allowed
+    }
+}
+
+fn old(node: NodeBuilder) -> NodeBuilder {
+    let node = node.snapshot_after_bytes(1 << 20);
+    node.shards::<Old>("account", 1).release(1)
+}
+
+fn new<const SINCE: u64>(node: NodeBuilder) -> NodeBuilder {
+    node.shards::<New<SINCE>>("account", 1).release(2)
+}
+
+fn account<S: StateMachine>(node: &Node) -> Shard<S> {
+    let shards = node.shards("account").unwrap();
+    shards.for_key("").with_timeout(PATIENCE)
+}
+
+/// Starts release 1, and deposits 5,000 in a way that all nodes have applied.
+async fn funded(nodes: u64) -> TestCluster {
+    let cluster = TestCluster::start(nodes, old).await.unwrap();
+    assert_eq!(cluster.node(1).active_release(), 1);
+    assert!(
+        account::<Old>(cluster.node(1))
+            .propose(5_000)
+            .await
+            .unwrap()
+    );
+    for node in cluster.nodes() {
+        account::<Old>(node).read(|_| ()).await.unwrap();
+    }
+    cluster
+}
+
+async fn balances<const SINCE: u64>(node: &Node) -> (u64, u64) {
+    let account = account::<New<SINCE>>(node);
+    let read = account.read(|it| (it.balance, it.opening_balance));
+    read.await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_switches_by_itself_after_the_last_node_is_upgraded() {
+    let mut cluster = funded(3).await;
+    cluster.reconfigure(new::<2>);
+    for id in 1..=3 {
+        cluster.kill(id).await.unwrap();
+        if id == 3 {
+            let error = cluster.node(1).activate_release().await.unwrap_err();
+            assert_error(&error, ErrorKind::Rejected, "node 3");
+            assert!(
+                account::<New<2>>(cluster.node(1))
+                    .propose(5_000)
+                    .await
+                    .unwrap()
+            );
+        }
+        cluster.restart(id).await.unwrap();
+    }
+    let mut active = cluster.node(2).manager().watch_active_release();
+    timeout(PATIENCE, active.wait_for(|&it| it == 2))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(balances::<2>(cluster.node(2)).await, (10_000, 10_000));
+    assert!(
+        !account::<New<2>>(cluster.node(2))
+            .propose(5_000)
+            .await
+            .unwrap()
+    );
+
+    // The release is known without any peer, and the log replays as it first ran.
+    for id in 1..=3 {
+        cluster.kill(id).await.unwrap();
+    }
+    cluster.restart(2).await.unwrap();
+    assert_eq!(cluster.node(2).active_release(), 2);
+    cluster.restart(3).await.unwrap();
+    assert_eq!(balances::<2>(cluster.node(3)).await, (10_000, 10_000));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_shard_commits_a_marker() {
+    let mut cluster = funded(1).await;
+    cluster.node(1).hold_release().await.unwrap();
+    cluster.reconfigure(|node| new::<2>(node).configure_manager(|it| it.compare_interval = None));
+    cluster.restart(1).await.unwrap();
+    let node = cluster.node(1);
+    assert_eq!(balances::<2>(node).await, (5_000, 0));
+    let group = node
+        .manager()
+        .operations(&"account/0".parse().unwrap())
+        .unwrap();
+    let before = group.status().last_log_index;
+    node.activate_release().await.unwrap();
+    eventually(|| group.status().applied_index > before).await;
+    assert_eq!(balances::<2>(node).await, (5_000, 5_000));
+    assert_eq!(group.status().last_log_index, before.map(|it| it + 1));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn held_release_can_be_rolled_back_but_an_active_one_cannot() {
+    let mut cluster = funded(3).await;
+    assert_eq!(cluster.node(2).hold_release().await.unwrap(), 1);
+    cluster.upgrade(new::<2>).await.unwrap();
+    assert!(
+        account::<New<2>>(cluster.node(1))
+            .propose(5_000)
+            .await
+            .unwrap()
+    );
+    cluster.upgrade(old).await.unwrap();
+
+    cluster.reconfigure(new::<2>);
+    cluster.restart(1).await.unwrap();
+    let error = cluster.node(1).activate_release().await.unwrap_err();
+    assert_error(
+        &error,
+        ErrorKind::Rejected,
+        "it runs release 1; upgrade it to 2",
+    );
+    cluster.upgrade(new::<2>).await.unwrap();
+    assert_eq!(cluster.node(3).active_release(), 1);
+    assert_eq!(cluster.node(3).activate_release().await.unwrap(), 2);
+    assert_eq!(balances::<2>(cluster.node(3)).await, (10_000, 10_000));
+
+    cluster.reconfigure(old);
+    let error = match cluster.restart(3).await {
+        Err(error) => error,
+        // The node was stopped before it had stored the release outside of the log.
+        Ok(()) => cluster.node(3).stopped().await,
+    };
+    let advice = "cannot go back; start the node with release 2";
+    assert_error(&error, ErrorKind::Config, advice);
+    assert_error(
+        &cluster.add_node().await.unwrap_err(),
+        ErrorKind::Config,
+        advice,
+    );
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn older_release_cannot_restore_a_backup() {
+    let (mut cluster, directory) = (funded(1).await, tempfile::tempdir().unwrap());
+    cluster.upgrade(new::<2>).await.unwrap();
+    assert_eq!(balances::<2>(cluster.node(1)).await, (5_000, 5_000));
+    let backup = directory.path().join("backup");
+    cluster.node(1).backup(&backup).await.unwrap();
+    cluster.stop(1).await.unwrap();
+    fs::remove_dir_all(cluster.directory(1)).unwrap();
+
+    cluster.reconfigure(old);
+    let error = cluster.builder(1).restore(&backup).await.unwrap_err();
+    assert_error(&error, ErrorKind::Storage, "start it with release 2");
+    cluster.reconfigure(new::<2>);
+    cluster.builder(1).restore(&backup).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    assert_eq!(balances::<2>(cluster.node(1)).await, (5_000, 5_000));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn release_that_replays_commands_differently_fails_its_test_and_loses_nothing() {
+    let mut cluster = funded(3).await;
+    let error = cluster.upgrade(new::<0>).await.unwrap_err();
+    assert_error(
+        &error,
+        ErrorKind::ShardFailed,
+        "node 1 differs from the majority",
+    );
+    let name = "account/0".parse().unwrap();
+    cluster.node(2).rebuild_replica(&name, 1).await.unwrap();
+    assert_eq!(balances::<0>(cluster.node(1)).await, (5_000, 5_000));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_with_data_in_an_unknown_field_is_loaded_only_on_request() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Empty<const MAY_IGNORE: bool> {}
+
+    impl<const MAY_IGNORE: bool> StateMachine for Empty<MAY_IGNORE> {
+        type Command = u64;
+        type Response = bool;
+
+        fn apply(&mut self, _: u64) -> bool {
+            false
+        }
+
+        fn may_ignore(field: &str) -> bool {
+            MAY_IGNORE && field == "balance"
+        }
+    }
+
+    let mut cluster = funded(1).await;
+    snapshot(cluster.node(1)).await;
+    let refused = cluster.upgrade(|node| node.shards::<Empty<false>>("account", 1).release(1));
+    let error = refused.await.unwrap_err();
+    assert_error(&error, ErrorKind::Storage, "field \"balance\" has data");
+    let allowed = cluster.upgrade(|node| node.shards::<Empty<true>>("account", 1).release(1));
+    allowed.await.unwrap();
+    cluster.shutdown().await.unwrap();
+}

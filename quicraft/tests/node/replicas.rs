@@ -1,0 +1,185 @@
+//! Comparisons of replicas, and the treatment of a replica that differs.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quicraft::manager::health::Reason;
+use quicraft::manager::{Comparison, GroupName};
+use quicraft::testing::TestCluster;
+use quicraft::{ErrorKind, Node, NodeBuilder, Shard, StateMachine};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::file_state::FileState;
+use crate::{PATIENCE, assert_error, eventually};
+
+/// A state that a test can damage on one node, through a read.
+#[derive(Default, Serialize, Deserialize)]
+struct Users {
+    names: HashMap<String, HashSet<u8>>,
+    damage: AtomicU64,
+}
+
+impl StateMachine for Users {
+    type Command = String;
+    type Response = u64;
+
+    fn apply(&mut self, name: String) -> u64 {
+        self.names.insert(name, (0..20).collect());
+        *self.damage.get_mut()
+    }
+}
+
+fn on_request(node: NodeBuilder) -> NodeBuilder {
+    let node = node.configure_manager(|it| it.compare_interval = None);
+    node.shards::<Users>("users", 1)
+}
+
+fn name() -> GroupName {
+    "users/0".parse().unwrap()
+}
+
+fn users(node: &Node) -> Shard<Users> {
+    let shards = node.shards("users").unwrap();
+    shards.for_key("").with_timeout(PATIENCE)
+}
+
+async fn damage(node: &Node) {
+    let users = users(node);
+    users.propose("ann".to_owned()).await.unwrap();
+    let damaged = users.read(|it| it.damage.store(node.id(), Ordering::Relaxed));
+    damaged.await.unwrap();
+}
+
+async fn compare(node: &Node) -> Comparison {
+    node.compare_replicas().await.remove(0).result.unwrap()
+}
+
+fn leader(node: &Node) -> Option<u64> {
+    node.manager().operations(&name()).ok()?.status().leader
+}
+
+/// Returns whether the node's own replica is outvoted, or `None` if it knows of no mismatch.
+fn mismatch(node: &Node) -> Option<bool> {
+    node.health()
+        .reasons
+        .iter()
+        .find_map(|reason| match reason {
+            Reason::ReplicasDiffer { is_outvoted, .. } => Some(*is_outvoted),
+            _ => None,
+        })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn equal_replicas_match_while_commands_are_applied() {
+    let mut cluster = TestCluster::start(3, on_request).await.unwrap();
+    let shard = users(cluster.node(1));
+    let writer = tokio::spawn(async move {
+        for number in (0..500).cycle() {
+            shard.propose(number.to_string()).await.unwrap();
+        }
+    });
+    let mut values = BTreeSet::new();
+    while values.len() < 10 {
+        let all = cluster.nodes().map(compare);
+        for comparison in futures_util::future::join_all(all).await {
+            assert!(comparison.is_match(), "{comparison}");
+            assert_eq!(comparison.digests.len(), 3, "{comparison}");
+            values.insert(comparison.digests[&1].value);
+        }
+    }
+    writer.abort();
+    cluster.stop(3).await.unwrap();
+    assert!(compare(cluster.node(1)).await.skipped.keys().eq(&[3]));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outvoted_leader_stops_serving_until_it_is_rebuilt() {
+    let mut cluster = TestCluster::start(3, on_request).await.unwrap();
+    let (manager, deadline) = (cluster.node(1).manager(), Instant::now() + PATIENCE);
+    manager.transfer(&name(), 1, deadline).await.unwrap();
+    damage(cluster.node(1)).await;
+    assert_eq!(compare(cluster.node(2)).await.outvoted(), [1].into());
+    // The response does not come from the damaged state.
+    assert_eq!(
+        users(cluster.node(2))
+            .propose("bob".to_owned())
+            .await
+            .unwrap(),
+        0
+    );
+    assert_eq!(mismatch(cluster.node(2)), Some(false));
+    assert!(cluster.node(2).health().is_ready());
+    let reasons = format!("{:?}", cluster.node(3).health().reasons);
+    assert!(
+        reasons.contains("in users/0, the replica on node 1"),
+        "{reasons}"
+    );
+
+    // A restart loads the damaged state again.
+    for _ in 0..2 {
+        let error = users(cluster.node(1)).read(|_| ()).await.unwrap_err();
+        assert_error(&error, ErrorKind::Unavailable, "call rebuild_replica");
+        let health = cluster.node(1).health();
+        assert!(!health.is_ready() && health.is_live());
+        cluster.restart(1).await.unwrap();
+    }
+
+    // The outvoted replica still votes, but does not remain the leader.
+    eventually(|| leader(cluster.node(1)).is_some_and(|it| it != 1)).await;
+    let stopped = leader(cluster.node(1)).unwrap();
+    cluster.kill(stopped).await.unwrap();
+    let other = cluster.node(5 - stopped);
+    assert_eq!(users(other).propose("eve".to_owned()).await.unwrap(), 0);
+    let error = other.rebuild_replica(&name(), stopped).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "does not respond");
+    cluster.restart(stopped).await.unwrap();
+
+    cluster.node(1).rebuild_replica(&name(), 1).await.unwrap();
+    let shard = users(cluster.node(1));
+    let read = shard.read(|it| (it.names.len(), it.damage.load(Ordering::Relaxed)));
+    assert_eq!(read.await.unwrap(), (3, 0));
+    assert_eq!(compare(cluster.node(1)).await.voters.len(), 3);
+    assert!(cluster.nodes().all(|node| mismatch(node).is_none()));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_without_a_majority_are_reported_and_keep_serving() {
+    let cluster = TestCluster::start(3, on_request).await.unwrap();
+    for node in cluster.nodes() {
+        damage(node).await;
+    }
+    assert_eq!(compare(cluster.node(1)).await.differing().len(), 3);
+    for node in cluster.nodes() {
+        assert_eq!(mismatch(node), Some(false));
+        users(node).read(|_| ()).await.unwrap();
+    }
+    let error = cluster.shutdown().await.unwrap_err();
+    assert_error(&error, ErrorKind::ShardFailed, "none has a majority");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn background_comparison_finds_a_streaming_state_that_differs_and_sees_it_recover() {
+    let cluster = TestCluster::start(3, |node| node.shards::<FileState>("file", 1)).await;
+    let cluster = cluster.unwrap();
+    let file = cluster
+        .node(3)
+        .shards::<FileState>("file")
+        .unwrap()
+        .for_key("");
+    let path = file.read(|state| state.path.clone()).await.unwrap();
+    file.propose((7, 3)).await.unwrap();
+    file.read(|_| fs::write(&path, [7, 8, 7]).unwrap())
+        .await
+        .unwrap();
+    // Only a shard that has changed is compared again.
+    drop(file.propose((7, 0)).await);
+    eventually(|| mismatch(cluster.node(3)) == Some(true)).await;
+    fs::write(&path, [7; 3]).unwrap();
+    eventually(|| mismatch(cluster.node(3)).is_none()).await;
+    file.read(|_| ()).await.unwrap();
+    cluster.shutdown().await.unwrap();
+}
