@@ -34,3 +34,9 @@ fn runs_through_the_node_api_have_no_violations() {
 fn same_seed_gives_the_same_trace() {
     holds("--seeds 60,62,76,78 --twice --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
 }
+
+/// Rolling upgrades and rollbacks of an application whose `apply` changes keep its replicas equal.
+#[test]
+fn release_switches_have_no_violations() {
+    holds("--seeds 1-4 --kind releases --seconds 10 --jobs 2 --shrink 0");
+}

@@ -4,13 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quicraft::{Shard, Simulation};
+use quicraft::{Error, Shard, Simulation, StateMachine};
 use quicraft_manager::{
     ClusterSpec, FactoryError, GroupName, GroupOperations, RaftManager, SessionLimits,
 };
 
 use crate::disk::Storage;
-use crate::kv::ApiRegisters;
+use crate::kv::{ApiRegisters, AuditedRegisters, Content, KvCommand, KvResponse, Order, Version};
 
 /// The name of the shards, which matches the names of the groups in other runs.
 const FAMILY: &str = "orders";
@@ -19,11 +19,44 @@ const SESSIONS: SessionLimits = SessionLimits::new(4, 1 << 16);
 /// The request timeout. It is longer than an election and shorter than many faults.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// A node's handle to a shard, in either release of the application.
+#[derive(Debug, Clone)]
+pub enum AnyShard {
+    /// A shard in release 1.
+    One(Shard<ApiRegisters>),
+    /// A shard in release 2.
+    Two(Shard<AuditedRegisters>),
+}
+
+impl AnyShard {
+    pub(super) async fn propose(&self, command: KvCommand<Order>) -> Result<KvResponse, Error> {
+        match self {
+            Self::One(shard) => shard.propose(command).await,
+            Self::Two(shard) => shard.propose(command).await,
+        }
+    }
+
+    pub(super) async fn read<T>(&self, read: impl FnOnce(&Content) -> T) -> Result<T, Error> {
+        match self {
+            Self::One(shard) => shard.read(|state| read(&state.content)).await,
+            Self::Two(shard) => shard.read(|state| read(&state.content)).await,
+        }
+    }
+
+    /// Returns whether a read finds that the state has been migrated to release 2.
+    pub async fn is_migrated(&self) -> bool {
+        match self {
+            Self::One(_) => false,
+            Self::Two(shard) => shard.read(|it| it.audit != 0).await.unwrap_or(false),
+        }
+    }
+}
+
 /// A shard that runs on a node.
 #[derive(Clone)]
 pub struct ApiShard {
     /// The application's handle.
-    pub shard: Shard<ApiRegisters>,
+    pub shard: AnyShard,
     /// The manager's handle.
     pub group: Arc<dyn GroupOperations>,
 }
@@ -39,12 +72,17 @@ pub(super) async fn start(
     manager: RaftManager,
     cluster: ClusterSpec,
     storage: &Storage,
+    version: Version,
 ) -> Result<quicraft::Node, FactoryError> {
     let members = cluster.members.iter();
-    let mut builder = quicraft::Node::builder("")
+    let builder = quicraft::Node::builder("")
         .members(members.map(|member| (member.node, &member.addresses[0])))
-        .shards::<ApiRegisters>(FAMILY, u32::try_from(cluster.groups.len())?)
         .snapshot_after_bytes(2 << 10);
+    let count = u32::try_from(cluster.groups.len())?;
+    let mut builder = match version {
+        Version::One => builder.shards::<ApiRegisters>(FAMILY, count),
+        Version::Two => builder.shards::<AuditedRegisters>(FAMILY, count),
+    };
     if let Some(zone) = cluster.zone {
         builder = builder.zone(zone);
     }
@@ -58,7 +96,12 @@ pub(super) async fn start(
 }
 
 /// Returns a node's handle to the shard `name`, whether or not the node has a replica of it.
-pub(super) fn shard(node: &quicraft::Node, name: &GroupName) -> Option<Shard<ApiRegisters>> {
+pub(super) fn shard(node: &quicraft::Node, name: &GroupName) -> Option<AnyShard> {
+    let one = typed_shard(node, name).map(AnyShard::One);
+    one.or_else(|| typed_shard(node, name).map(AnyShard::Two))
+}
+
+fn typed_shard<S: StateMachine>(node: &quicraft::Node, name: &GroupName) -> Option<Shard<S>> {
     let shard = node.shards(name.family()).ok()?.get(name.shard()?)?;
     Some(shard.with_timeout(REQUEST_TIMEOUT))
 }

@@ -70,7 +70,8 @@ pub struct App {
     /// The meta group's disk.
     pub meta_disk: GroupDisk,
     pub(super) raft: Arc<Config>,
-    pub(super) version: Version,
+    /// The release of the application.
+    pub version: Version,
     /// Whether the meta group's log hides its committed log ID.
     pub(super) hides_committed: bool,
 }

@@ -103,7 +103,7 @@ impl Hosted {
                 it.group.read(policy, deadline).await.ok()?;
                 Some(it.machine.registers().read(read))
             },
-            it => it.shard.read(|state| read(&state.content)).await.ok()
+            it => it.shard.read(read).await.ok()
         )
     }
 
@@ -112,7 +112,7 @@ impl Hosted {
         in_either!(
             self,
             it => Some(it.machine.registers().read(Content::clone)),
-            it => it.shard.read(|state| state.content.clone()).await.ok()
+            it => it.shard.read(Content::clone).await.ok()
         )
     }
 

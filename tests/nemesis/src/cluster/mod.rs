@@ -22,7 +22,7 @@ mod recovery;
 mod start;
 mod state;
 
-pub use self::api::{ApiShard, REQUEST_TIMEOUT};
+pub use self::api::{AnyShard, ApiShard, REQUEST_TIMEOUT};
 pub use self::app::{App, ClientAccess, Node, Opened};
 pub use self::damage::Damage;
 pub use self::hosted::{Hosted, HostedIn};

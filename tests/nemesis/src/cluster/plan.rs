@@ -117,6 +117,8 @@ pub struct Plan {
     pub has_zones: bool,
     /// Whether the nodes run through the `quicraft` crate, instead of using the manager directly.
     pub uses_api: bool,
+    /// Whether the cluster switches to a release once all nodes run it.
+    pub switches_releases: bool,
 }
 
 impl Plan {
@@ -142,6 +144,7 @@ impl Plan {
             grows: true,
             has_zones: false,
             uses_api: false,
+            switches_releases: false,
             protocol: Protocol::default(),
             managed: true,
             // Switch every 20 seeds, so that each kind of run occurs with and without host names.

@@ -3,19 +3,19 @@
 
 use std::sync::Arc;
 
-use quicraft::{Error, Shard};
+use quicraft::Error;
 use quicraft_manager::{
     ClientSession, Group, GroupName, RemoteGroup, RequestError, RequestOptions,
 };
 use quicraft_transport::GroupId;
 use tokio::time::Instant;
 
-use super::api;
+use super::api::{self, AnyShard};
 use super::app::ClientAccess;
 use super::hosted::Hosted;
 use crate::kv::{
-    ApiRegisters, Command as _, Encoding, InSession, KvCommand, KvMachine, KvResponse, KvTypes,
-    PricedTypes, Release, Request, SESSION_LIMITS, Version,
+    Command as _, Encoding, InSession, KvCommand, KvMachine, KvResponse, KvTypes, PricedTypes,
+    Release, Request, SESSION_LIMITS, Version,
 };
 
 /// Proposes commands to one group from one node.
@@ -32,7 +32,7 @@ pub struct Proposer {
 enum AnyRoute {
     One(Route<KvTypes>),
     Two(Route<PricedTypes>),
-    Api(Shard<ApiRegisters>),
+    Api(AnyShard),
 }
 
 #[derive(Debug, Clone)]
@@ -114,7 +114,7 @@ impl Proposer {
     ///
     /// # Errors
     ///
-    /// See [`Group::propose`] and [`Shard::propose`].
+    /// See [`Group::propose`] and [`quicraft::Shard::propose`].
     pub async fn propose(
         &self,
         request: Request,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quicraft_manager::{ClusterSpec, NewGroup};
 use quicraft_tests::cluster::{NodeConfig, Process};
@@ -17,9 +18,13 @@ use super::lifecycle::Cluster;
 use super::plan::{begins_alone, zone_of};
 use super::state::NodeState;
 use crate::disk::{Power, Storage, SyncTime};
+use crate::kv::{Version, demands_release_two};
 
 /// The ID of the first group in runs that start without a managed cluster.
 const FIRST_GROUP: u64 = 2;
+
+/// The pause between comparisons of replicas. It is short, so that faults hit some of them.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// Returns the cluster configuration of `node`. Operators keep the member list up to date when
@@ -58,10 +63,13 @@ impl Cluster {
     /// Returns the settings for the next start of a node.
     pub(super) fn node_config(&self, id: u64, socket: SocketOptions) -> NodeConfig {
         let state = &self.states[&id];
+        let mut manager = state.preset().manager();
+        manager.activates_releases = self.plan.switches_releases;
+        manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
         NodeConfig {
             members: self.cluster_spec(id).members,
             transport: state.preset().transport(),
-            manager: state.preset().manager(),
+            manager,
             versions: state.protocol.versions(),
             release: state.version.number(),
             socket,
@@ -109,7 +117,7 @@ impl Cluster {
         let problems = Arc::clone(&self.problems);
         node.run(|manager| async move {
             let begun = if uses_api {
-                let started = api::start(manager, spec, &app.storage).await;
+                let started = api::start(manager, spec, &app.storage, app.version).await;
                 started.map(|node| drop(app.opened.api.set(node)))
             } else if managed {
                 app.begin(&manager, spec).await
@@ -119,6 +127,7 @@ impl Cluster {
             if let Err(error) = begun
                 && app.storage.power.is_on()
                 && app.storage.failure().is_none()
+                && !(app.version == Version::One && demands_release_two(&error.to_string()))
             {
                 lock(&problems).push(format!("node {id} failed to initialize: {error}"));
             }

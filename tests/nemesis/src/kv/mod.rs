@@ -15,11 +15,13 @@ mod registers;
 mod release;
 mod response;
 
-pub use self::api::ApiRegisters;
+pub use self::api::{ApiRegisters, AuditedRegisters};
 pub use self::command::{
     Change, Encoding, Full, InSession, KvCommand, Order, PricedOrder, Request,
 };
 pub use self::machine::KvMachine;
 pub use self::registers::{Content, Promotion, Registers, SESSION_LIMITS, Step};
-pub use self::release::{Command, EntryId, KvTypes, PricedTypes, Release, Version, payload_hash};
+pub use self::release::{
+    Command, EntryId, KvTypes, PricedTypes, Release, Version, demands_release_two, payload_hash,
+};
 pub use self::response::{Applied, KvResponse, hashed};

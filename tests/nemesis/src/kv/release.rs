@@ -48,6 +48,11 @@ impl Version {
     }
 }
 
+/// Returns whether `error` tells an operator that release 1 can no longer be used.
+pub fn demands_release_two(error: &str) -> bool {
+    error.contains("has switched to release 2 and cannot go back")
+}
+
 /// A log ID, which has the same type in both releases.
 pub type EntryId = LogIdOf<KvTypes>;
 /// The payload of an entry whose command type is `D`.

@@ -7,13 +7,14 @@ use quicraft_checker::cluster::{
     ClusterChecker, Count, CountBound, EndView, GroupView, Limits, NodeView, Observation,
 };
 use quicraft_manager::GroupName;
+use quicraft_manager::health::Reason;
 use quicraft_tests::managed::meta_name;
 use quicraft_transport::LinkState;
 use tokio::time::Instant;
 
 use super::view::{self, hash};
 use crate::cluster::{Cluster, Hosted, Node};
-use crate::kv::{EntryId, Promotion};
+use crate::kv::{EntryId, Promotion, Version, demands_release_two};
 use crate::trace::Trace;
 
 /// The ID of the meta group.
@@ -223,10 +224,9 @@ impl Observer {
         let mut groups: Vec<_> = meta.into_iter().collect();
         for (name, hosted) in node.opened.all() {
             self.compare(node.id, &name, &hosted);
-            if let Some(error) = hosted
-                .failure()
-                .filter(|_| node.storage.failure().is_none())
-            {
+            let is_locked_out = |it: &str| node.version == Version::One && demands_release_two(it);
+            let failure = hosted.failure().filter(|it| !is_locked_out(it));
+            if let Some(error) = failure.filter(|_| node.storage.failure().is_none()) {
                 self.violate(format_args!(
                     "{name} has failed on node {}: {error}",
                     node.id
@@ -237,6 +237,9 @@ impl Observer {
                 Hosted::Two(hosted) => view::group(hosted),
                 Hosted::Api(hosted) => view::status(node.id, &hosted.group.status()),
             });
+        }
+        if cluster.plan().uses_api {
+            self.check_shards(node);
         }
         let links = node.transport.status();
         let held = links.iter().map(|link| {
@@ -268,6 +271,15 @@ impl Observer {
                     boots: Vec::new(),
                 })
                 .collect(),
+        }
+    }
+
+    /// Checks that the product has found no replicas that differ.
+    fn check_shards(&mut self, node: &Node) {
+        for reason in node.manager.health().reasons {
+            if matches!(reason, Reason::ReplicasDiffer { .. }) {
+                self.violate(format_args!("the product reports that {reason}"));
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::injector::Injector;
-use super::judge::{check_history, check_proposals, check_survivors};
+use super::judge::{check_history, check_proposals, check_replicas, check_survivors};
 use super::liveness;
 use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
@@ -104,7 +104,15 @@ impl Simulation {
         let Ok(outage) = outage else {
             return finish(report, &trace, observer);
         };
-        if self.spec.kind == Kind::Commands {
+        if self.plan.switches_releases
+            && injector
+                .cluster
+                .nodes()
+                .any(|it| it.manager.active_release() > 1)
+        {
+            injector.repairs.count("switched under faults");
+        }
+        if matches!(self.spec.kind, Kind::Commands | Kind::Releases) {
             injector.finish_upgrade();
         }
         if let Some(outage) = outage {
@@ -119,6 +127,9 @@ impl Simulation {
         observer.healed = Some(healed);
         // Do this first: an interrupted change may have left a group without a voter that it needs.
         self.members(&mut injector, &mut observer).await;
+        if self.plan.switches_releases {
+            switch_release(&mut injector, &mut observer).await;
+        }
         let settled = Instant::now();
         let rested = (settled + LOAD_AFTER_FAULTS).max(healed + LINK_TIMEOUT + CHECK_INTERVAL);
         watch(&mut injector, &mut observer, rested).await;
@@ -151,6 +162,9 @@ impl Simulation {
             ));
         }
         self.equal(&mut injector, &mut observer).await;
+        if self.plan.uses_api {
+            check_replicas(&injector.cluster, &mut observer).await;
+        }
         check_proposals(&injector.cluster, &proposals, &mut observer).await;
         let cluster = &mut injector.cluster;
         let counts = [
@@ -347,6 +361,17 @@ async fn survive(
     }
 }
 
+/// Waits until all nodes have switched to release 2, which they all run by now.
+async fn switch_release(injector: &mut Injector, observer: &mut Observer) {
+    let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
+    while !injector.finish_switch() {
+        if Instant::now() >= deadline {
+            return observer.violate("the cluster has not switched to release 2");
+        }
+        watch(injector, observer, Instant::now() + CHECK_INTERVAL).await;
+    }
+}
+
 /// Observes the cluster until `until`.
 async fn watch(injector: &mut Injector, observer: &mut Observer, until: Instant) {
     while Instant::now() < until {
@@ -363,7 +388,11 @@ async fn watch(injector: &mut Injector, observer: &mut Observer, until: Instant)
 /// Advances the clocks, lets the operator repair damage, and observes the cluster.
 fn tick(injector: &mut Injector, observer: &mut Observer) {
     injector.cluster.tick();
-    for problem in injector.repair() {
+    let mut problems = injector.repair();
+    if injector.cluster.plan().switches_releases {
+        problems.extend(injector.watch_releases());
+    }
+    for problem in problems {
         observer.violate(problem);
     }
     observer.check(&injector.cluster);

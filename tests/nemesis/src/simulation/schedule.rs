@@ -95,6 +95,12 @@ pub enum Step {
     RestartLeader(u32, Tail),
     /// Shuts a node down gracefully and sets the application release for its next start.
     Install(u64, Version),
+    /// Holds the switch to a new release back, through this node's manager.
+    HoldRelease(u64),
+    /// Switches the cluster to this node's release.
+    ActivateRelease(u64),
+    /// Rebuilds a node's replica of a group.
+    Rebuild(u32, u64),
     /// Shuts a node down gracefully and sets the protocol versions for its next start.
     SetProtocol(u64, Protocol),
     /// Shuts a node down gracefully and makes it join the managed cluster at its next start.

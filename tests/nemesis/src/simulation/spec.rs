@@ -39,6 +39,8 @@ pub enum Kind {
     Commands,
     /// Nodes run through the `quicraft` crate, and lose power while they write snapshots.
     Api,
+    /// Nodes run through the `quicraft` crate, and are upgraded to a release whose `apply` differs.
+    Releases,
     /// The cluster is restored from an online backup, or recovered from a lost majority.
     Disasters,
 }
@@ -52,6 +54,7 @@ impl Kind {
             3 | 13 => Self::Restarts,
             5 => Self::Upgrades,
             6 | 14 => Self::Restores,
+            8 if seed % 40 == 28 => Self::Releases,
             9 => Self::Protocols,
             10 => Self::Presets,
             15 => Self::Takeovers,
@@ -114,7 +117,7 @@ impl Kind {
 }
 
 /// The command-line name of each kind.
-const NAMES: [(&str, Kind); 13] = [
+const NAMES: [(&str, Kind); 14] = [
     ("whole", Kind::Whole),
     ("moves", Kind::Moves),
     ("restarts", Kind::Restarts),
@@ -127,6 +130,7 @@ const NAMES: [(&str, Kind); 13] = [
     ("presets", Kind::Presets),
     ("commands", Kind::Commands),
     ("api", Kind::Api),
+    ("releases", Kind::Releases),
     ("disasters", Kind::Disasters),
 ];
 
@@ -167,7 +171,7 @@ impl SimulationSpec {
     pub const fn of(kind: Kind) -> Self {
         let (nodes, groups, seconds) = match kind {
             Kind::Whole => (5, 8, 60),
-            Kind::Api => (3, 2, 20),
+            Kind::Api | Kind::Releases => (3, 2, 20),
             // With three nodes, a single voter can decide the quorum.
             _ => (3, 4, 30),
         };

@@ -116,6 +116,19 @@ const fn faults(kind: Kind) -> (&'static [Weighted], &'static [Weighted]) {
                 (1, G::online_backup),
             ],
         ),
+        Kind::Releases => (
+            &[(12, G::switch_release)],
+            &[
+                (3, G::stop_and_start),
+                (2, G::crash_in_snapshot),
+                (2, G::power_cut),
+                (2, G::partition),
+                (2, G::impairment),
+                (2, G::members),
+                (2, G::rebuild_replica),
+                (2, G::leaders),
+            ],
+        ),
         Kind::Commands => (
             &[(12, G::upgrade_for_good), (3, G::add_node_late)],
             &[(3, G::leaders), (3, G::stop_and_start), (3, G::partition)],

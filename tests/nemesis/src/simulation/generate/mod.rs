@@ -80,6 +80,7 @@ impl Schedule {
             Kind::Takeovers => {}
             _ if generator.is_taken_over => generator.take_over_all(),
             Kind::Losses | Kind::Restores | Kind::Api => {}
+            Kind::Releases => generator.hold_release(),
             Kind::Disasters => generator.disaster(spec.lasts()),
             _ => generator.growth(),
         }
@@ -253,6 +254,9 @@ mod tests {
             Step::FreezeDns,
             Step::SlowDns(1),
             Step::BackUpOnline(1),
+            Step::HoldRelease(1),
+            Step::ActivateRelease(1),
+            Step::Rebuild(0, 1),
             Step::Disaster(Disaster {
                 node: 1,
                 remedy: Remedy::Restore,

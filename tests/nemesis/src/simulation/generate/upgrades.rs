@@ -37,6 +37,31 @@ impl Generator {
         }
     }
 
+    /// In half of the runs, holds the switch to release 2 back from the start.
+    pub(super) fn hold_release(&mut self) {
+        if self.rng.random() {
+            let node = self.node();
+            self.step(Duration::ZERO, Step::HoldRelease(node));
+        }
+    }
+
+    /// Upgrades or rolls back some nodes. Sometimes an operator also asks for the switch, or holds it
+    /// back, in the meantime.
+    pub(super) fn switch_release(&mut self) {
+        self.upgrade();
+        let (node, after) = (self.node(), self.milliseconds(0, 6_000));
+        match self.rng.random_range(0..8) {
+            0 | 1 => self.step(after, Step::ActivateRelease(node)),
+            2 => self.step(after, Step::HoldRelease(node)),
+            _ => {}
+        }
+    }
+
+    pub(super) fn rebuild_replica(&mut self) {
+        let (group, node) = (self.rng.random_range(0..self.groups), self.node());
+        self.step(Duration::ZERO, Step::Rebuild(group, node));
+    }
+
     /// Restarts some or all nodes in turn with release 2. There is no way back, because the log may
     /// then hold commands that release 1 cannot read.
     pub(super) fn upgrade_for_good(&mut self) {

@@ -66,6 +66,17 @@ impl Injector {
         }
     }
 
+    /// Asks the next running member to rebuild a node's replica of a group.
+    pub(super) fn rebuild_replica(&mut self, group: u32, node: u64) {
+        let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
+        let group = self.groups[group as usize].clone();
+        if let Some(by) = self.member_from(node + 1) {
+            by.run(move |manager| async move {
+                drop(manager.rebuild_replica(&group, node, &options).await);
+            });
+        }
+    }
+
     /// Returns the first running member from `id` on, wrapping around. Other nodes may no longer
     /// know the cluster.
     pub(super) fn member_from(&self, id: u64) -> Option<&Node> {

@@ -5,6 +5,7 @@ mod leaders;
 mod members;
 mod network;
 mod outage;
+mod releases;
 mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 
 pub(super) use self::disaster::Promise;
 pub(super) use self::outage::Majority;
+use self::releases::Releases;
 use self::repair::Repairs;
 use super::impairment::Impairment;
 use super::schedule::Step;
@@ -51,6 +53,7 @@ pub(super) struct Injector {
     pub(super) drained: Instant,
     moves: u8,
     pub(super) repairs: Repairs,
+    releases: Releases,
 }
 
 impl Injector {
@@ -60,6 +63,7 @@ impl Injector {
             members: (1..=cluster.plan().nodes).collect(),
             groups: cluster.plan().groups.clone(),
             repairs: Repairs::new(cluster.plan().seed),
+            releases: Releases::default(),
             cluster,
             cuts: BTreeMap::new(),
             impairment: Vec::new(),
@@ -153,6 +157,9 @@ impl Injector {
                 self.cluster.stop(node, STOP).await;
                 self.cluster.prepare(node, Next::Version(version));
             }
+            Step::HoldRelease(node) => self.hold_release(node),
+            Step::ActivateRelease(node) => self.activate_release(node),
+            Step::Rebuild(group, node) => self.rebuild_replica(group, node),
             Step::SetProtocol(node, protocol) => {
                 self.cluster.stop(node, STOP).await;
                 self.cluster.prepare(node, Next::Protocol(protocol));

@@ -92,7 +92,7 @@ impl Repairs {
         matches!(stage, Some(Stage::Restored))
     }
 
-    pub(super) fn count(&mut self, what: &'static str) {
+    pub(in crate::simulation) fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
 

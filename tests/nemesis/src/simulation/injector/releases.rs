@@ -1,0 +1,107 @@
+//! Switches the application's release as an operator would, and checks the promises about switches.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tokio::time::Instant;
+
+use super::Injector;
+use super::members::CHANGE_TIMEOUT;
+use crate::cluster::{Next, Node, Tail};
+use crate::kv::Version;
+
+/// How long the operator leaves a node on release 1 after the switch.
+const REACTION: Duration = Duration::from_secs(3);
+/// The time within which a node on release 1 must stop once it knows of the switch.
+const STOP_WITHIN: Duration = Duration::from_secs(1);
+const NEW: u64 = Version::Two.number();
+
+/// The operator's knowledge of releases.
+#[derive(Debug, Default)]
+pub(super) struct Releases {
+    /// Whether a hold was confirmed before the switch.
+    is_held: Arc<AtomicBool>,
+    /// Whether the operator has ever asked for the switch.
+    is_requested: bool,
+    /// The nodes that have ever run release 2.
+    upgraded: BTreeSet<u64>,
+    /// When each node first reported the switch.
+    switched: BTreeMap<u64, Instant>,
+}
+
+impl Injector {
+    pub(super) fn hold_release(&self, by: u64) {
+        let (is_held, deadline) = (
+            Arc::clone(&self.releases.is_held),
+            Instant::now() + CHANGE_TIMEOUT,
+        );
+        if let Some(node) = self.member_from(by) {
+            node.run(move |manager| async move {
+                let active = manager.hold_release(deadline).await;
+                is_held.fetch_or(active.is_ok_and(|it| it < NEW), Ordering::Relaxed);
+            });
+        }
+    }
+
+    pub(super) fn activate_release(&mut self, by: u64) {
+        self.releases.is_requested = true;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        if let Some(node) = self.member_from(by) {
+            node.run(move |manager| async move { drop(manager.activate_release(deadline).await) });
+        }
+    }
+
+    /// Ends a hold, and returns whether every running node has switched to release 2.
+    pub(in crate::simulation) fn finish_switch(&mut self) -> bool {
+        let is_held = |node: &Node| node.cluster_state().release.is_some_and(|it| it.is_held);
+        if self.cluster.nodes().any(is_held) && !self.cluster.nodes().any(Node::is_busy) {
+            self.activate_release(1);
+        }
+        self.cluster
+            .nodes()
+            .all(|it| it.manager.active_release() == NEW)
+    }
+
+    /// Checks the active release of every node, and upgrades the nodes that the switch has locked
+    /// out. Returns the violations.
+    pub(in crate::simulation) fn watch_releases(&mut self) -> Vec<String> {
+        let (releases, mut problems, mut locked_out) = (&mut self.releases, Vec::new(), Vec::new());
+        for node in self.cluster.nodes() {
+            let (id, is_old) = (node.id, node.version == Version::One);
+            releases.upgraded.extend((!is_old).then_some(id));
+            let first = releases.switched.values().min().copied();
+            if is_old && first.is_some_and(|it| it.max(node.started).elapsed() > REACTION) {
+                locked_out.push(id);
+            }
+            let Some(api) = node.api() else { continue };
+            if api.active_release() < NEW {
+                let has_fallen = releases.switched.contains_key(&id);
+                problems.extend(has_fallen.then(|| format!("the release on node {id} has fallen")));
+                continue;
+            }
+            let since = *releases.switched.entry(id).or_insert_with(Instant::now);
+            let is_running = api.stopped().now_or_never().is_none();
+            if is_old && is_running && since.elapsed() > STOP_WITHIN {
+                problems.push(format!("node {id} runs release 1 after the switch"));
+            }
+        }
+        if !releases.switched.is_empty() {
+            if releases.is_held.load(Ordering::Relaxed) && !releases.is_requested {
+                problems.push("the cluster has switched despite a hold".to_owned());
+            }
+            let first = self.members.range(..=self.cluster.plan().nodes);
+            let old = first.filter(|id| !releases.upgraded.contains(id));
+            problems.extend(old.map(|id| format!("the cluster has switched without node {id}")));
+        }
+        for id in locked_out {
+            self.repairs.count("locked out");
+            self.cluster.crash(id, Tail::Kept);
+            self.cluster.prepare(id, Next::Version(Version::Two));
+            self.start(id);
+        }
+        problems
+    }
+}
