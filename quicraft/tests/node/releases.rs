@@ -182,14 +182,19 @@ async fn held_release_can_be_rolled_back_but_an_active_one_cannot() {
     assert_eq!(cluster.node(3).activate_release().await.unwrap(), 2);
     assert_eq!(balances::<2>(cluster.node(3)).await, (10_000, 10_000));
 
+    let stored = cluster.directory(3).join("incarnation/release");
+    eventually(|| fs::read_to_string(&stored).is_ok_and(|it| it == "2")).await;
     cluster.reconfigure(old);
-    let error = match cluster.restart(3).await {
-        Err(error) => error,
-        // The node was stopped before it had stored the release outside of the log.
-        Ok(()) => cluster.node(3).stopped().await,
-    };
     let advice = "cannot go back; start the node with release 2";
-    assert_error(&error, ErrorKind::Config, advice);
+    assert_error(
+        &cluster.restart(3).await.unwrap_err(),
+        ErrorKind::Config,
+        advice,
+    );
+    // A node that has not stored the release finds it in the log.
+    fs::remove_file(stored).unwrap();
+    cluster.restart(3).await.unwrap();
+    assert_error(&cluster.node(3).stopped().await, ErrorKind::Config, advice);
     assert_error(
         &cluster.add_node().await.unwrap_err(),
         ErrorKind::Config,

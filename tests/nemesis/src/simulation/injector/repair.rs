@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::Injector;
 use super::members::CHANGE_TIMEOUT;
 use crate::cluster::{Damage, Node, Tail};
+use crate::kv::{Version, demands_release_two};
 
 /// The longest time that the operator takes to react.
 const REACTION_MAX: Duration = Duration::from_secs(3);
@@ -168,6 +169,8 @@ impl Injector {
                 }
                 Some(Stage::Refused) => {}
                 _ if self.cluster.current(node) != node => {}
+                // The node was rolled back as the cluster switched, which `watch_releases` handles.
+                _ if self.cluster.version(node) == Version::One && demands_release_two(&error) => {}
                 _ => problems.push(format!("node {node} refuses to run: {error}")),
             }
         }
