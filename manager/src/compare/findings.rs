@@ -59,6 +59,16 @@ struct Mismatch {
 }
 
 impl Mismatch {
+    /// Returns the mismatch that is known after `comparison`, if there is one.
+    fn of(comparison: &Comparison, outvoted: BTreeSet<u64>) -> Option<Self> {
+        let differing = &comparison.differing() | &outvoted;
+        (!differing.is_empty()).then(|| Self {
+            name: comparison.group.clone(),
+            outvoted,
+            differing,
+        })
+    }
+
     fn set_gauges(&self, value: u8) {
         for node in &self.differing {
             let labels = [
@@ -129,33 +139,22 @@ impl Findings {
     /// Records a comparison, and returns whether this node is outvoted now. Call
     /// [`Findings::store`] afterwards.
     pub(super) fn record(&self, id: GroupId, comparison: &Comparison) -> bool {
-        let before = self.outvoted_in(id);
-        let (name, outvoted) = (comparison.group.clone(), comparison.still_outvoted(&before));
-        let (differing, is_outvoted) = (
-            &comparison.differing() | &outvoted,
-            outvoted.contains(&self.me()),
-        );
+        let outvoted = comparison.still_outvoted(&self.outvoted_in(id));
+        let is_outvoted = outvoted.contains(&self.me());
+        let mismatch = Mismatch::of(comparison, outvoted);
         let mut state = lock(&self.state);
         if let Some(replica) = state.replicas.get_mut(&id) {
             replica.tried = Some(Instant::now());
-            replica.matched = differing.is_empty().then_some(comparison.index);
+            replica.matched = mismatch.is_none().then_some(comparison.index);
         }
         match is_outvoted {
             true => state.outvoted.insert(id),
             false => state.outvoted.remove(&id),
         };
-        let outcome = if comparison.is_match() {
-            "equal"
-        } else {
-            "different"
-        };
+        let is_match = comparison.is_match();
+        let outcome = if is_match { "equal" } else { "different" };
         metrics::counter!("quicraft_replica_comparisons_total", "outcome" => outcome).increment(1);
-        let mismatch = (!differing.is_empty()).then_some(Mismatch {
-            name,
-            outvoted,
-            differing,
-        });
-        if state.replace(id, mismatch) && !comparison.is_match() {
+        if state.replace(id, mismatch) && !is_match {
             tracing::error!(
                 target: "quicraft::cluster", node = self.me(), group = %comparison.group,
                 "{comparison}; see docs/replicas.md"
