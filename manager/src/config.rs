@@ -145,8 +145,8 @@ pub struct RaftManagerConfig {
     /// Like [`catch_up_entries_max`](Self::catch_up_entries_max), but in bytes, for groups that
     /// report their log sizes. Defaults to 1 GiB.
     pub catch_up_bytes_max: u64,
-    /// Whether the cluster switches to a new [release](crate::RaftManager::active_release) by itself
-    /// once every node runs it. Defaults to `false`. Use the same setting on all nodes.
+    /// Whether the cluster switches to a new [release](crate::RaftManager::active_release) by
+    /// itself once every node runs it. Defaults to `false`. Use the same setting on all nodes.
     pub activates_releases: bool,
     /// The shortest pause between two [comparisons](crate::RaftManager::compare_replicas) that this
     /// node starts in the background, or `None` to start none. Defaults to `None`.

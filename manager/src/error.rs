@@ -92,11 +92,11 @@ pub enum RequestError {
         /// The group's name.
         group: GroupName,
     },
-    /// This node's replica [differs from the majority](crate::Comparison::outvoted). The request had
-    /// no effect, and another node can serve it.
+    /// This node's replica [differs from the majority](crate::Comparison::outvoted). The request
+    /// had no effect, and another node can serve it.
     #[error(
-        "group {group}: the replica on node {node} differs from the majority; use another node, and \
-         call rebuild_replica (see docs/replicas.md)"
+        "group {group}: the replica on node {node} differs from the majority; use another node, \
+         and call rebuild_replica (see docs/replicas.md)"
     )]
     Outvoted {
         /// The group's name.

@@ -54,7 +54,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// shard starts at release 0.
     ///
     /// Every node calls this at the same log index, once all nodes run the new release. It must be
-    /// deterministic, like [`apply`](Self::apply). Until then, `apply` must behave as it did before.
+    /// deterministic, like [`apply`](Self::apply). Until then, `apply` must behave as it did
+    /// before.
     ///
     /// ```
     /// use std::ops::RangeInclusive;

@@ -1,4 +1,5 @@
-//! Switches the cluster to a new release of the application, and keeps older releases out afterwards.
+//! Switches the cluster to a new release of the application, and keeps older releases out
+//! afterwards.
 //!
 //! The switch is a command in the meta group. Each node also stores the active release in a file,
 //! because its meta state is outdated for a moment after every restart.
@@ -50,7 +51,8 @@ fn connected(cluster: &Cluster, node: u64) -> Option<(u16, u64)> {
     known.filter(|_| peer.is_linked())
 }
 
-/// Protocol rule M9: checks that `node` is new enough to join the cluster, as far as this node can tell.
+/// Protocol rule M9: checks that `node` is new enough to join the cluster, as far as this node can
+/// tell.
 pub(super) fn check_joiner(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
     let state = cluster.meta.state();
     let Some((state, (version, release))) = state.release.zip(connected(cluster, node)) else {

@@ -19,7 +19,8 @@ pub struct ReplicaDigest {
 }
 
 /// The digests of a group's replicas at one log index, from
-/// [`RaftManager::compare_replicas`](crate::RaftManager::compare_replicas). `Display` gives a summary.
+/// [`RaftManager::compare_replicas`](crate::RaftManager::compare_replicas). `Display` gives a
+/// summary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Comparison {
@@ -50,8 +51,9 @@ impl Comparison {
         })
     }
 
-    /// Returns the nodes whose replicas differ from the one that a majority of the voters has. These
-    /// replicas stop serving. Without such a majority, there is no way to tell which one is wrong.
+    /// Returns the nodes whose replicas differ from the one that a majority of the voters has.
+    /// These replicas stop serving. Without such a majority, there is no way to tell which one is
+    /// wrong.
     pub fn outvoted(&self) -> BTreeSet<u64> {
         let majority = self.majority();
         self.nodes_with(|own| majority.is_some_and(|it| it.release == own.release && it != own))
@@ -118,8 +120,8 @@ pub(super) fn describe(nodes: &BTreeSet<u64>, are_outvoted: bool) -> String {
 mod tests {
     use super::*;
 
-    /// Returns a comparison of the voters 1 to 3 and the learner 4. Each digit pair is a release and
-    /// a digest, and 0 stands for a node that was skipped.
+    /// Returns a comparison of the voters 1 to 3 and the learner 4. Each digit pair is a release
+    /// and a digest, and 0 stands for a node that was skipped.
     fn of(digests: [u64; 4]) -> Comparison {
         let (skipped, digests): (Vec<_>, Vec<_>) = (1..).zip(digests).partition(|it| it.1 == 0);
         let digest = |(node, it)| {

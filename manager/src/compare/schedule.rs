@@ -59,7 +59,8 @@ pub(crate) async fn compare_periodically(local: Arc<LocalGroups>) {
     }
 }
 
-/// Returns the group that has waited longest, among those that have changed since they last matched.
+/// Returns the group that has waited longest, among those that have changed since they last
+/// matched.
 fn next_group(local: &LocalGroups) -> Option<(GroupId, GroupClient)> {
     let mut replicas = local.findings.replicas();
     // Each node breaks ties in its own way, so that the nodes start with different groups.

@@ -85,8 +85,9 @@ pub struct GroupSpec<L, SM, S> {
     /// Reports the size of the log. If this is `None`, the log is limited only by its number of
     /// entries.
     pub log_sizes: Option<Arc<dyn LogSizes>>,
-    /// Provides the digests with which [replicas are compared](crate::RaftManager::compare_replicas).
-    /// `StoredGroup::open` sets this field. If it is `None`, the replica is left out of comparisons.
+    /// Provides the digests with which [replicas are
+    /// compared](crate::RaftManager::compare_replicas). `StoredGroup::open` sets this field. If it
+    /// is `None`, the replica is left out of comparisons.
     pub digests: Option<Digests>,
 }
 

@@ -149,7 +149,8 @@ impl RaftManager {
     /// The set of nodes comes from the locally applied state of the `meta` group. The result is
     /// `None` until that state includes this node's admission to the cluster. It is also `None`
     /// until every node has been connected to this process at least once. If no cluster was
-    /// started, this returns the transport's value. [`RaftManager::active_release`] is always known.
+    /// started, this returns the transport's value. [`RaftManager::active_release`] is always
+    /// known.
     pub fn lowest_release(&self) -> Option<u64> {
         Watched::lowest_release(&*self.shared)
     }

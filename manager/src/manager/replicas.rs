@@ -16,14 +16,15 @@ const COMPARISONS_MAX: usize = 4;
 
 impl RaftManager {
     /// Returns the application release that the cluster has switched to, or 0 if it has never
-    /// switched. Every member runs this release or a later one, so its commands are safe to propose.
+    /// switched. Every member runs this release or a later one, so its commands are safe to
+    /// propose.
     ///
-    /// Unlike [`lowest_release`](Self::lowest_release), the value is stored and never falls. After a
-    /// switch, a node with an older [release](quicraft_transport::TransportBuilder::release) fails
-    /// with [`ClusterError::ReleaseTooOld`] when it starts or joins.
+    /// Unlike [`lowest_release`](Self::lowest_release), the value is stored and never falls. After
+    /// a switch, a node with an older [release](quicraft_transport::TransportBuilder::release)
+    /// fails with [`ClusterError::ReleaseTooOld`] when it starts or joins.
     ///
-    /// The cluster switches when you call [`activate_release`](Self::activate_release), or by itself
-    /// with [`activates_releases`](crate::RaftManagerConfig::activates_releases).
+    /// The cluster switches when you call [`activate_release`](Self::activate_release), or by
+    /// itself with [`activates_releases`](crate::RaftManagerConfig::activates_releases).
     pub fn active_release(&self) -> u64 {
         let applied = self.directory().state().map(|it| releases::active_in(&it));
         applied.unwrap_or(0).max(*self.known_release().borrow())
@@ -51,14 +52,14 @@ impl RaftManager {
         self.record_release(ReleaseCommand::Hold, deadline).await
     }
 
-    /// Switches the cluster to this node's release, and ends any [hold](Self::hold_release). Returns
-    /// the active release. **The switch cannot be undone.**
+    /// Switches the cluster to this node's release, and ends any [hold](Self::hold_release).
+    /// Returns the active release. **The switch cannot be undone.**
     ///
     /// # Errors
     ///
     /// Returns [`ClusterError::NotUpgraded`] if a node is down, runs an older release, or uses a
-    /// protocol version below 6. Use [`ClusterError::is_retryable`] to decide whether to retry after
-    /// any other error.
+    /// protocol version below 6. Use [`ClusterError::is_retryable`] to decide whether to retry
+    /// after any other error.
     ///
     /// # Cancel safety
     ///
@@ -77,13 +78,14 @@ impl RaftManager {
         Ok(self.active_release())
     }
 
-    /// Compares the replicas of each of `groups` at one log index, and returns the results sorted by
-    /// name. The `meta` group is left out. A group must [provide digests](crate::GroupSpec::digests).
+    /// Compares the replicas of each of `groups` at one log index, and returns the results sorted
+    /// by name. The `meta` group is left out. A group must [provide
+    /// digests](crate::GroupSpec::digests).
     ///
     /// A mismatch is also logged, and appears in the health report and the metrics. An
     /// [outvoted](Comparison::outvoted) replica refuses requests until it has been
-    /// [rebuilt](Self::rebuild_replica), or until a later comparison finds it equal. It still stores
-    /// the log and votes, so the group's majority is not affected.
+    /// [rebuilt](Self::rebuild_replica), or until a later comparison finds it equal. It still
+    /// stores the log and votes, so the group's majority is not affected.
     ///
     /// # Errors
     ///
@@ -118,13 +120,13 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// Returns [`ClusterError::NotRebuilt`] if the node is down, or if its replica is outvoted again
-    /// afterwards. Otherwise returns the errors of [`RaftManager::place`].
+    /// Returns [`ClusterError::NotRebuilt`] if the node is down, or if its replica is outvoted
+    /// again afterwards. Otherwise returns the errors of [`RaftManager::place`].
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped or the call fails, the node may have left the group. Call this method
-    /// again, which adds the node as a voter.
+    /// If the future is dropped or the call fails, the node may have left the group. Call this
+    /// method again, which adds the node as a voter.
     pub async fn rebuild_replica(
         &self,
         group: &GroupName,

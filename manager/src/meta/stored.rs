@@ -16,8 +16,8 @@ use super::{GroupRecord, MetaState, NodeEntry, ReleaseState};
 use crate::GroupName;
 use crate::zones::Zones;
 
-/// The markers at the end of `retired`, in this order. They cannot occur in a real set, because each
-/// repeats a value.
+/// The markers at the end of `retired`, in this order. They cannot occur in a real set, because
+/// each repeats a value.
 const HAS_ZONES: [u64; 2] = [u64::MAX; 2];
 const HAS_RELEASE: [u64; 2] = [u64::MAX - 1; 2];
 

@@ -16,8 +16,8 @@ pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A probe is late if it takes longer than this multiple of the usual round trip, plus
-/// [`LATE_MARGIN`]. Other traffic that fills a router's queue often triples the round trip of a long
-/// path, and a new leader would have to cross the same queue to serve that site.
+/// [`LATE_MARGIN`]. Other traffic that fills a router's queue often triples the round trip of a
+/// long path, and a new leader would have to cross the same queue to serve that site.
 pub(super) const LATE_FACTOR: u32 = 4;
 
 /// The part of a probe's allowed time that covers scheduling delays.

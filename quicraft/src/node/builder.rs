@@ -166,8 +166,8 @@ impl NodeBuilder {
     }
 
     /// Changes the manager's settings, such as the reserve of free disk space. Unlike the manager
-    /// alone, a node uses adaptive timing, switches releases by itself, and compares the replicas of
-    /// one shard every 30 s.
+    /// alone, a node uses adaptive timing, switches releases by itself, and compares the replicas
+    /// of one shard every 30 s.
     pub fn configure_manager(mut self, change: impl FnOnce(&mut RaftManagerConfig)) -> Self {
         change(&mut self.manager);
         self

@@ -19,9 +19,9 @@ impl Node {
         self.manager().active_release()
     }
 
-    /// Stops the cluster from switching to a new release until [`Node::activate_release`] is called.
-    /// Call this on any node before an upgrade, to keep a rollback possible. Returns the release
-    /// that stays active.
+    /// Stops the cluster from switching to a new release until [`Node::activate_release`] is
+    /// called. Call this on any node before an upgrade, to keep a rollback possible. Returns the
+    /// release that stays active.
     ///
     /// # Errors
     ///
@@ -38,8 +38,8 @@ impl Node {
             .await?)
     }
 
-    /// Switches the cluster to this node's release, and ends any [hold](Node::hold_release). Returns
-    /// the active release. **The switch cannot be undone.**
+    /// Switches the cluster to this node's release, and ends any [hold](Node::hold_release).
+    /// Returns the active release. **The switch cannot be undone.**
     ///
     /// # Errors
     ///
@@ -57,8 +57,8 @@ impl Node {
     }
 
     /// Compares the replicas of every shard now, and returns the results sorted by name. Nodes also
-    /// compare shards in the background. A mismatch appears in [`Node::health`], the metrics and the
-    /// log, and a replica that differs from the majority refuses requests until it is
+    /// compare shards in the background. A mismatch appears in [`Node::health`], the metrics and
+    /// the log, and a replica that differs from the majority refuses requests until it is
     /// [rebuilt](Node::rebuild_replica).
     ///
     /// A shard's commands wait while the digest of a state in memory is computed, which is faster
@@ -84,9 +84,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if that node is down, if the shard would have no majority without it, if the
-    /// new replica differs again, or if the change does not finish. See
-    /// [changing the cluster](Node#changing-the-cluster).
+    /// Returns an error if that node is down, if the shard would have no majority without it, if
+    /// the new replica differs again, or if the change does not finish. See [changing the
+    /// cluster](Node#changing-the-cluster).
     pub async fn rebuild_replica(&self, shard: &GroupName, id: u64) -> Result<(), Error> {
         Ok(self
             .manager()

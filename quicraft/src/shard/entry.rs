@@ -17,8 +17,8 @@ use super::payload::{INLINE_BYTES, Payload};
 
 /// The version of a [`Command`] that has no optional fields. Every release can read it.
 const PLAIN: u8 = 2;
-/// The version of a [`Command`] whose header is followed by a byte of flags, and then by one integer
-/// for each flag that is set. A command with an unknown flag is refused.
+/// The version of a [`Command`] whose header is followed by a byte of flags, and then by one
+/// integer for each flag that is set. A command with an unknown flag is refused.
 const EXTENDED: u8 = 3;
 /// The flag for the release that was active on the proposing node.
 const HAS_RELEASE: u8 = 1;

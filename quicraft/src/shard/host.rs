@@ -248,8 +248,8 @@ impl Host {
         Ok(())
     }
 
-    /// Runs `markers` and triggers a replica's snapshots until its Raft stops, and reports the cause
-    /// if that is a failure.
+    /// Runs `markers` and triggers a replica's snapshots until its Raft stops, and reports the
+    /// cause if that is a failure.
     async fn supervise(
         self: Arc<Self>,
         slot: Arc<Slot>,

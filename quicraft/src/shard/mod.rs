@@ -128,10 +128,10 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// If the leader fails, the command is sent to the next leader until the timeout expires. It is
     /// applied only once, however often it is sent.
     ///
-    /// A command may be nested 136 levels deep. With its field names and up to 180 bytes of headers,
-    /// it must fit in a [log entry](quicraft_transport::TransportConfig::entry_bytes_max) of 4 MiB.
-    /// A response must fit in a [frame](quicraft_transport::TransportConfig::frame_bytes_max) of
-    /// 8 MiB. A node may have
+    /// A command may be nested 136 levels deep. With its field names and up to 180 bytes of
+    /// headers, it must fit in a [log entry](quicraft_transport::TransportConfig::entry_bytes_max)
+    /// of 4 MiB. A response must fit in a
+    /// [frame](quicraft_transport::TransportConfig::frame_bytes_max) of 8 MiB. A node may have
     /// [4,096 requests](quicraft_manager::RaftManagerConfig::requests_max) in flight per shard.
     ///
     /// # Errors

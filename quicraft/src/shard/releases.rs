@@ -20,7 +20,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A cache of the cluster's active release, which every request needs.
 #[derive(Debug, Default)]
 pub(super) struct ActiveRelease {
-    /// Whether this node's own release is active. It then stays active for as long as the node runs.
+    /// Whether this node's own release is active. It then stays active for as long as the node
+    /// runs.
     is_own: AtomicBool,
 }
 

@@ -182,8 +182,8 @@ impl Schedule {
     }
 }
 
-/// Takes a snapshot of each of `replicas` that has changed since its last one. Their Rafts must have
-/// stopped.
+/// Takes a snapshot of each of `replicas` that has changed since its last one. Their Rafts must
+/// have stopped.
 ///
 /// A node is often stopped in order to upgrade it. If the new release applies old commands in
 /// another way, replaying them would undo their acknowledged results on all nodes alike, which no

@@ -170,9 +170,9 @@ impl TestCluster {
         self.configure = Box::new(configure);
     }
 
-    /// Upgrades or rolls back the running nodes one at a time, to the settings that `configure` makes.
-    /// Then switches to the new [release](NodeBuilder::release) unless that is
-    /// [held back](Node::hold_release), and [compares the replicas](Self::compare_replicas).
+    /// Upgrades or rolls back the running nodes one at a time, to the settings that `configure`
+    /// makes. Then switches to the new [release](NodeBuilder::release) unless that is [held
+    /// back](Node::hold_release), and [compares the replicas](Self::compare_replicas).
     ///
     /// The first node is killed instead of stopped. Its new release therefore replays the latest
     /// commands, and must arrive at the same state as the old release did on the other nodes.
@@ -334,7 +334,8 @@ impl TestCluster {
     /// # Errors
     ///
     /// Returns the first [snapshot error](Node::snapshot_errors), which usually means that the state
-    /// cannot be serialized, the first mismatch between replicas, or the error of [`Node::shutdown`].
+    /// cannot be serialized, the first mismatch between replicas, or the error of
+    /// [`Node::shutdown`].
     pub async fn shutdown(self) -> Result<(), Error> {
         let error = self.nodes().flat_map(Node::snapshot_errors).next();
         let error = error.or(self.compare_replicas().await.err());

@@ -20,8 +20,8 @@ use super::super::codec::CodecError;
 use super::super::limits::SERIALIZE_DEPTH_MAX;
 use super::named;
 
-/// The seeds for digests within a process. Each process chooses them randomly, so that an attacker cannot
-/// construct two different values with the same digest.
+/// The seeds for digests within a process. Each process chooses them randomly, so that an attacker
+/// cannot construct two different values with the same digest.
 static SEEDS: LazyLock<[u64; 2]> =
     LazyLock::new(|| [0_u8, 1].map(|index| RandomState::new().hash_one(index)));
 
@@ -30,9 +30,10 @@ const PORTABLE_SEEDS: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
 
 /// Computes a hash of everything that `value` serializes, for a comparison with another process.
 ///
-/// The order of the elements counts in a slice, a `Vec`, a `VecDeque` and a `LinkedList`, but not in
-/// maps and other collections. The names of types do not count, and neither do struct fields that
-/// are zero, `false`, `None` or empty. Adding such a field therefore does not change the digest.
+/// The order of the elements counts in a slice, a `Vec`, a `VecDeque` and a `LinkedList`, but not
+/// in maps and other collections. The names of types do not count, and neither do struct fields
+/// that are zero, `false`, `None` or empty. Adding such a field therefore does not change the
+/// digest.
 ///
 /// The digest detects accidental differences. It is not a cryptographic hash.
 ///

@@ -1,4 +1,5 @@
-//! Finds the data that decoding has ignored, by comparing its input with the encoding of its result.
+//! Finds the data that decoding has ignored, by comparing its input with the encoding of its
+//! result.
 //!
 //! A deserializer cannot report this itself, because serde discards the unknown fields of flattened
 //! structs and tagged enums from a buffer of its own. The comparison counts how often each name

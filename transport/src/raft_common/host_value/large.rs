@@ -76,8 +76,8 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     }
 
     /// Decodes like [`LargeValue::decode`], but refuses to lose data in a field that `T` does not
-    /// have, unless `may_ignore` returns `true` for the field's name. A field that is zero, `false`,
-    /// `None` or empty has no data.
+    /// have, unless `may_ignore` returns `true` for the field's name. A field that is zero,
+    /// `false`, `None` or empty has no data.
     ///
     /// The check encodes the value again, which needs as much memory as `bytes`.
     ///

@@ -45,8 +45,8 @@ impl Generator {
         }
     }
 
-    /// Upgrades or rolls back some nodes. Sometimes an operator also asks for the switch, or holds it
-    /// back, in the meantime.
+    /// Upgrades or rolls back some nodes. Sometimes an operator also asks for the switch, or holds
+    /// it back, in the meantime.
     pub(super) fn switch_release(&mut self) {
         self.upgrade();
         let (node, after) = (self.node(), self.milliseconds(0, 6_000));
