@@ -74,7 +74,8 @@ pub struct GroupSpec<L, SM, S> {
     /// The group ID used on the wire. It must be the same on every node and must never be reused
     /// for another group.
     pub id: GroupId,
-    /// The openraft config, before [`RaftManagerConfig::stagger_elections`] is applied.
+    /// The openraft config, before
+    /// [`stagger_elections`](crate::RaftManagerConfig::stagger_elections) is applied.
     pub raft: Arc<openraft::Config>,
     /// The Raft log storage.
     pub log: L,
@@ -113,8 +114,9 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
         }
     }
 
-    /// Limits the group's log in bytes, as set by [`RaftManagerConfig::log_bytes_max`]. The log
-    /// store provides `sizes` through `GroupLog::sizes`.
+    /// Limits the group's log in bytes, as set by
+    /// [`log_bytes_max`](crate::RaftManagerConfig::log_bytes_max). The log store provides `sizes`
+    /// through `GroupLog::sizes`.
     #[must_use]
     pub fn with_log_sizes(mut self, sizes: Arc<dyn LogSizes>) -> Self {
         self.log_sizes = Some(sizes);
