@@ -136,6 +136,7 @@ fn pass_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeError> {
 
 /// Returns what follows a MessagePack `marker`, as the number of data bytes and the number of
 /// nested values. If the marker has a length field, this consumes that field from `rest`.
+#[inline(always)]
 pub(super) fn follows(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeError> {
     Ok(match marker {
         Marker::Null | Marker::True | Marker::False | Marker::FixPos(_) | Marker::FixNeg(_) => {
