@@ -17,7 +17,9 @@ use super::progress::Phase;
 use super::removal::fail_requests;
 use super::replicas::Replicas;
 use crate::control::wire::{Identity, method};
-use crate::meta::{MetaCommand, MetaState, RELEASES_SINCE, ReleaseCommand};
+use crate::meta::{
+    MetaCommand, MetaState, NodeEntry, NodeStanding, RELEASES_SINCE, ReleaseCommand,
+};
 
 /// Returns the active release in `state`.
 pub(crate) fn active_in(state: &MetaState) -> u64 {
@@ -90,9 +92,15 @@ async fn check_all(
     release: u64,
     deadline: Instant,
 ) -> Result<(), ClusterError> {
+    // A node that is leaving has already lost its votes, and may have been switched off for good.
+    let stays = |it: &&NodeEntry| it.standing != NodeStanding::Leaving;
     let nodes = match state.uid {
         0 => cluster.spec.configured(),
-        _ => state.admitted().map(|it| it.record.node).collect(),
+        _ => state
+            .admitted()
+            .filter(stays)
+            .map(|it| it.record.node)
+            .collect(),
     };
     let deadline = deadline.min(cluster.ask_deadline());
     let responses = cluster.ask_all::<Identity>(nodes, method::IDENTITY, &(), deadline);
