@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::operator::Request;
@@ -35,8 +35,8 @@ impl Cluster<'_> {
     pub(crate) async fn balance(&mut self) -> Result<(), ClusterError> {
         let request = Request::post("/admin/balance", json!({}));
         until("every node to lead a group", CHANGE, async || {
-            request.ask(self.clients).await?;
-            let idle = |all: &[Status]| missing(all).or_else(|| without_a_leader(all));
+            let balanced = request.ask(self.clients).await?;
+            let idle = |all: &[Status]| missing(all).or_else(|| without_a_leader(all, &balanced));
             self.look(|all| Look::unless(idle(&all), ())).await
         })
         .await
@@ -44,11 +44,18 @@ impl Cluster<'_> {
 }
 
 /// Describes a node that leads no group, provided that there are at least as many groups as nodes.
-fn without_a_leader(all: &[Status]) -> Option<String> {
+/// `balanced` is the response to the balance request.
+fn without_a_leader(all: &[Status], balanced: &Value) -> Option<String> {
+    // The meta group counts towards a node's share, but the status does not list it.
+    let mut results = balanced.as_array().into_iter().flatten();
+    let meta = results.find(|it| it["group"] == "meta");
+    let leads_meta = |node: u64| meta.is_some_and(|it| it["leader"] == node);
     let groups = all.first().map_or(0, |status| status.groups.len());
-    let idle = all.iter().find(|status| status.led().is_empty());
+    let idle = all
+        .iter()
+        .find(|it| it.led().is_empty() && !leads_meta(it.node));
     let idle = idle.filter(|_| groups >= all.len());
-    idle.map(|status| format!("a group led by node {}", status.node))
+    idle.map(|status| format!("a group led by node {}, after {balanced}", status.node))
 }
 
 #[cfg(test)]
@@ -66,9 +73,13 @@ mod tests {
             let json = json!({ "node": node, "groups": groups, "links": [] });
             serde_json::from_value::<Status>(json).unwrap()
         };
-        assert_eq!(without_a_leader(&[status(1, 0, 2), status(2, 1, 2)]), None);
-        let idle = without_a_leader(&[status(1, 0, 2), status(2, 9, 2)]).unwrap();
-        assert!(idle.contains("node 2"), "{idle}");
-        assert_eq!(without_a_leader(&[status(1, 0, 1), status(2, 9, 1)]), None);
+        let idle = |all: [Status; 2], meta: u64| {
+            without_a_leader(&all, &json!([{ "group": "meta", "leader": meta }]))
+        };
+        assert_eq!(idle([status(1, 0, 2), status(2, 1, 2)], 1), None);
+        let second = idle([status(1, 0, 2), status(2, 9, 2)], 1).unwrap();
+        assert!(second.contains("node 2"), "{second}");
+        assert_eq!(idle([status(1, 0, 2), status(2, 9, 2)], 2), None);
+        assert_eq!(idle([status(1, 0, 1), status(2, 9, 1)], 1), None);
     }
 }
