@@ -4,7 +4,9 @@
 //! The switch is a command in the meta group. Each node also stores the active release in a file,
 //! because its meta state is outdated for a moment after every restart.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quicraft_transport::{NodeId, TransportHandle};
 use tokio::sync::watch;
@@ -17,6 +19,7 @@ use super::progress::Phase;
 use super::removal::fail_requests;
 use super::replicas::Replicas;
 use crate::control::wire::{Identity, method};
+use crate::forward::link_problem;
 use crate::meta::{
     MetaCommand, MetaState, NodeEntry, NodeStanding, RELEASES_SINCE, ReleaseCommand,
 };
@@ -85,16 +88,17 @@ fn check_protocol(node: u64, version: u16) -> Result<(), ClusterError> {
 }
 
 /// Checks that all nodes in `state`, or all configured nodes before the bootstrap, run `release` or
-/// a later one right now. A node that is down may be in the middle of a rollback.
+/// a later one right now. A node that is down may be in the middle of a rollback, so it fails the
+/// check unless it connects by the time `until`.
 async fn check_all(
     cluster: &Cluster,
     state: &MetaState,
     release: u64,
-    deadline: Instant,
+    until: Instant,
 ) -> Result<(), ClusterError> {
     // A node that is leaving has already lost its votes, and may have been switched off for good.
     let stays = |it: &&NodeEntry| it.standing != NodeStanding::Leaving;
-    let nodes = match state.uid {
+    let nodes: BTreeSet<_> = match state.uid {
         0 => cluster.spec.configured(),
         _ => state
             .admitted()
@@ -102,37 +106,49 @@ async fn check_all(
             .map(|it| it.record.node)
             .collect(),
     };
-    let deadline = deadline.min(cluster.ask_deadline());
-    let responses = cluster.ask_all::<Identity>(nodes, method::IDENTITY, &(), deadline);
-    for (node, response) in responses.await {
-        let refuse = |reason| Err(ClusterError::NotUpgraded { node, reason });
-        match response.map(|_| connected(cluster, node)) {
-            Ok(Some((_, theirs))) if theirs < release => {
-                return refuse(format!("it runs release {theirs}; upgrade it to {release}"));
+    loop {
+        let (nodes, mut absent) = (nodes.iter().copied(), None);
+        let responses =
+            cluster.ask_all::<Identity>(nodes, method::IDENTITY, &(), cluster.ask_deadline());
+        for (node, response) in responses.await {
+            match response.ok().and_then(|_| connected(cluster, node)) {
+                Some((_, theirs)) if theirs < release => {
+                    let reason = format!("it runs release {theirs}; upgrade it to {release}");
+                    return Err(ClusterError::NotUpgraded { node, reason });
+                }
+                Some((version, _)) => check_protocol(node, version)?,
+                // The node is checked when it registers.
+                None if state.nodes.get(&node).is_some_and(|it| !it.seated) => {}
+                None => absent = Some(node),
             }
-            Ok(Some((version, _))) => check_protocol(node, version)?,
-            // The node is checked when it registers.
-            _ if state.nodes.get(&node).is_some_and(|it| !it.seated) => {}
-            Ok(None) => return refuse("it has disconnected; start it or remove it".to_owned()),
-            Err(why) => return refuse(format!("{why}; start it or remove it")),
         }
+        let Some(node) = absent else { return Ok(()) };
+        if Instant::now() >= until {
+            let cause = link_problem(cluster.transport(), node);
+            let reason = format!("it is unreachable ({cause}); start it or remove it");
+            return Err(ClusterError::NotUpgraded { node, reason });
+        }
+        cluster.pause().await;
     }
-    Ok(())
 }
 
-/// Records an operator's `command`, and waits until this node has applied it.
+/// Records `command`, and waits until this node has applied it.
 pub(crate) async fn record(
     cluster: &Cluster,
     command: ReleaseCommand,
     deadline: Instant,
 ) -> Result<(), ClusterError> {
     let state = cluster.current_state(deadline).await?;
-    let release = match command {
-        ReleaseCommand::Hold => 0,
-        ReleaseCommand::Offer(release) | ReleaseCommand::Activate(release) => release,
+    // An operator often calls just after a restart, when some links are still coming up.
+    let half = deadline.saturating_duration_since(Instant::now()) / 2;
+    let patience = half.min(cluster.config().step_timeout);
+    let (release, patience) = match command {
+        ReleaseCommand::Hold => (0, patience),
+        ReleaseCommand::Offer(release) => (release, Duration::ZERO),
+        ReleaseCommand::Activate(release) => (release, patience),
     };
     if state.release.is_none_or(|it| it.active < release) {
-        check_all(cluster, &state, release, deadline).await?;
+        check_all(cluster, &state, release, Instant::now() + patience).await?;
     }
     cluster
         .record(MetaCommand::Release(command), deadline)
