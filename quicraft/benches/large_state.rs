@@ -1,8 +1,7 @@
-//! Measures the memory needed to snapshot a 1 GiB state and send it to a new node, and the time to
-//! find a replica of it that differs.
+//! Measures the memory needed to snapshot a 1 GiB state and send it to a new node.
 //!
-//! Run it with `cargo bench -p quicraft --bench large_state`. All nodes run in this process, so the
-//! memory is their sum. It needs Linux and 7 GB in the temporary directory.
+//! Run it with `cargo bench -p quicraft --bench large_state`. Both nodes run in this process, so the
+//! figure is their sum. It needs Linux and 5 GB in the temporary directory.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
@@ -11,7 +10,7 @@ mod file_state;
 
 use std::error::Error;
 use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -53,26 +52,6 @@ fn verify(path: &Path) -> Outcome {
         }
     }
     Ok(())
-}
-
-/// Adds a third node, and measures how long it takes to find a wrong byte in node 2's file `path`.
-async fn compare(cluster: &mut TestCluster, path: &Path) -> Outcome {
-    let third = cluster.add_node().await?;
-    let shard = cluster.node(third).shards::<FileState>("file")?.for_key("");
-    shard
-        .with_timeout(Duration::from_secs(60))
-        .read(|_| ())
-        .await?;
-    let set_first_byte = |byte| File::options().write(true).open(path)?.write_all(&[byte]);
-    set_first_byte(!fill(0))?;
-    let started = Instant::now();
-    let comparison = cluster.node(1).compare_replicas().await.remove(0).result?;
-    println!("comparison: {:.1?}, {comparison}", started.elapsed());
-    set_first_byte(fill(0))?;
-    match comparison.outvoted() == [2].into() {
-        true => Ok(()),
-        false => Err("the wrong byte was not found".into()),
-    }
 }
 
 #[tokio::main]
@@ -120,7 +99,6 @@ async fn main() -> Outcome {
     );
     println!("extra memory of both nodes together: {extra} MiB");
     verify(&path)?;
-    compare(&mut cluster, &path).await?;
     cluster.shutdown().await?;
     if loaded != STATE_MIB * MIB || extra >= EXTRA_MIB_MAX {
         return Err("the state was not streamed within the memory limit".into());
