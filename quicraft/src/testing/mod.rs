@@ -43,10 +43,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_manager::{Comparison, GroupSelection};
+use quicraft_manager::{Comparison, GroupSelection, MetaState, NodeStanding};
 use quicraft_transport::quinn::{Runtime as _, TokioRuntime};
 use tempfile::TempDir;
-use tokio::time::Instant;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, timeout};
 
 use self::network::{Blocked, Socket};
 use crate::error::Problem;
@@ -54,6 +55,9 @@ use crate::{Error, ErrorKind, Node, NodeBuilder};
 
 /// How long a new cluster may take to form. It allows for a busy CI machine.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a comparison waits for the running members to connect to each other.
+const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -220,6 +224,8 @@ impl TestCluster {
             .map(|it| (it.id(), it.failed_shards()))
             .collect();
         let cluster = first.cluster();
+        // A node that has just started may be ready before all its links are up.
+        drop(timeout(LINK_TIMEOUT, linked(&nodes, &cluster)).await);
         let comparable = cluster.groups.iter().filter(|&(name, group)| {
             let serving = failed
                 .iter()
@@ -382,6 +388,22 @@ impl TestCluster {
     fn member_mut(&mut self, id: u64) -> &mut Member {
         let member = self.members.get_mut(&id);
         member.unwrap_or_else(|| panic!("the cluster has no node {id}"))
+    }
+}
+
+/// Waits until each of `nodes` that is a member of `cluster` has a link to all the others.
+async fn linked(nodes: &[&Node], cluster: &MetaState) {
+    let is_member = |node: &&&Node| cluster.standing(node.id()) == Some(NodeStanding::Member);
+    for node in nodes.iter().filter(is_member) {
+        let mut events = node.transport().events();
+        let others = nodes
+            .iter()
+            .filter(is_member)
+            .filter(|it| it.id() != node.id());
+        for other in others {
+            let peer = node.transport().peer(other.transport().node_id());
+            while !peer.is_linked() && !matches!(events.recv().await, Err(RecvError::Closed)) {}
+        }
     }
 }
 

@@ -111,7 +111,7 @@ async fn outvoted_leader_stops_serving_until_it_is_rebuilt() {
         0
     );
     assert_eq!(mismatch(cluster.node(2)), Some(false));
-    assert!(cluster.node(2).health().is_ready());
+    eventually(|| cluster.node(2).health().is_ready()).await;
     let reasons = format!("{:?}", cluster.node(3).health().reasons);
     assert!(
         reasons.contains("in users/0, the replica on node 1"),
