@@ -268,6 +268,7 @@ impl Cluster {
             ..self.node_config(id, SocketOptions::default())
         };
         let transport = self.start_transport(id, &directory, address, &config);
+        self.boots.insert(transport.boot(), self.states[&id].disk);
         let cloned = source == Directory::Copy;
         self.duplicates.insert(id, (transport, directory, cloned));
     }
