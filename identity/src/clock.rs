@@ -42,14 +42,10 @@ impl WallClock {
     /// If the system clock is set to a time before 1970, the start of 1970 is returned. No
     /// certificate is valid at that time, so a node with such a clock refuses all peers.
     #[must_use]
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is the one place that reads the wall clock"
-    )]
     pub fn now(&self) -> UnixTime {
         match &self.0 {
             Source::System => UnixTime::since_unix_epoch(
-                SystemTime::now()
+                Self::system_time()
                     .duration_since(SystemTime::UNIX_EPOCH)
                     .unwrap_or_default(),
             ),
@@ -57,6 +53,16 @@ impl WallClock {
                 UnixTime::since_unix_epoch(Duration::from_secs(seconds.load(Ordering::Acquire)))
             }
         }
+    }
+
+    /// Returns the operating system's time with its full resolution.
+    #[must_use]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the one place that reads the wall clock"
+    )]
+    pub fn system_time() -> SystemTime {
+        SystemTime::now()
     }
 
     /// Advances a manual clock, saturating at [`u64::MAX`] seconds. Has no effect on the system

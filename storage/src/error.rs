@@ -53,6 +53,31 @@ pub enum StorageError {
         /// The index of the last entry that was purged from the log.
         purged: u64,
     },
+    /// The files of a [durable](crate::Durable) state cannot be used, and this node lacks the data
+    /// to rebuild them. The files have not been changed.
+    #[error(
+        "the state files of group {group} {reason}, and the log no longer has the entries up to \
+         {purged}; put the right files back, copy the state from another node, or restore a backup"
+    )]
+    StateLost {
+        /// The group's ID.
+        group: GroupId,
+        /// What is wrong with the files.
+        reason: &'static str,
+        /// The index of the last entry that was purged from the log.
+        purged: u64,
+    },
+    /// A method of a [durable](crate::Durable) state failed or panicked, so the group has stopped.
+    #[error("the state machine of group {group} cannot {action} its files")]
+    StateFiles {
+        /// The group's ID.
+        group: GroupId,
+        /// The operation that failed.
+        action: &'static str,
+        /// The state machine's error, or the message of the panic.
+        #[source]
+        source: Arc<io::Error>,
+    },
     /// [`State::apply`](crate::State::apply) failed or panicked, so the group has stopped.
     #[error("the state machine of group {group} cannot apply entry {index}")]
     Apply {
@@ -89,13 +114,13 @@ impl StorageError {
         }
     }
 
-    /// Returns whether a group's snapshot file is damaged or missing. Unlike after other errors, the
-    /// group's data on this node is then lost for good.
+    /// Returns whether a group's snapshot file or durable state is damaged or missing. Unlike after
+    /// other errors, the group's data on this node is then lost for good.
     pub fn is_snapshot_lost(&self) -> bool {
         match self {
-            Self::MissingSnapshot { .. } => true,
+            Self::MissingSnapshot { .. } | Self::StateLost { .. } => true,
             Self::Io { source, .. } | Self::Restore { source, .. } => Damage::of(source).is_some(),
-            Self::Log(_) | Self::Apply { .. } => false,
+            Self::Log(_) | Self::Apply { .. } | Self::StateFiles { .. } => false,
         }
     }
 

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`Storage`] | Stores the logs and snapshots of all groups of a node in one directory. |
 //! | [`State`], [`Machine`] | Turn an application's state into an openraft state machine. |
+//! | [`Durable`] | Lets a state on disk continue from its own files after a restart. |
 //! | [`log_store`] | Stores only the logs, for applications that have their own state machine. |
 //! | [`DiskWatch`] | Tracks free space and stalled disk operations. |
 //!
@@ -69,7 +70,7 @@ mod storage;
 pub use disk_watch::{DiskLevel, DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
 pub use error::StorageError;
 pub use log_sizes::LogSizes;
-pub use machine::{Checkpoint, Digest, Digests, Machine, State, TakenDigest};
+pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDigest};
 pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;

@@ -27,3 +27,7 @@ pub const APPLY_ENTRIES_MAX: usize = 256;
 /// The pause after a failed attempt to replace a snapshot that cannot be read: 5 s. Without it, a
 /// follower that needs the snapshot would keep the leader serializing its state.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long the snapshot of a [durable](crate::Durable) state is kept at most: 10 minutes. Until
+/// then, other followers can use the same file, and an interrupted transfer can resume.
+pub const DEFERRED_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(10 * 60);

@@ -81,7 +81,7 @@ impl Storage {
 
     /// Opens the log and the state machine of a group. `state` must be the group's initial, empty
     /// state. It is replaced with the group's snapshot if there is one, and openraft then applies
-    /// the rest of the log.
+    /// the rest of the log. A [durable](crate::Durable) state continues from its own files instead.
     ///
     /// # Errors
     ///
@@ -94,7 +94,7 @@ impl Storage {
     pub async fn group<C, S>(
         &self,
         id: GroupId,
-        state: S,
+        mut state: S,
     ) -> Result<(GroupLog<C>, Machine<C, S>), StorageError>
     where
         C: RaftTypeConfig,
@@ -103,6 +103,11 @@ impl Storage {
     {
         let mut log = self.log.group::<C>(id)?;
         let snapshots = self.snapshots.group(id);
+        if state.durable().is_some() {
+            // Boxed, because most callers never need this large future.
+            let machine = Box::pin(Machine::reopen(id, state, snapshots, &mut log)).await?;
+            return Ok((log, machine));
+        }
         let path = snapshots.path();
         let (machine, covered) = Machine::<C, S>::open(id, state, snapshots).await?;
         let bounds = log.get_log_state().await;

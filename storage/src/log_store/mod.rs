@@ -95,6 +95,7 @@ mod ledger;
 pub mod limits;
 mod lock;
 mod options;
+mod progress;
 mod queue;
 mod reader;
 mod recover;
@@ -112,6 +113,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::progress::LogProgress;
 pub use self::{
     error::LogStoreError,
     options::LogStoreOptions,

@@ -19,6 +19,7 @@ use super::codec::{encode, encode_entry};
 use super::error::LogStoreError;
 use super::format::{Kind, Record};
 use super::limits::{APPEND_BYTES, ENTRY_BYTES_MAX};
+use super::progress::LogProgress;
 use super::queue::Done;
 use super::reader::GroupLogReader;
 use super::shared::{Lent, lock};
@@ -58,6 +59,13 @@ impl<C: RaftTypeConfig> GroupLog<C> {
             group: Arc::downgrade(&self.lent.0),
             disk: self.store.disk.clone(),
         })
+    }
+
+    pub(crate) fn progress(&self) -> LogProgress {
+        LogProgress {
+            store: Arc::downgrade(&self.store),
+            group: Arc::clone(&self.lent.0),
+        }
     }
 
     /// Encodes `entry` as a record. Returns an error unless the entry directly follows the record

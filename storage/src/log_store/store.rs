@@ -251,12 +251,21 @@ impl Inner {
         record: Record,
         lent: Option<Lent>,
     ) -> Result<(), LogStoreError> {
+        self.write_all(group, vec![record], lent).await
+    }
+
+    pub(super) async fn write_all(
+        &self,
+        group: &Arc<Group>,
+        records: Vec<Record>,
+        lent: Option<Lent>,
+    ) -> Result<(), LogStoreError> {
         let (sender, ended) = oneshot::channel();
         let done = Done::tell(move |result| {
             drop(lent);
             drop(sender.send(result));
         });
-        self.queue(group, vec![record], done).await?;
+        self.queue(group, records, done).await?;
         ended.await.unwrap_or_else(|_| Err(self.shared.ended()))
     }
 }

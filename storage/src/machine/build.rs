@@ -36,11 +36,15 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// `false` if the state cannot be saved.
     ///
     /// This writes nothing to the disk, but otherwise costs up to as much as building a snapshot.
+    /// A [durable](super::Durable) state needs no room for a snapshot, so it always fits.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
     pub async fn fits_in(&self, bytes: u64) -> bool {
+        if self.0.durability.is_some() {
+            return self.check().is_ok();
+        }
         let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
         let applied = Arc::clone(&self.0.applied).read_owned().await;
         if self.check().is_err() {
@@ -56,10 +60,13 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         fits.unwrap_or(false)
     }
 
-    /// Builds a snapshot. Returns `None` if that fails, after recording and logging the error.
-    async fn build(&self) -> Option<SnapshotOf<C, SnapshotData>> {
+    /// Writes a snapshot file, and records and logs any error.
+    pub(super) async fn build(&self) -> Result<SnapshotOf<C, SnapshotData>, StorageError> {
         let built = self.write_snapshot().await;
-        let built = built.map_err(StorageError::io("write", self.0.snapshots.path()));
+        self.report(built.map_err(StorageError::io("write", self.0.snapshots.path())))
+    }
+
+    fn report<T>(&self, built: Result<T, StorageError>) -> Result<T, StorageError> {
         if let Err(error) = &built {
             tracing::error!(
                 target: "quicraft::storage",
@@ -68,7 +75,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             );
         }
         self.0.snapshots.set_error(built.as_ref().err().cloned());
-        built.ok()
+        built
     }
 
     async fn write_snapshot(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
@@ -88,6 +95,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             checkpoint(draft.data())?;
             let contents = draft.commit(&encode::<C>(&meta)?, |_| Ok(()))?;
             *lock(&this.0.snapshot_bytes) = Some(contents.length());
+            this.on_file_written(&meta);
             let snapshot = SnapshotData::stored(contents, this.on_unreadable());
             Ok(Snapshot { meta, snapshot })
         };
@@ -112,7 +120,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                 "cannot read the snapshot; building a new one from the current state"
             );
             drop(C::spawn(async move {
-                let has_failed = machine.build().await.is_none();
+                let has_failed = machine.build().await.is_err();
                 drop(machine);
                 if has_failed {
                     tokio::time::sleep(REBUILD_PAUSE).await;
@@ -132,7 +140,16 @@ impl<C: RaftTypeConfig, S: State> RaftSnapshotBuilder<C> for Machine<C, S> {
         if self.0.snapshots.is_scratch() {
             return self.write_snapshot().await;
         }
-        Ok(self.build().await.unwrap_or_else(|| Snapshot {
+        let built = match &self.0.durability {
+            None => self.build().await,
+            Some(durability) => self
+                .report(self.sync(durability).await)
+                .map(|meta| Snapshot {
+                    meta,
+                    snapshot: SnapshotData::NONE,
+                }),
+        };
+        Ok(built.unwrap_or_else(|_| Snapshot {
             meta: SnapshotMetaOf::<C>::default(),
             snapshot: SnapshotData::NONE,
         }))

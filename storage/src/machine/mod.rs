@@ -2,6 +2,7 @@
 
 mod build;
 mod digest;
+mod durable;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -21,7 +22,8 @@ use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
 use tokio::sync::{RwLock, SetOnce};
 
 pub use self::digest::{Digest, Digests, TakenDigest};
-pub use self::state::{Checkpoint, State};
+use self::durable::Durability;
+pub use self::state::{Checkpoint, Durable, State};
 use crate::limits::APPLY_ENTRIES_MAX;
 use crate::lock::lock;
 use crate::runner::catch_panic;
@@ -46,6 +48,7 @@ struct Shared<C: RaftTypeConfig, S> {
     /// Held while an unreadable snapshot is replaced, and during the pause after a failure.
     rebuild_turn: Arc<tokio::sync::Mutex<()>>,
     digests: Digests,
+    durability: Option<Box<Durability<C>>>,
 }
 
 /// The state, together with the position in the log that it reflects.
@@ -69,10 +72,19 @@ impl<C: RaftTypeConfig, S> fmt::Debug for Machine<C, S> {
 impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// Creates a state machine that has applied nothing.
     pub(crate) fn new(group: GroupId, state: S, snapshots: Snapshots) -> Self {
+        Self::with(group, state, snapshots, None)
+    }
+
+    fn with(
+        group: GroupId,
+        mut state: S,
+        snapshots: Snapshots,
+        durability: Option<Box<Durability<C>>>,
+    ) -> Self {
         let position = SnapshotMetaOf::<C>::default();
         Self(Arc::new(Shared {
             group,
-            may_block: state.may_block(),
+            may_block: state.may_block() || state.durable().is_some(),
             applied: Arc::new(RwLock::new(Applied { state, position })),
             failure: SetOnce::new(),
             snapshots,
@@ -80,6 +92,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             snapshot_bytes: Mutex::new(None),
             rebuild_turn: Arc::default(),
             digests: Digests::default(),
+            durability,
         }))
     }
 
@@ -116,9 +129,27 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     ///
     /// This method is cancel safe.
     pub async fn read<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, StorageError> {
+        self.read_with_index(|state, _| read(state)).await
+    }
+
+    /// Reads like [`Machine::read`], and also passes the index of the last applied entry to `read`.
+    /// That is 0 if no entry has been applied.
+    ///
+    /// # Errors
+    ///
+    /// See [`Machine::read`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn read_with_index<T>(
+        &self,
+        read: impl FnOnce(&S, u64) -> T,
+    ) -> Result<T, StorageError> {
         let applied = self.0.applied.read().await;
         self.check()?;
-        Ok(read(&applied.state))
+        let index = applied.position.last_log_id.index();
+        Ok(read(&applied.state, index.unwrap_or(0)))
     }
 
     /// Returns the group's `SnapshotIo`.
@@ -188,11 +219,13 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                 // The state machine may have ignored or replaced an error, or stopped reading early.
                 io::copy(&mut input, &mut io::sink()).and(restored)
             };
-            let restored = catch_panic(|| source(&mut load)).map_err(|source| {
+            let loaded = catch_panic(|| source(&mut load));
+            applied.position = position;
+            let restored = loaded.and_then(|()| catch_panic(|| this.commit(&mut applied, true)));
+            let restored = restored.map_err(|source| {
                 let (path, source) = (this.0.snapshots.path(), Arc::new(source));
                 this.fail(StorageError::Restore { path, source })
             });
-            applied.position = position;
             Ok(restored)
         };
         let restored = self.0.snapshots.runner().run(restore).await;
@@ -226,6 +259,13 @@ where
     }
 
     async fn lock_and_apply(&self, batch: Vec<io::Result<EntryResponder<C>>>) -> io::Result<()> {
+        // openraft applies an entry as soon as a majority has it. A durable state that got ahead of
+        // this node's log in that way would have to be rebuilt after a crash.
+        let last = batch.iter().flatten().next_back();
+        let last = last.map(|(entry, _)| entry.log_id.index);
+        if let (Some(durability), Some(last)) = (&self.0.durability, last) {
+            durability.log.synced(last).await?;
+        }
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
         if !self.0.may_block {
             return self.apply_batch(&mut applied, batch);
@@ -267,7 +307,8 @@ where
                 responder.send(response);
             }
         }
-        Ok(())
+        let committed = catch_panic(|| self.commit(applied, false));
+        Ok(committed.map_err(|source| self.fail_files("commit to", source))?)
     }
 }
 
@@ -314,11 +355,18 @@ where
     ) -> io::Result<()> {
         let (metadata, draft) = (encode::<C>(meta)?, snapshot.into_draft(&self.0.snapshots));
         let draft = draft.await?;
-        // The snapshot is kept only if it loads. Otherwise the group could never start again.
-        let installed = self.restore(meta.clone(), move |load| {
-            draft.commit(&metadata, load).map(drop)
+        let is_durable = self.0.durability.is_some();
+        let installed = self.restore(meta.clone(), move |load| match is_durable {
+            // Loading destroys the old state, so a crash in the middle must find the file.
+            true => load(&draft.commit(&metadata, |_| Ok(()))?),
+            // The snapshot is kept only if it loads. Otherwise the group could never start again.
+            false => draft.commit(&metadata, load).map(drop),
         });
         installed.await?;
+        if is_durable {
+            let _turn = self.0.snapshot_turn.lock().await;
+            self.replace_file_with_sync().await?;
+        }
         self.0.snapshots.set_error(None);
         Ok(())
     }
@@ -332,6 +380,7 @@ where
                 };
                 return Ok(Some(Snapshot { meta, snapshot }));
             }
+            Ok(None) if self.0.durability.is_some() => return Ok(self.without_file()),
             Ok(None) if lock(&self.0.snapshot_bytes).is_none() => return Ok(None),
             Ok(None) => {
                 let message = format!("{} is missing", self.0.snapshots.path().display());

@@ -11,7 +11,7 @@ pub type Checkpoint = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 /// The replicated state of one group.
 ///
 /// The state does not have to be durable. Whenever the group starts, its state is rebuilt from the
-/// latest snapshot and the log.
+/// latest snapshot and the log. A state that is on disk anyway can avoid that with [`Durable`].
 pub trait State: Send + Sync + 'static {
     /// The command type, which is `D` in openraft's type config.
     type Command;
@@ -59,4 +59,36 @@ pub trait State: Send + Sync + 'static {
     fn may_block(&self) -> bool {
         false
     }
+
+    /// Returns the state itself if it survives a restart. The result must never change between
+    /// `Some` and `None`. Defaults to `None`.
+    fn durable(&mut self) -> Option<&mut dyn Durable> {
+        None
+    }
+}
+
+/// A [`State`] that keeps itself on disk, and continues from there after a restart. It takes a
+/// snapshot only when a follower or a backup needs one.
+///
+/// All methods may block, and an error or a panic stops the group on this node. The state is used
+/// only after [`reopen`](Self::reopen), [`reset`](Self::reset) or [`State::restore`]. It applies an
+/// entry only once this node's log has stored it.
+#[expect(clippy::missing_errors_doc, reason = "the trait documents all errors")]
+pub trait Durable {
+    /// Opens the existing files, and returns the `position` of the last commit in them. Returns
+    /// `None` if there is none, or if a reset or a restore has not been synced.
+    fn reopen(&mut self) -> io::Result<Option<Vec<u8>>>;
+
+    /// Replaces the files with those of an empty state.
+    fn reset(&mut self) -> io::Result<()>;
+
+    /// Atomically stores `position` and all changes since the last commit. A crash may undo the
+    /// most recent commits, but must not leave part of one.
+    fn commit(&mut self, position: &[u8]) -> io::Result<()>;
+
+    /// Makes all commits survive a power failure. The log is purged afterwards.
+    fn sync(&mut self) -> io::Result<()>;
+
+    /// Closes the files.
+    fn close(&mut self);
 }

@@ -17,6 +17,11 @@ use crate::{DiskWatch, SpaceClaim, StorageError};
 
 const COMPLETE: &str = ".snapshot";
 const TEMPORARY: &str = ".tmp";
+/// The file that holds the [`StorageId`]. It exists once a durable state has been opened.
+const ID: &str = "id";
+
+/// A random value that ties durable states to the logs and snapshots of one node.
+pub(crate) type StorageId = [u8; 16];
 
 /// The directory that holds the snapshots of all groups.
 #[derive(Debug)]
@@ -27,6 +32,7 @@ pub(crate) struct SnapshotDirectory {
     owners: Mutex<Owners>,
     /// Held while a snapshot is written whose expected size does not fit on the disk.
     low_space_turn: Arc<tokio::sync::Mutex<()>>,
+    id: Mutex<Option<StorageId>>,
 }
 
 /// Records which handle may replace each group's snapshot.
@@ -60,6 +66,7 @@ impl SnapshotDirectory {
             runner,
             owners,
             low_space_turn: Arc::default(),
+            id: Mutex::default(),
         }
     }
 
@@ -166,6 +173,29 @@ impl Snapshots {
             Err(error) => Err(error),
         };
         self.runner().run(open).await
+    }
+
+    /// Returns the storage's ID, after creating it if necessary.
+    pub(crate) async fn storage_id(&self) -> io::Result<StorageId> {
+        let this = self.clone();
+        let load = move || {
+            let (disk, mut known) = (&this.directory.disk, lock(&this.directory.id));
+            let mut id: StorageId = known.unwrap_or_else(rand::random);
+            match known.is_none().then(|| disk.open(ID)) {
+                None => {}
+                Some(Ok(file)) => file.read(0, &mut id)?,
+                Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
+                    let temporary = format!("{ID}{TEMPORARY}");
+                    let file = disk.create(&temporary)?;
+                    file.write(0, &id)?;
+                    file.sync()?;
+                    this.change(|disk| disk.rename(&temporary, ID))?;
+                }
+                Some(Err(error)) => return Err(error),
+            }
+            Ok(*known.insert(id))
+        };
+        self.runner().run(load).await
     }
 
     /// Starts a new snapshot of `bytes` bytes.

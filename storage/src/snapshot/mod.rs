@@ -23,7 +23,7 @@ mod file;
 mod transfer;
 
 pub use directory::Snapshots;
-pub(crate) use directory::{Draft, SnapshotDirectory};
+pub(crate) use directory::{Draft, SnapshotDirectory, StorageId};
 pub(crate) use file::Contents;
 pub(crate) use transfer::OnUnreadable;
 pub use transfer::{IncomingSnapshot, SnapshotData};

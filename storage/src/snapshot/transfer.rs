@@ -1,9 +1,10 @@
 //! Streams snapshots between their files and the transport.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::try_unfold;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink};
@@ -22,8 +23,26 @@ pub struct SnapshotData(Option<Source>);
 enum Source {
     Stored(Contents, OnUnreadable),
     Received(Draft),
+    /// A snapshot whose file is written when it is opened.
+    Deferred(Writing, OnUnreadable),
     /// A snapshot whose file could not be opened, or must not be used.
     Unreadable(io::Error),
+}
+
+/// A future that writes a snapshot's file. The mutex only keeps [`SnapshotData`] `Sync`.
+struct Writing(Mutex<BoxFuture<'static, io::Result<Contents>>>);
+
+impl Writing {
+    async fn finish(self) -> io::Result<Contents> {
+        let writing = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        writing.await
+    }
+}
+
+impl fmt::Debug for Writing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Writing")
+    }
 }
 
 /// A function that starts to replace a group's snapshot. Its argument describes the read error.
@@ -55,6 +74,14 @@ impl SnapshotData {
         Self(Some(Source::Stored(contents, on_unreadable)))
     }
 
+    pub(crate) fn deferred(
+        write: BoxFuture<'static, io::Result<Contents>>,
+        on_unreadable: OnUnreadable,
+    ) -> Self {
+        let writing = Writing(Mutex::new(write));
+        Self(Some(Source::Deferred(writing, on_unreadable)))
+    }
+
     /// Reports that a snapshot's file cannot be opened, and returns data that fails to be read.
     pub(crate) fn unreadable(error: &io::Error, on_unreadable: &OnUnreadable) -> Self {
         Self(Some(Source::Unreadable(on_unreadable.report(error))))
@@ -68,16 +95,16 @@ impl SnapshotData {
 
     /// Returns the data as a new snapshot of `group`, ready to be committed.
     pub(crate) async fn into_draft(self, group: &Snapshots) -> io::Result<Draft> {
-        match self.0.ok_or_else(no_data)? {
-            Source::Received(draft) => Ok(draft),
-            Source::Unreadable(error) => Err(error),
+        let contents = match self.0.ok_or_else(no_data)? {
+            Source::Received(draft) => return Ok(draft),
+            Source::Unreadable(error) => return Err(error),
             // The application has passed on the snapshot of another state machine.
-            Source::Stored(contents, _) => {
-                let mut draft = group.draft(contents.length()).await?;
-                let copy = move || io::copy(&mut contents.reader(), draft.data()).map(|_| draft);
-                group.runner().run(copy).await
-            }
-        }
+            Source::Stored(contents, _) => contents,
+            Source::Deferred(writing, _) => writing.finish().await?,
+        };
+        let mut draft = group.draft(contents.length()).await?;
+        let copy = move || io::copy(&mut contents.reader(), draft.data()).map(|_| draft);
+        group.runner().run(copy).await
     }
 }
 
@@ -93,6 +120,9 @@ impl SnapshotIo for Snapshots {
     async fn open(&self, data: SnapshotData) -> io::Result<(u64, Self::Source)> {
         let (contents, on_unreadable) = match data.0 {
             Some(Source::Stored(contents, on_unreadable)) => (contents, on_unreadable),
+            Some(Source::Deferred(writing, on_unreadable)) => {
+                (writing.finish().await?, on_unreadable)
+            }
             Some(Source::Unreadable(error)) => return Err(error),
             Some(Source::Received(_)) | None => return Err(no_data()),
         };
@@ -111,6 +141,10 @@ impl SnapshotIo for Snapshots {
 
     fn replaces_unreadable(&self) -> bool {
         true
+    }
+
+    fn is_deferred(&self, data: &SnapshotData) -> bool {
+        matches!(data.0, Some(Source::Deferred(..)))
     }
 
     async fn receive(&self, length: u64) -> io::Result<IncomingSnapshot> {

@@ -117,6 +117,10 @@ where
     F: Fn(u64, u64) -> H,
 {
     async fn send(&self, data: S::Data) -> Result<C::Vote, CallFailure> {
+        if self.client.snapshots.is_deferred(&data) && !self.peer.is_linked() {
+            let reason = "it is written only once that node is connected".to_owned();
+            return Err(RaftCallError::SnapshotUnreadable(self.client.ends.route, reason).into());
+        }
         let (length, mut source) = self.client.snapshots.open(data).await?;
         let prefix = match usable(self.ask(length, false).await, length)? {
             SnapshotOfferReply::Applied(vote) => return Ok(vote),

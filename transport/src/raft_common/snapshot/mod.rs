@@ -73,6 +73,17 @@ pub trait SnapshotIo: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether [`SnapshotIo::open`] would first have to write the snapshot `data`. Such a
+    /// snapshot is opened only for a peer that is connected. The default implementation returns
+    /// `false`.
+    ///
+    /// If the new snapshot is more recent than `data`, `open` must fail with
+    /// [`io::ErrorKind::Interrupted`], and [`SnapshotIo::replaces_unreadable`] must return `true`.
+    fn is_deferred(&self, data: &Self::Data) -> bool {
+        let _ = data;
+        false
+    }
+
     /// Returns the next `length` bytes of `source` as a stream of chunks.
     ///
     /// The default implementation reads 256 KiB at a time. If the data is already in memory,

@@ -1,0 +1,307 @@
+//! Runs a state that keeps itself on disk, and so needs a snapshot only for other nodes.
+//!
+//! openraft purges its log only after a snapshot. For such a state, building one only syncs the
+//! state. The file is written when a follower or a backup opens the snapshot, and is deleted again
+//! soon afterwards.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use futures_util::FutureExt as _;
+use openraft::entry::RaftEntry as _;
+use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, Snapshot};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf};
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use quicraft_transport::GroupId;
+use quicraft_transport::openraft_010::{ValueForm, decode_value};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Applied, Durable, Machine, State, encode};
+use crate::limits::{DEFERRED_SNAPSHOT_LIFETIME, REBUILD_PAUSE};
+use crate::lock::lock;
+use crate::log_store::{GroupLog, LogProgress};
+use crate::snapshot::{Contents, StorageId};
+use crate::{SnapshotData, Snapshots, StorageError};
+
+/// The parts of a machine that only a durable state needs.
+pub(super) struct Durability<C: RaftTypeConfig> {
+    storage: StorageId,
+    pub(super) log: LogProgress,
+    /// The position of the snapshot file, or else the position at which the state was last synced.
+    current: Mutex<SnapshotMetaOf<C>>,
+    /// The number of snapshot files that have been written.
+    files: AtomicU64,
+    /// The task that deletes the snapshot file.
+    expiry: Mutex<Option<AbortOnDropHandle<()>>>,
+}
+
+impl<C: RaftTypeConfig> Durability<C> {
+    fn current(&self) -> SnapshotMetaOf<C> {
+        lock(&self.current).clone()
+    }
+
+    fn set_current(&self, position: SnapshotMetaOf<C>) {
+        *lock(&self.current) = position;
+    }
+}
+
+/// The position that a durable state has stored. It is encoded as the storage's ID, one byte for
+/// `is_installed`, and openraft's `SnapshotMeta`.
+struct Stored<C: RaftTypeConfig> {
+    storage: StorageId,
+    /// Whether the state is exactly a snapshot. Only then may it be ahead of the log.
+    is_installed: bool,
+    position: SnapshotMetaOf<C>,
+}
+
+impl<C: RaftTypeConfig> Stored<C> {
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (&storage, rest) = bytes.split_first_chunk()?;
+        let (&is_installed, rest) = rest.split_first()?;
+        Some(Self {
+            storage,
+            is_installed: is_installed != 0,
+            position: decode_value(ValueForm::Named, rest).ok()?,
+        })
+    }
+
+    /// Returns the reason why `log` cannot continue this state, if there is one.
+    async fn mismatch(&self, log: &mut GroupLog<C>) -> io::Result<Option<&'static str>> {
+        let (bounds, mut reader) = (log.get_log_state().await?, log.get_log_reader().await);
+        let applied = &self.position.last_log_id;
+        let logged: Option<LogIdOf<C>> = match applied.index() {
+            index if index < bounds.last_purged_log_id.index() => {
+                return Ok(Some("are older than the start of the log"));
+            }
+            index if index > bounds.last_log_id.index() => {
+                let is_valid = self.is_installed && reader.read_vote().await?.is_some();
+                return Ok((!is_valid).then_some("are ahead of the log"));
+            }
+            Some(index) if Some(index) > bounds.last_purged_log_id.index() => {
+                let entries = reader.try_get_log_entries(index..=index).await?;
+                entries.first().map(|entry| entry.log_id())
+            }
+            _ => bounds.last_purged_log_id,
+        };
+        Ok((logged != *applied).then_some("have another history than the log"))
+    }
+}
+
+impl<C: RaftTypeConfig, S: State> Machine<C, S> {
+    /// Continues from the files of a durable `state` if they match `log`. Otherwise rebuilds the
+    /// state from the snapshot file or from the start of the log. The files stay unchanged if that
+    /// is not possible.
+    pub(crate) async fn reopen(
+        group: GroupId,
+        state: S,
+        snapshots: Snapshots,
+        log: &mut GroupLog<C>,
+    ) -> Result<Self, StorageError> {
+        let path = snapshots.path();
+        let unreadable = || StorageError::io("read the log that belongs to", &path);
+        let storage = snapshots.storage_id().await;
+        let storage = storage.map_err(StorageError::io("identify the storage of", &path))?;
+        let durability = Durability {
+            storage,
+            log: log.progress(),
+            current: Mutex::default(),
+            files: AtomicU64::new(0),
+            expiry: Mutex::default(),
+        };
+        let machine = Self::with(group, state, snapshots, Some(Box::new(durability)));
+        let reopened = machine.on_files("open", |state| state.reopen()).await?.1;
+        let position = match reopened.as_deref().and_then(Stored::<C>::decode) {
+            None => Err("are missing or incomplete"),
+            Some(stored) if stored.storage != storage => Err("belong to another node or cluster"),
+            Some(stored) => {
+                let mismatch = stored.mismatch(log).await.map_err(unreadable())?;
+                mismatch.map_or(Ok(stored.position), Err)
+            }
+        };
+        let file = machine.current().await;
+        let covered = file.iter().flatten().next();
+        let covered = covered.and_then(|(position, _)| position.last_log_id.index());
+        let bounds = log.get_log_state().await.map_err(unreadable())?;
+        match (position, bounds.last_purged_log_id.index()) {
+            (Ok(position), _) if position.last_log_id.index() >= covered => {
+                machine.0.applied.write().await.position = position;
+            }
+            (Err(reason), Some(purged)) if Some(purged) > covered => {
+                return Err(StorageError::StateLost {
+                    group,
+                    reason,
+                    purged,
+                });
+            }
+            _ => match file.ok().flatten() {
+                Some((position, contents)) => {
+                    let load = machine.restore(position, move |load| load(&contents));
+                    load.await?;
+                }
+                None => drop(machine.on_files("create", |state| state.reset()).await?),
+            },
+        }
+        machine.replace_file_with_sync().await?;
+        Ok(machine)
+    }
+
+    /// Syncs a [durable](Durable) state and closes its files, so that they can be opened again.
+    /// Does nothing for other states. Shut down the group's Raft first.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the files are closed at the latest when the last handle is dropped.
+    pub async fn close(&self) {
+        let Some(durability) = &self.0.durability else {
+            return;
+        };
+        drop(lock(&durability.expiry).take());
+        let mut applied = Arc::clone(&self.0.applied).write_owned().await;
+        let is_intact = self.check().is_ok();
+        let close = move || {
+            let state = files(&mut applied)?;
+            let synced = if is_intact { state.sync() } else { Ok(()) };
+            state.close();
+            synced
+        };
+        // After a failure, the log still has every entry since the last sync.
+        drop(self.0.snapshots.runner().run(close).await);
+    }
+
+    /// Calls `work` on a thread that may block, and also returns the state's position. An error
+    /// stops the machine, because the contents of the files are then unknown.
+    async fn on_files<T: Send + 'static>(
+        &self,
+        action: &'static str,
+        work: impl FnOnce(&mut dyn Durable) -> io::Result<T> + Send + 'static,
+    ) -> Result<(SnapshotMetaOf<C>, T), StorageError> {
+        let mut applied = Arc::clone(&self.0.applied).write_owned().await;
+        self.check()?;
+        let work = move || Ok((applied.position.clone(), work(files(&mut applied)?)?));
+        let done = self.0.snapshots.runner().run(work).await;
+        done.map_err(|source| self.fail_files(action, source))
+    }
+
+    pub(super) fn fail_files(&self, action: &'static str, source: io::Error) -> StorageError {
+        self.fail(StorageError::StateFiles {
+            group: self.0.group,
+            action,
+            source: Arc::new(source),
+        })
+    }
+
+    /// Stores the changes to a durable state together with its position. This function blocks.
+    pub(super) fn commit(&self, applied: &mut Applied<C, S>, is_installed: bool) -> io::Result<()> {
+        let Some(state) = applied.state.durable() else {
+            return Ok(());
+        };
+        // A scratch machine has no storage, and is never reopened.
+        let storage = self.0.durability.as_ref().map(|it| it.storage);
+        let position = encode::<C>(&applied.position)?;
+        let flag = [u8::from(is_installed)];
+        state.commit(&[&storage.unwrap_or_default()[..], &flag, &position].concat())
+    }
+
+    /// Makes everything that has been applied durable, and returns the position of the snapshot
+    /// that this amounts to.
+    pub(super) async fn sync(
+        &self,
+        durability: &Durability<C>,
+    ) -> Result<SnapshotMetaOf<C>, StorageError> {
+        let files = durability.files.load(Ordering::Relaxed);
+        let _turn = self.0.snapshot_turn.lock().await;
+        let applied = self.0.applied.read().await.position.last_log_id.clone();
+        // A file that was written in the meantime has not been sent yet, so it must stay.
+        let is_new = durability.files.load(Ordering::Relaxed) != files;
+        if !is_new && applied != durability.current().last_log_id {
+            self.replace_file_with_sync().await?;
+        }
+        Ok(durability.current())
+    }
+
+    /// Syncs the state, and then deletes the snapshot file if there is one. The caller must hold
+    /// the snapshot turn, unless the machine is still being opened.
+    pub(super) async fn replace_file_with_sync(&self) -> Result<(), StorageError> {
+        let Some(durability) = &self.0.durability else {
+            return Ok(());
+        };
+        durability.set_current(self.on_files("sync", |state| state.sync()).await?.0);
+        let failed = StorageError::io("delete", self.0.snapshots.path());
+        *lock(&self.0.snapshot_bytes) = None;
+        self.snapshots().delete().await.map_err(failed)
+    }
+
+    /// Records that a snapshot file has been written at `position`, and schedules its deletion.
+    pub(super) fn on_file_written(&self, position: &SnapshotMetaOf<C>) {
+        let Some(durability) = &self.0.durability else {
+            return;
+        };
+        durability.set_current(position.clone());
+        durability.files.fetch_add(1, Ordering::Relaxed);
+        let shared = Arc::downgrade(&self.0);
+        let expire = async move {
+            sleep(DEFERRED_SNAPSHOT_LIFETIME).await;
+            if let Some(machine) = shared.upgrade().map(Self) {
+                let _turn = machine.0.snapshot_turn.lock().await;
+                // The next sync tries again.
+                drop(machine.replace_file_with_sync().await);
+            }
+        };
+        *lock(&durability.expiry) = Some(AbortOnDropHandle::new(tokio::spawn(expire)));
+    }
+
+    /// Returns the snapshot that the last sync amounts to, unless nothing had been applied by then.
+    pub(super) fn without_file(&self) -> Option<SnapshotOf<C, SnapshotData>> {
+        let meta = self.0.durability.as_ref()?.current();
+        let wanted = meta.last_log_id.clone()?;
+        let snapshot = match self.0.digests.is_suspect() {
+            false => self.deferred(wanted),
+            true => SnapshotData::withheld(),
+        };
+        Some(Snapshot { meta, snapshot })
+    }
+
+    /// Returns the data of the snapshot at `wanted`, which has no file yet.
+    fn deferred(&self, wanted: LogIdOf<C>) -> SnapshotData {
+        let machine = self.clone();
+        let write = async move {
+            let (sender, written) = oneshot::channel();
+            // A transfer that is cancelled must not waste the work, because it will be retried.
+            drop(tokio::spawn(async move {
+                let turn = Arc::clone(&machine.0.rebuild_turn).lock_owned().await;
+                let file = machine.current_or_new_file().await;
+                let has_failed = file.is_err();
+                drop((sender.send(file), machine));
+                if has_failed {
+                    sleep(REBUILD_PAUSE).await;
+                }
+                drop(turn);
+            }));
+            match written.await.map_err(io::Error::other)?? {
+                (position, contents) if position.last_log_id == Some(wanted) => Ok(contents),
+                _ => Err(io::Error::new(
+                    io::ErrorKind::Interrupted,
+                    "a more recent snapshot has just been written, and is used next",
+                )),
+            }
+        };
+        SnapshotData::deferred(write.boxed(), self.on_unreadable())
+    }
+
+    async fn current_or_new_file(&self) -> io::Result<(SnapshotMetaOf<C>, Contents)> {
+        if let Ok(Some(file)) = self.current().await {
+            return Ok(file);
+        }
+        self.build().await?;
+        let deleted = || io::Error::new(io::ErrorKind::Interrupted, "the snapshot is outdated");
+        self.current().await?.ok_or_else(deleted)
+    }
+}
+
+fn files<C: RaftTypeConfig, S: State>(applied: &mut Applied<C, S>) -> io::Result<&mut dyn Durable> {
+    let state = applied.state.durable();
+    state.ok_or_else(|| io::Error::other("the state is no longer durable"))
+}
