@@ -355,6 +355,18 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             (encoded(&links), "02 02 01 05 06 03 00"),
         ),
         (
+            "CLOCK",
+            9,
+            (encoded(&()), ""),
+            (
+                encoded(&crate::clock::Reading {
+                    wall: 5,
+                    agreed: Some(6),
+                }),
+                "05 01 06",
+            ),
+        ),
+        (
             "HEALTH",
             16,
             (encoded(&()), ""),
@@ -716,7 +728,7 @@ fn refusals_of_the_meta_group_have_golden_bytes() {
     ]);
 }
 
-/// The snapshots of the `meta` group and of session tables have a fixed encoding.
+/// The snapshots of the `meta` group have a fixed encoding.
 #[test]
 fn states_have_golden_bytes() {
     let entry = NodeEntry {
@@ -739,6 +751,7 @@ fn states_have_golden_bytes() {
         retired: BTreeSet::from([8]),
         zones: None,
         release: None,
+        is_restored: false,
     };
     let released = "07 01 04 04 01 03 613a31 00 00 01 01 \
                     01 03 612f31 09 02 01 02 01 04 02 01 01 04 6d657461";
@@ -779,6 +792,18 @@ fn states_have_golden_bytes() {
         };
         has_bytes(&(state, 9_u8), &format!("{released} {golden} 09"));
     }
+    let (is_restored, marker) = (true, "fd fdffffffffffffff fd fdffffffffffffff");
+    let state = MetaState {
+        release,
+        is_restored,
+        ..state
+    };
+    let golden = format!("{released} 05 08 {has_release} {marker} 01 02 01");
+    has_bytes(&state, &golden);
+}
+
+#[test]
+fn session_tables_have_golden_bytes() {
     let mut sessions = SessionTable::new(SessionLimits::default());
     let id = CommandId {
         client: 5,

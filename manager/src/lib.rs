@@ -112,6 +112,7 @@
 
 pub mod backup;
 mod batch;
+mod clock;
 mod cluster;
 mod compare;
 mod config;
@@ -142,6 +143,7 @@ pub mod zones;
 #[cfg(test)]
 mod golden;
 
+pub use clock::{ClusterClock, Stamper};
 pub use cluster::{
     ChangeObserver, ChangeOptions, ChangePoint, ChangeReport, ChangeStep, ClusterError,
     ClusterSpec, FactoryError, FormationReport, FormationState, GroupActed, GroupChange,

@@ -82,7 +82,9 @@ impl Formation {
     async fn record_bootstrap(&self, group: &dyn MetaGroup) -> bool {
         let (cluster, meta_name) = (&self.cluster, &self.cluster.meta_name);
         // The first command of every group is then applied under the members' release.
-        releases::offer(cluster).await;
+        if !releases::offer(cluster).await {
+            return false;
+        }
         let (uid, id) = (cluster.transport().cluster_uid(), group.id().get());
         let command = cluster.spec.bootstrap_command(uid, meta_name, Some(id));
         let recorded = cluster.record(command, cluster.ask_deadline()).await;

@@ -93,10 +93,21 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    fn new(directory: Directory, spec: ClusterSpec, meta: Meta, meta_name: GroupName) -> Self {
+    fn new(
+        directory: Directory,
+        spec: ClusterSpec,
+        meta: Meta,
+        meta_name: GroupName,
+        factory: Arc<dyn GroupFactory>,
+    ) -> Self {
         let local = Arc::clone(&directory.local);
         Self {
-            progress: Arc::new(Progress::new(Arc::clone(&local), &spec, meta.clone())),
+            progress: Arc::new(Progress::new(
+                Arc::clone(&local),
+                &spec,
+                meta.clone(),
+                factory,
+            )),
             local,
             directory,
             meta,

@@ -85,6 +85,7 @@ impl Placement {
             let closed = !cluster.local.table.is_running(name) && !deleting.contains_key(&group.id);
             here && closed && **name != cluster.meta_name
         });
+        let closed = closed.filter(|(name, _)| !cluster.progress.is_unused(state, name));
         let closed = closed.map(|(name, group)| (group.id, name.clone()));
         self.replicas.open(closed.collect()).await;
     }

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::error::ClusterError;
-use super::spec::ClusterSpec;
+use super::spec::{ClusterSpec, GroupFactory};
 use crate::GroupName;
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
@@ -100,6 +100,7 @@ pub(super) enum Phase {
 pub(crate) struct Progress {
     local: Arc<LocalGroups>,
     pub(crate) meta: Meta,
+    factory: Arc<dyn GroupFactory>,
     me: u64,
     configured: BTreeSet<u64>,
     pub(super) phase: watch::Sender<Phase>,
@@ -112,9 +113,15 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(local: Arc<LocalGroups>, spec: &ClusterSpec, meta: Meta) -> Self {
+    pub(super) fn new(
+        local: Arc<LocalGroups>,
+        spec: &ClusterSpec,
+        meta: Meta,
+        factory: Arc<dyn GroupFactory>,
+    ) -> Self {
         Self {
             local,
+            factory,
             meta,
             me: spec.me,
             configured: spec.configured(),
@@ -130,6 +137,11 @@ impl Progress {
             Phase::Asking(peers) => peers.clone(),
             Phase::Running | Phase::Failed(_) => BTreeMap::new(),
         }
+    }
+
+    /// Returns whether the application no longer runs the group `name` of the cluster `state`.
+    pub(super) fn is_unused(&self, state: &MetaState, name: &GroupName) -> bool {
+        state.meta.as_ref() != Some(name) && !self.factory.runs(name)
     }
 
     /// Returns whether this node has learned that it was removed.
@@ -229,7 +241,10 @@ impl Progress {
         state: &'a MetaState,
     ) -> impl Iterator<Item = (&'a GroupName, FormationState)> {
         let groups = state.groups.iter();
-        groups.map(|(name, group)| (name, self.group_state(name, group)))
+        groups.map(|(name, group)| match self.is_unused(state, name) {
+            true => (name, FormationState::Done),
+            false => (name, self.group_state(name, group)),
+        })
     }
 
     fn group_state(&self, name: &GroupName, group: &GroupRecord) -> FormationState {

@@ -118,7 +118,7 @@ async fn check_all(
                 }
                 Some((version, _)) => check_protocol(node, version)?,
                 // The node is checked when it registers.
-                None if state.nodes.get(&node).is_some_and(|it| !it.seated) => {}
+                None if state.uid == 0 || state.nodes.get(&node).is_some_and(|it| !it.seated) => {}
                 None => absent = Some(node),
             }
         }
@@ -162,25 +162,29 @@ fn is_pending(cluster: &Cluster) -> bool {
     cluster.config().activates_releases && active < cluster.transport().release()
 }
 
-/// Switches to this node's release if all nodes run it, unless the switch is held back.
-pub(super) async fn offer(cluster: &Cluster) {
-    let is_held = cluster.meta.state().release.is_some_and(|it| it.is_held);
-    if !is_pending(cluster) || is_held {
-        return;
+/// Switches to this node's release if all nodes run it, unless the switch is held back. Returns
+/// `false` if that has failed for a reason other than an outdated node.
+///
+/// A new cluster switches even to release 0, which records that all its nodes use protocol 6.
+pub(super) async fn offer(cluster: &Cluster) -> bool {
+    let (uid, release) = {
+        let state = cluster.meta.state();
+        (state.uid, state.release)
+    };
+    let is_new = cluster.config().activates_releases && uid == 0 && release.is_none();
+    if !(is_new || is_pending(cluster)) || release.is_some_and(|it| it.is_held) {
+        return true;
     }
     let offer = ReleaseCommand::Offer(cluster.transport().release());
-    if let Err(error) = record(
-        cluster,
-        offer,
-        Instant::now() + cluster.config().step_timeout,
-    )
-    .await
-    {
-        tracing::debug!(
-            target: "quicraft::cluster",
-            node = cluster.me(), %error, "cannot switch to this node's release yet"
-        );
-    }
+    let deadline = Instant::now() + cluster.config().step_timeout;
+    let Err(error) = record(cluster, offer, deadline).await else {
+        return true;
+    };
+    tracing::debug!(
+        target: "quicraft::cluster",
+        node = cluster.me(), %error, "cannot switch to this node's release yet"
+    );
+    matches!(error, ClusterError::NotUpgraded { .. })
 }
 
 /// Keeps offering this node's release whenever the node leads the meta group, until it is active.

@@ -63,7 +63,13 @@ impl ClusterRuntime {
         let inventory = Arc::new(inventory.map_err(ClusterError::GroupNotes)?);
         let directory = manager.directory().clone();
         directory.local.watcher.follow(&meta);
-        let cluster = Arc::new(Cluster::new(directory, spec, meta, meta_name));
+        let cluster = Arc::new(Cluster::new(
+            directory,
+            spec,
+            meta,
+            meta_name,
+            Arc::clone(&factory),
+        ));
         let replicas = Arc::new(Replicas::new(
             Arc::clone(&cluster),
             Arc::clone(&inventory),

@@ -229,6 +229,16 @@ pub trait GroupFactory: Send + Sync + 'static {
     /// this node until it succeeds.
     fn destroy(&self, name: GroupName, id: GroupId)
     -> BoxFuture<'static, Result<(), FactoryError>>;
+
+    /// Returns whether this release of the application runs the group `name`. Defaults to `true`.
+    ///
+    /// Any other group is not opened and does not affect this node's readiness. Its data is kept
+    /// until the group is [deleted](crate::RaftManager::delete_group). Until then, this node counts
+    /// as down in that group.
+    fn runs(&self, name: &GroupName) -> bool {
+        let _ = name;
+        true
+    }
 }
 
 /// Creates a [`GroupFactory`] from two functions: `open` starts a group, and `destroy` deletes its

@@ -78,6 +78,7 @@ impl Service for ControlService {
                     let doubted = decoded(&body)?;
                     encoded(&leaders::checked_links(&cluster.directory, &doubted, deadline).await)
                 }
+                method::CLOCK => encoded(&runtime.manager.clock().reading()),
                 method::HEALTH => encoded(&runtime.manager.monitor().peer_report()),
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,

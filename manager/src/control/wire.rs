@@ -37,6 +37,8 @@ pub(crate) mod method {
     /// Asks for the state of the node's links. The request is the set of peers that the node must
     /// hear from before it reports their links as up. Returns [`Links`](super::Links).
     pub(crate) const LINKS: u16 = 8;
+    /// Asks for the node's time. Returns a [`Reading`](crate::clock::Reading).
+    pub(crate) const CLOCK: u16 = 9;
     /// Asks for the node's health and for the groups that it leads with a quorum.
     pub(crate) const HEALTH: u16 = 16;
 }

@@ -23,6 +23,7 @@ use super::reads::Reader;
 use super::transfer::Transfer;
 use super::writes::Writer;
 use super::{LocalRaft, errors, leases};
+use crate::clock::Stamping;
 use crate::forward::{
     Answer, Checked, GroupRefusal, Guide, MemberError, answer_bytes_max, encoded, fits_log, method,
 };
@@ -45,10 +46,14 @@ where
     SM: RaftStateMachine<C>,
 {
     /// Creates the handler. See [`MembershipChanger`] for `keep_nodes`.
-    pub(super) fn new(raft: &Arc<LocalRaft<C, SM>>, keep_nodes: bool) -> Self {
+    pub(super) fn new(
+        raft: &Arc<LocalRaft<C, SM>>,
+        keep_nodes: bool,
+        stamping: Option<Stamping<C::D>>,
+    ) -> Self {
         Self {
             raft: Arc::clone(raft),
-            writer: Arc::new(Writer::new(Arc::clone(raft))),
+            writer: Arc::new(Writer::new(Arc::clone(raft), stamping)),
             reader: Reader::new(Arc::clone(raft)),
             membership: MembershipChanger {
                 raft: Arc::clone(raft),

@@ -16,6 +16,7 @@ mod change;
 mod errors;
 mod handler;
 mod leader;
+mod leadership;
 mod leases;
 mod local_raft;
 #[cfg(test)]
@@ -50,6 +51,7 @@ use tokio::time::{Instant, timeout_at};
 pub use action::{ActionOutcome, GroupAction};
 pub use operations::{GroupOperations, GroupStatus};
 
+use crate::clock::Stamping;
 use crate::compare::Participant;
 use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::health::LogSizes;
@@ -219,6 +221,7 @@ where
         mut spec: GroupSpec<L, SM, S>,
         ids: NodeIds<C::NodeId>,
         in_cluster: InCluster,
+        stamping: Option<Stamping<C::D>>,
     ) -> Result<Self, StartGroupError>
     where
         C::Node: ClusterNode,
@@ -269,7 +272,7 @@ where
         });
         machine.attach(&raft);
         let open_snapshot = snapshot::opener(spec.snapshots.clone());
-        let handler = Arc::new(RequestHandler::new(&raft, in_cluster.taken_over));
+        let handler = Arc::new(RequestHandler::new(&raft, in_cluster.taken_over, stamping));
         let service = GroupService::new(&raft, Arc::clone(&handler), spec.snapshots);
         let registration = handle.register(id, Arc::new(service)).map_err(|source| {
             StartGroupError::Registered {
@@ -405,6 +408,18 @@ where
             true => Err(origin.stopped()),
             false => Ok(()),
         }
+    }
+
+    /// Checks that the local state machine may be read without [`Group::read`], for a result that
+    /// may be outdated.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RequestError::Outvoted`] if this replica differs from the majority, and
+    /// [`RequestError::Stopped`] if it is shutting down.
+    pub fn check_serving(&self) -> Result<(), RequestError> {
+        self.inner.client.origin.accepts()?;
+        self.check_running()
     }
 
     /// Makes a linearizable read: runs the closure `look` on the local state machine and returns

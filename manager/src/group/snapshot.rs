@@ -3,6 +3,8 @@
 //! The snapshot is built through openraft rather than directly on the state machine, because a
 //! state machine may assume that only one snapshot is built at a time.
 
+use std::io;
+
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
@@ -66,12 +68,22 @@ where
     };
     let built = raft.unless_snapshot_fails(build).await;
     built.map_err(|error| error.to_string())?;
-    let snapshot = raft.get_snapshot().await;
-    let snapshot = snapshot.map_err(|error| error.to_string())?;
-    let snapshot = snapshot.filter(|it| it.meta.last_log_id.index() >= needed);
-    let snapshot = snapshot.ok_or("the state machine did not keep the snapshot that it built")?;
-    let term = raft.now.borrow_watched().current_term;
-    let head = RaftHead::<C>::new(term, snapshot.meta);
-    let opened = GroupSnapshot::of(group.name().clone(), group.id(), &head)?;
-    Ok(opened.with_data(snapshots, snapshot.snapshot).await?)
+    let open_current = || async {
+        let snapshot = raft.get_snapshot().await;
+        let snapshot = snapshot.map_err(|error| io::Error::other(error.to_string()))?;
+        let snapshot = snapshot.filter(|it| it.meta.last_log_id.index() >= needed);
+        let lost = "the state machine did not keep the snapshot that it built";
+        let snapshot = snapshot.ok_or_else(|| io::Error::other(lost))?;
+        let term = raft.now.borrow_watched().current_term;
+        let head = RaftHead::<C>::new(term, snapshot.meta);
+        let opened = GroupSnapshot::of(group.name().clone(), group.id(), &head)?;
+        opened.with_data(snapshots, snapshot.snapshot).await
+    };
+    // The caller's deadline bounds this loop.
+    loop {
+        match open_current().await {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            opened => return Ok(opened?),
+        }
+    }
 }

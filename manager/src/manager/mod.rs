@@ -22,6 +22,7 @@ use quicraft_transport::{GroupId, TransportHandle};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
+use crate::clock::{ClusterClock, Stamper, Stamping};
 use crate::cluster::{
     ClusterError, ClusterRuntime, ClusterSlot, Directory, FormationReport, Progress, needs_cluster,
 };
@@ -55,6 +56,7 @@ struct Shared {
     directory: Directory,
     cluster: Mutex<Option<Arc<ClusterRuntime>>>,
     monitor: Arc<Monitor>,
+    clock: Arc<ClusterClock>,
     /// The highest release that this node has known to be active.
     known_release: watch::Sender<u64>,
 }
@@ -97,6 +99,7 @@ impl RaftManager {
             let directory = Directory { local, slot };
             Shared {
                 monitor: Arc::new(Monitor::new(directory.clone())),
+                clock: Arc::new(ClusterClock::new(directory.clone())),
                 directory,
                 cluster: Mutex::default(),
                 known_release: watch::Sender::new(0),
@@ -165,6 +168,11 @@ impl RaftManager {
         &self.local().transport
     }
 
+    /// Returns the clock that follows the majority of the cluster's nodes.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.shared.clock
+    }
+
     /// Returns the cluster, if it has been started.
     fn runtime(&self) -> Result<Arc<ClusterRuntime>, ClusterError> {
         self.shared.runtime().ok_or(ClusterError::NotStarted)
@@ -221,6 +229,54 @@ impl RaftManager {
         SM: RaftStateMachine<C, SnapshotData = S::Data>,
         S: SnapshotIo + Clone,
     {
+        self.start(spec, ids, None).await
+    }
+
+    /// Starts a group like [`RaftManager::start_group`]. Whenever this node leads the group,
+    /// `stamper` writes the [cluster's time](RaftManager::clock) into the proposed commands.
+    ///
+    /// The node must be part of a cluster. Its first such command may wait for one round trip.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::start_group`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::start_group`].
+    pub async fn start_stamped_group<C, L, SM, S>(
+        &self,
+        spec: GroupSpec<L, SM, S>,
+        stamper: impl Stamper<C::D>,
+    ) -> Result<Group<C, SM>, StartGroupError>
+    where
+        C: RaftTypeConfig<NodeId = u64>,
+        C::D: Clone,
+        C::Node: ClusterNode,
+        L: RaftLogStorage<C>,
+        SM: RaftStateMachine<C, SnapshotData = S::Data>,
+        S: SnapshotIo + Clone,
+    {
+        let (stamper, clock) = (Box::new(stamper), Arc::clone(&self.shared.clock));
+        clock.follow();
+        let stamping = Some(Stamping { stamper, clock });
+        self.start(spec, NodeIds::same(), stamping).await
+    }
+
+    async fn start<C, L, SM, S>(
+        &self,
+        spec: GroupSpec<L, SM, S>,
+        ids: NodeIds<C::NodeId>,
+        stamping: Option<Stamping<C::D>>,
+    ) -> Result<Group<C, SM>, StartGroupError>
+    where
+        C: RaftTypeConfig,
+        C::D: Clone,
+        C::Node: ClusterNode,
+        L: RaftLogStorage<C>,
+        SM: RaftStateMachine<C, SnapshotData = S::Data>,
+        S: SnapshotIo + Clone,
+    {
         let local = self.local();
         let reservation = local.table.reserve(&spec.name, spec.id)?;
         let cluster = self.shared.runtime();
@@ -232,7 +288,7 @@ impl RaftManager {
             .as_ref()
             .map(|it| it.in_cluster(&spec.name, spec.id));
         let in_cluster = in_cluster.unwrap_or(InCluster::NO);
-        let group = Group::start(local, spec, ids, in_cluster).await?;
+        let group = Group::start(local, spec, ids, in_cluster, stamping).await?;
         let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
         let watched = Arc::downgrade(&operations);
         if let Err(stopping) = reservation.fill((operations, group.inner.client.clone())) {

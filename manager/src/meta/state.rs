@@ -113,6 +113,9 @@ pub struct MetaState {
     /// The application's active release, or `None` if the cluster has never switched to a release
     /// or held a switch back.
     pub release: Option<ReleaseState>,
+    /// Whether the cluster was restored from a backup or recovered from a lost majority. This is
+    /// recorded only if `release` was set by then, because older nodes cannot store it.
+    pub is_restored: bool,
 }
 
 impl MetaState {

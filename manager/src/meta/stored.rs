@@ -20,14 +20,18 @@ use crate::zones::Zones;
 /// each repeats a value.
 const HAS_ZONES: [u64; 2] = [u64::MAX; 2];
 const HAS_RELEASE: [u64; 2] = [u64::MAX - 1; 2];
+/// This marker is the whole value, so no field follows for it.
+const IS_RESTORED: [u64; 2] = [u64::MAX - 2; 2];
 
-/// Splits `retired` into the group IDs, and whether `zones` and `release` follow.
-fn without_markers(retired: &[u64]) -> (&[u64], bool, bool) {
-    let before_release = retired.strip_suffix(&HAS_RELEASE);
-    let rest = before_release.unwrap_or(retired);
-    let before_zones = rest.strip_suffix(&HAS_ZONES);
-    let ids = before_zones.unwrap_or(rest);
-    (ids, before_zones.is_some(), before_release.is_some())
+/// Splits `retired` into the group IDs, and whether each of the markers is present.
+fn without_markers(mut retired: &[u64]) -> (&[u64], [bool; 3]) {
+    let mut present = [IS_RESTORED, HAS_RELEASE, HAS_ZONES].map(|marker| {
+        let before = retired.strip_suffix(&marker);
+        retired = before.unwrap_or(retired);
+        before.is_some()
+    });
+    present.reverse();
+    (retired, present)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -63,6 +67,12 @@ impl Serialize for MetaState {
     fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
         let marker = self.zones.iter().flat_map(|_| HAS_ZONES);
         let marker = marker.chain(self.release.iter().flat_map(|_| HAS_RELEASE));
+        let marker = marker.chain(
+            self.is_restored
+                .then_some(IS_RESTORED)
+                .into_iter()
+                .flatten(),
+        );
         let written = Written {
             uid: Uid(self.uid),
             nodes: &self.nodes,
@@ -82,7 +92,7 @@ impl<'de> Deserialize<'de> for MetaState {
             "uid", "nodes", "groups", "meta", "retired", "zones", "release",
         ];
         let read = from.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
-        let (retired, ..) = without_markers(&read.retired);
+        let (retired, [.., is_restored]) = without_markers(&read.retired);
         Ok(Self {
             uid: read.uid.0,
             nodes: read.nodes,
@@ -91,6 +101,7 @@ impl<'de> Deserialize<'de> for MetaState {
             retired: retired.iter().copied().collect(),
             zones: read.zones,
             release: read.release,
+            is_restored,
         })
     }
 }
@@ -118,7 +129,7 @@ impl<'de> Visitor<'de> for ReadVisitor {
             zones: None,
             release: None,
         };
-        let (_, has_zones, has_release) = without_markers(&read.retired);
+        let (_, [has_zones, has_release, _]) = without_markers(&read.retired);
         if has_zones {
             read.zones = next(&mut fields, "zones")?;
         }

@@ -4,7 +4,7 @@
 //! The storage is therefore valid after a crash at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, stream};
@@ -260,6 +260,17 @@ where
             let covered = current.as_ref().and_then(|it| it.meta.last_log_id.clone());
             if covered < log.last_purged_log_id {
                 current = Some(self.build_snapshot().await?);
+            }
+            if let Some(deferred) =
+                current.take_if(|it| self.spec.snapshots.is_deferred(&it.snapshot))
+            {
+                // Opening the data builds a snapshot, which may be more recent than `deferred`.
+                match self.spec.snapshots.open(deferred.snapshot).await {
+                    Err(error) if error.kind() != io::ErrorKind::Interrupted => {
+                        return Err(error.into());
+                    }
+                    _ => current = self.spec.machine.get_current_snapshot().await?,
+                }
             }
             let (meta, data) = current.map(|it| (it.meta, it.snapshot)).unzip();
             let mut raft = RaftHead::<C>::new(self.term().await?, meta.unwrap_or_default());

@@ -85,6 +85,7 @@ pub(super) fn recovered(
 /// Makes `me` a voter and the bootstrap node of every group, and unassigns the nodes that are not
 /// in the cluster.
 fn led_by(me: u64, mut state: MetaState) -> MetaState {
+    state.is_restored = state.release.is_some();
     let admitted: BTreeSet<_> = state.admitted().map(|it| it.record.node).collect();
     for group in state.groups.values_mut() {
         group.voters = &group.voters & &admitted;

@@ -15,6 +15,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::VoteOf;
 use openraft::{Config, Raft, RaftTypeConfig};
 use quicraft_transport::GroupId;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub(super) use task::run;
@@ -143,6 +144,8 @@ pub(super) struct AdaptiveTimers {
     fixed: Config,
     /// Whether this node is the leader but cannot commit.
     resigned: AtomicBool,
+    /// Notified whenever `resigned` changes.
+    pub(super) resignation: Notify,
     /// Whether the probes confirm this node's leader, or all of its followers if it leads.
     confirmed: AtomicBool,
     /// When this leader last woke up. `None` while it sleeps.
@@ -159,6 +162,7 @@ impl AdaptiveTimers {
             signals: Arc::new(Signals::new()),
             fixed,
             resigned: AtomicBool::new(false),
+            resignation: Notify::new(),
             confirmed: AtomicBool::new(false),
             awake_since: Mutex::new(Some(Instant::now())),
             transferring_since: Mutex::default(),

@@ -183,7 +183,9 @@ impl Task {
     fn announce(&mut self, role: Role, is_idle: bool, now: Instant) {
         let timers = &self.timers;
         let is_resigned = matches!(role, Role::Resigned { .. });
-        timers.resigned.store(is_resigned, Ordering::Relaxed);
+        if timers.resigned.swap(is_resigned, Ordering::Relaxed) != is_resigned {
+            timers.resignation.notify_waiters();
+        }
         let mut awake_since = lock(&timers.awake_since);
         *awake_since = match role {
             Role::Leader { .. } if is_idle => None,

@@ -14,7 +14,7 @@ mod queue;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _};
 use openraft::errors::RaftError;
@@ -27,6 +27,7 @@ use tokio::time::{Instant, timeout_at};
 use self::callers::Callers;
 use self::queue::{Admitted, Permit, WriteQueue};
 use super::{LocalRaft, errors};
+use crate::clock::{ClusterClock, Stamping};
 use crate::forward::{MemberError, Written};
 
 /// The maximum time that a proposal waits for an earlier batch to finish. The limit is short so
@@ -52,12 +53,17 @@ const NEXT_BATCH_WITHIN: Duration = NEAR_WAIT_MAX.saturating_mul(2);
 pub(super) struct Writer<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     raft: Arc<LocalRaft<C, SM>>,
     queue: WriteQueue<C::D, Written<C>>,
+    stamping: Option<Stamping<C::D>>,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
-    pub(super) fn new(raft: Arc<LocalRaft<C, SM>>) -> Self {
+    pub(super) fn new(raft: Arc<LocalRaft<C, SM>>, stamping: Option<Stamping<C::D>>) -> Self {
         let queue = WriteQueue::new();
-        Self { raft, queue }
+        Self {
+            raft,
+            queue,
+            stamping,
+        }
     }
 
     /// Returns whether this node is probably the leader. Under load, this only checks that the node
@@ -73,7 +79,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     /// later.
     pub(super) async fn propose(
         self: &Arc<Self>,
-        command: C::D,
+        mut command: C::D,
         bytes: usize,
         deadline: Instant,
     ) -> Result<Written<C>, MemberError> {
@@ -87,6 +93,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         if self.raft.origin.is_outvoted() {
             let text = "its replica differs from the majority, so it is stepping down";
             return Err(MemberError::NotNow(text.to_owned()));
+        }
+        if let Some(Stamping { stamper, clock }) = &self.stamping
+            && stamper.wants_time(&command)
+        {
+            let now = match clock.now() {
+                Some(now) => now,
+                // Boxed to keep the future of every later proposal small.
+                None => self.first_time(clock, deadline).boxed().await?,
+            };
+            command = stamper.stamp(command, now);
         }
         let queued = match self.queue.admit(command, bytes, deadline) {
             Admitted::Queued(queued) => queued,
@@ -105,6 +121,22 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         // The response channel is dropped if the Raft has stopped.
         let stopped = || errors::of_fatal(&self.raft.stop_reason(), MemberError::Unknown);
         response.unwrap_or_else(|_| Err(stopped()))
+    }
+
+    /// Waits until this node knows the cluster's time.
+    async fn first_time(
+        &self,
+        clock: &ClusterClock,
+        deadline: Instant,
+    ) -> Result<SystemTime, MemberError> {
+        let (me, leader) = (self.raft.origin.me(), self.raft.live_leader());
+        if leader != Some(me) {
+            return Err(MemberError::NotLeader(leader));
+        }
+        let voters = self.raft.other_voters().chain([me]).collect();
+        let text = "it is the leader, but a majority of the voters has not told it the time";
+        let now = clock.establish(voters, deadline).await;
+        now.ok_or_else(|| MemberError::NotNow(text.to_owned()))
     }
 
     async fn write_alone(
