@@ -7,38 +7,36 @@
 #![expect(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
-use quicraft::{Error, Node, Shard, StateMachine};
+use quicraft::{Context, Error, Node, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
 
 const JOBS: usize = 20;
-const LEASE: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const LEASE: Duration = Duration::from_secs(30);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Queue {
     waiting: VecDeque<String>,
     /// The jobs that workers have leased, by token. A token is never reused.
     leased: BTreeMap<u64, Lease>,
-    last_token: u64,
     completed: usize,
+    #[serde(skip)]
+    context: Context,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Lease {
     job: String,
-    expires: Duration,
+    expires: SystemTime,
 }
 
 #[derive(Serialize, Deserialize)]
 enum Command {
     Submit { job: String },
-    // The worker supplies the time, because every node must compute the same result.
-    Lease { now: Duration },
+    Lease,
     Complete { token: u64 },
 }
 
@@ -54,13 +52,17 @@ impl StateMachine for Queue {
     type Command = Command;
     type Response = Response;
 
+    fn observe(&mut self, context: &Context) {
+        self.context = context.clone();
+    }
+
     fn apply(&mut self, command: Command) -> Response {
         match command {
             Command::Submit { job } => {
                 self.waiting.push_back(job);
                 Response::Done
             }
-            Command::Lease { now } => self.lease(now),
+            Command::Lease => self.lease(),
             Command::Complete { token } => match self.leased.remove(&token) {
                 Some(_) => {
                     self.completed += 1;
@@ -70,23 +72,29 @@ impl StateMachine for Queue {
             },
         }
     }
+
+    fn next_timer(&self) -> Option<SystemTime> {
+        // All leases are equally long, so the oldest one expires first.
+        self.leased.values().next().map(|lease| lease.expires)
+    }
+
+    fn on_timer(&mut self, _: &Context) {
+        if let Some((_, lease)) = self.leased.pop_first() {
+            self.waiting.push_front(lease.job);
+        }
+    }
 }
 
 impl Queue {
-    fn lease(&mut self, now: Duration) -> Response {
-        // All leases are equally long, so the oldest one expires first.
-        let oldest = self.leased.first_entry();
-        let expired = oldest.filter(|oldest| oldest.get().expires <= now);
-        let expired = expired.map(|expired| expired.remove().job);
-        let Some(job) = expired.or_else(|| self.waiting.pop_front()) else {
+    fn lease(&mut self) -> Response {
+        let Some(job) = self.waiting.pop_front() else {
             return Response::NoJob;
         };
-        self.last_token += 1;
         let lease = Lease {
             job: job.clone(),
-            expires: now.saturating_add(LEASE),
+            expires: self.context.time() + LEASE,
         };
-        let token = self.last_token;
+        let token = self.context.fencing_token();
         self.leased.insert(token, lease);
         Response::Leased { token, job }
     }
@@ -96,17 +104,17 @@ fn queue(node: &Node) -> Result<Shard<Queue>, Error> {
     Ok(node.shards::<Queue>("queues")?.for_key("thumbnails"))
 }
 
-/// Completes jobs until none is left. Separate processes would use the wall clock, not `epoch`.
-async fn work(node: &Node, epoch: Instant) -> Result<(), Error> {
+/// Completes jobs until none is left.
+async fn work(node: &Node) -> Result<(), Error> {
     let queue = queue(node)?;
-    while queue.read(|queue| queue.completed).await? < JOBS {
-        let now = epoch.elapsed();
-        match queue.propose(Command::Lease { now }).await? {
-            Response::Leased { token, job } => {
-                let result = queue.propose(Command::Complete { token }).await?;
-                println!("node {}: {job}: {result:?}", node.id());
-            }
-            _ => sleep(POLL_INTERVAL).await,
+    let has_work = |queue: &Queue| match queue.completed {
+        JOBS => Some(false),
+        _ => queue.waiting.front().map(|_| true),
+    };
+    while queue.wait_for(has_work).await? {
+        if let Response::Leased { token, job } = queue.propose(Command::Lease).await? {
+            let result = queue.propose(Command::Complete { token }).await?;
+            println!("node {}: {job}: {result:?}", node.id());
         }
     }
     Ok(())
@@ -115,22 +123,23 @@ async fn work(node: &Node, epoch: Instant) -> Result<(), Error> {
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let mut cluster = TestCluster::start(3, |node| node.shards::<Queue>("queues", 4)).await?;
-    let (first, epoch) = (queue(cluster.node(1))?, Instant::now());
+    let first = queue(cluster.node(1))?;
     for number in 1..=JOBS {
         let job = format!("resize image {number}");
         first.propose(Command::Submit { job }).await?;
     }
 
-    let now = epoch.elapsed();
-    let abandoned = first.propose(Command::Lease { now }).await?;
+    let abandoned = first.propose(Command::Lease).await?;
     cluster.kill(1).await?;
     println!("node 1 has died while it held {abandoned:?}");
 
-    try_join_all(cluster.nodes().map(|node| work(node, epoch))).await?;
+    cluster.advance_time(LEASE).await;
+    try_join_all(cluster.nodes().map(work)).await?;
     let queue = queue(cluster.node(2))?;
     if let Response::Leased { token, .. } = abandoned {
         let result = queue.propose(Command::Complete { token }).await?;
         println!("completing the job with node 1's token: {result:?}");
+        assert_eq!(result, Response::LeaseExpired);
     }
     let completed = queue.read(|queue| queue.completed).await?;
     println!("{completed} of {JOBS} jobs are complete");

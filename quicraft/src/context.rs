@@ -1,25 +1,73 @@
 //! The facts about a command that are the same on every replica.
 
+use std::sync::Arc;
+use std::time::SystemTime;
+
 use quicraft_manager::GroupName;
 
-/// The circumstances in which a command is applied, for
+use crate::shard::time_of;
+
+/// The circumstances in which a command is applied or a timer fires, from
 /// [`StateMachine::observe`](crate::StateMachine::observe). They are the same on every node, and
-/// whenever the command is replayed.
+/// whenever the log is replayed. May be cloned cheaply.
+///
+/// ```
+/// use std::time::SystemTime;
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Draws {
+///     winners: Vec<(SystemTime, u64)>,
+///     #[serde(skip)]
+///     context: quicraft::Context,
+/// }
+///
+/// impl quicraft::StateMachine for Draws {
+///     /// The number of tickets.
+///     type Command = u64;
+///     type Response = ();
+///
+///     fn observe(&mut self, context: &quicraft::Context) {
+///         self.context = context.clone();
+///     }
+///
+///     fn apply(&mut self, tickets: u64) {
+///         let winner = self.context.seed() % tickets.max(1);
+///         self.winners.push((self.context.time(), winner));
+///     }
+/// }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Context {
-    pub(crate) shard: GroupName,
+    pub(crate) shard: Arc<GroupName>,
     pub(crate) index: u64,
     pub(crate) release: u64,
+    /// Microseconds since 1970, or 0 if the shard has no time.
+    pub(crate) time: u64,
+    /// Microseconds since 1970, or 0 if the shard has never been restored.
+    pub(crate) restored_at: u64,
+}
+
+/// A placeholder for a field that [`observe`](crate::StateMachine::observe) fills in.
+impl Default for Context {
+    fn default() -> Self {
+        Self {
+            shard: Arc::new(GroupName::meta()),
+            index: 0,
+            release: 0,
+            time: 0,
+            restored_at: 0,
+        }
+    }
 }
 
 impl Context {
     /// Returns the name of the shard, such as `counters/7`.
-    pub const fn shard(&self) -> &GroupName {
+    pub fn shard(&self) -> &GroupName {
         &self.shard
     }
 
     /// Returns the command's index in the shard's log. Later commands have higher indexes, but not
-    /// every index belongs to a command.
+    /// every index belongs to a command. Indexes go back when a backup is restored.
     pub const fn index(&self) -> u64 {
         self.index
     }
@@ -28,5 +76,48 @@ impl Context {
     /// ran. A newer release must apply the command exactly as this release did.
     pub const fn release(&self) -> u64 {
         self.release
+    }
+
+    /// Returns the time at which the leader accepted the command. Within a shard, each command and
+    /// each timer gets a later time than the previous one, by at least a microsecond.
+    ///
+    /// The leader uses the time that a majority of the nodes agrees on, so a minority of wrong
+    /// clocks has no effect. A cluster that was created with protocol version 5 has no time until
+    /// it has [switched to a release](crate::Node::activate_release). This is the start of 1970
+    /// until then.
+    pub fn time(&self) -> SystemTime {
+        time_of(self.time)
+    }
+
+    /// Returns a number that looks random, and differs for each command and each timer. It can be
+    /// predicted, so do not use it for secrets.
+    pub fn seed(&self) -> u64 {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.index.to_le_bytes());
+        hasher.update(&self.time.to_le_bytes());
+        hasher.update(self.shard.to_string().as_bytes());
+        let mut seed = [0; 8];
+        hasher.finalize_xof().fill(&mut seed);
+        u64::from_le_bytes(seed)
+    }
+
+    /// Returns a number that is higher for each later command and timer of this shard. Give it to
+    /// the holder of a lock, so that other systems can refuse an earlier holder.
+    ///
+    /// The token is derived from the [time](Self::time). Unlike a counter in the state, it
+    /// therefore keeps rising after a backup has been restored, provided that the clocks of the new
+    /// cluster are not behind those of the old one.
+    pub fn fencing_token(&self) -> u64 {
+        self.time.max(self.index)
+    }
+
+    /// Returns the time of the shard's first log entry since the cluster was last
+    /// [restored](crate::NodeBuilder::restore) or [recovered](crate::NodeBuilder::recover), or
+    /// `None` if that has never happened. When this value changes, clients may know of commands
+    /// that the state has lost.
+    ///
+    /// A restore is not recorded if the old cluster had no [time](Self::time) yet.
+    pub fn restored_at(&self) -> Option<SystemTime> {
+        (self.restored_at != 0).then(|| time_of(self.restored_at))
     }
 }

@@ -195,6 +195,34 @@ pub(crate) enum Problem {
     SessionExpired { shard: GroupName },
     #[error("shard {shard} may have applied the command during an earlier attempt")]
     StillUnknown { shard: GroupName, source: Error },
+    #[error(
+        "shard {shard} has reached its limit of {limit} bytes of request IDs; try again when some \
+         have expired, or change the limits with remember_requests()"
+    )]
+    TooManyIds { shard: GroupName, limit: u64 },
+    #[error(
+        "shard {shard} cannot use request IDs until the cluster has switched to a release; upgrade \
+         all nodes, and call activate_release"
+    )]
+    NoTime { shard: GroupName },
+    #[error("shard {shard} already has {limit} waiters on this node; wait for fewer conditions")]
+    TooManyWaiters { shard: GroupName, limit: usize },
+    #[error(
+        "this node's copy of shard {shard} has reached only index {reached} instead of {index}; \
+         try another node, and check that the index is from this shard and not from before a restore"
+    )]
+    Behind {
+        shard: GroupName,
+        reached: u64,
+        index: u64,
+    },
+    #[error(
+        "the cluster has shards named {name:?}, which this node does not declare; declare them \
+         again, or delete them with retire_shards"
+    )]
+    Unused { name: String },
+    #[error("cannot retire the shards {name:?}, because {reason}")]
+    NotRetired { name: String, reason: &'static str },
     #[error("node {node} has been shut down")]
     Stopped { node: u64 },
     #[error("the recovery was not confirmed, so nothing was changed")]
@@ -217,13 +245,19 @@ impl From<Problem> for Error {
             | Problem::OtherNode { .. }
             | Problem::NameTaken { .. }
             | Problem::Undeclared { .. }
+            | Problem::Unused { .. }
             | Problem::OtherType { .. }
             | Problem::OtherCount { .. } => ErrorKind::Config,
-            Problem::NotOpen { .. } => ErrorKind::Unavailable,
+            Problem::NotOpen { .. }
+            | Problem::TooManyIds { .. }
+            | Problem::TooManyWaiters { .. }
+            | Problem::Behind { .. } => ErrorKind::Unavailable,
             Problem::ShardFailed { .. } => ErrorKind::ShardFailed,
-            Problem::Unencodable { .. } | Problem::TooLarge { .. } | Problem::NotConfirmed => {
-                ErrorKind::Rejected
-            }
+            Problem::Unencodable { .. }
+            | Problem::TooLarge { .. }
+            | Problem::NoTime { .. }
+            | Problem::NotRetired { .. }
+            | Problem::NotConfirmed => ErrorKind::Rejected,
             Problem::NoResponse { .. }
             | Problem::SessionExpired { .. }
             | Problem::StillUnknown { .. } => ErrorKind::OutcomeUnknown,

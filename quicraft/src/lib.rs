@@ -56,8 +56,13 @@
 //! | --- | --- |
 //! | [`StateMachine`] | A state that fits in memory. |
 //! | [`StreamingStateMachine`] | A state that is too large for memory. |
+//! | [`DurableStateMachine`] | A state on disk that continues from its files after a restart. |
+//! | [`Context`], [`StateMachine::next_timer`] | Use the time, random numbers and timers in a state machine. |
 //! | [`NodeBuilder`] | Configure and start a node. Restore or recover a stopped one. |
 //! | [`Shards`], [`Shard`] | Map keys to shards, propose commands and read. |
+//! | [`Shard::wait_for`], [`Shard::read_local`] | Wait for a change, or read without a majority. |
+//! | [`Shard::while_leading`] | Run a task on one node at a time. |
+//! | [`Shard::propose_once`] | Apply a request once, whichever node receives its retries. |
 //! | [`Proposal`] | Send a command again after its outcome was unknown. |
 //! | [`Node`] | Check health, add and remove nodes, switch releases, compare replicas and take backups. |
 //! | [`Error`], [`ErrorKind`] | Find out whether a failed command may have been applied. |
@@ -68,6 +73,7 @@
 //! - `testing`: enables the `testing` module, which runs a cluster inside a test.
 
 mod context;
+mod durable;
 mod error;
 mod node;
 mod shard;
@@ -76,6 +82,7 @@ mod state_machine;
 pub mod testing;
 
 pub use context::Context;
+pub use durable::{Bookmark, DurableStateMachine};
 pub use error::{Error, ErrorKind};
 #[doc(hidden)]
 pub use node::Simulation;

@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::time::SystemTime;
 
 use quicraft_transport::openraft_010::{CodecError, LargeValue};
 use serde::Serialize;
@@ -35,7 +36,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// it again for recent commands after a restart.
     ///
     /// The method must be deterministic. Do not use clocks, random numbers, I/O or the iteration
-    /// order of a `HashMap`. Put such values into the command instead. It must not block.
+    /// order of a `HashMap`. Put such values into the command, or take them from the
+    /// [`Context`]. It must not block.
     ///
     /// A panic stops the shard, and is reported by [`Node::failed`](crate::Node::failed).
     fn apply(&mut self, command: Self::Command) -> Self::Response;
@@ -91,7 +93,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
         let _ = releases;
     }
 
-    /// Receives the context of a command, just before [`apply`](Self::apply) receives the command.
+    /// Receives the context just before each call of [`apply`](Self::apply) or
+    /// [`on_timer`](Self::on_timer).
     /// Copy what `apply` needs into the state. Such a field may have `#[serde(skip)]`.
     ///
     /// ```
@@ -119,6 +122,63 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
         let _ = context;
     }
 
+    /// Returns the time at which [`on_timer`](Self::on_timer) should next be called. Defaults to
+    /// `None`. This is called after every change, so it should be fast. It must depend only on the
+    /// serialized fields.
+    ///
+    /// A timer is part of the state, so it survives restarts and failovers. It fires at the same
+    /// point in the log on every node, never before its [time](Context::time), and before any
+    /// command with a later time. The exception is a backlog of more than 1,000 timers, between
+    /// which commands may run. Timers also fire while a disk is low on space.
+    ///
+    /// If you add timers to an existing application, set them only once the new release is
+    /// [active](Self::upgrade).
+    ///
+    /// ```
+    /// use std::collections::VecDeque;
+    /// use std::time::{Duration, SystemTime};
+    ///
+    /// /// Messages that expire after a minute.
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Recent {
+    ///     messages: VecDeque<(SystemTime, String)>,
+    ///     #[serde(skip)]
+    ///     context: quicraft::Context,
+    /// }
+    ///
+    /// impl quicraft::StateMachine for Recent {
+    ///     type Command = String;
+    ///     type Response = ();
+    ///
+    ///     fn observe(&mut self, context: &quicraft::Context) {
+    ///         self.context = context.clone();
+    ///     }
+    ///
+    ///     fn apply(&mut self, message: String) {
+    ///         let expires = self.context.time() + Duration::from_secs(60);
+    ///         self.messages.push_back((expires, message));
+    ///     }
+    ///
+    ///     fn next_timer(&self) -> Option<SystemTime> {
+    ///         self.messages.front().map(|(expires, _)| *expires)
+    ///     }
+    ///
+    ///     fn on_timer(&mut self, _: &quicraft::Context) {
+    ///         self.messages.pop_front();
+    ///     }
+    /// }
+    /// ```
+    fn next_timer(&self) -> Option<SystemTime> {
+        None
+    }
+
+    /// Handles the timer that [`next_timer`](Self::next_timer) has returned. This must remove or
+    /// postpone that timer, or else it fires again immediately. It must be deterministic, like
+    /// [`apply`](Self::apply).
+    fn on_timer(&mut self, context: &Context) {
+        let _ = context;
+    }
+
     /// Returns whether a snapshot may be loaded although this type ignores its data in a field with
     /// the name `field`. Defaults to `false`, so that such a snapshot stops the shard on this node.
     /// Return `true` for a field that you have removed on purpose.
@@ -135,7 +195,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
 ///
 /// The state lives in a directory of its own, but never has to sync its files. Whenever the shard
 /// starts, the directory is emptied and the state is rebuilt from the latest snapshot and the log.
-/// All methods run on threads that may block.
+/// Implement [`DurableStateMachine`](crate::DurableStateMachine) as well to avoid that. All methods
+/// run on threads that may block.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a state machine",
     note = "implement `quicraft::StateMachine` for `{Self}`"
@@ -153,12 +214,18 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     #[doc(hidden)]
     const IN_MEMORY: bool = false;
 
-    /// Creates an empty state in the empty directory `directory`.
+    /// Creates an empty state in the empty directory `directory`. Only a
+    /// [durable](crate::DurableStateMachine) state does not have to implement this.
     ///
     /// # Errors
     ///
     /// An error stops the shard on this node.
-    fn create(directory: &Path) -> io::Result<Self>;
+    fn create(directory: &Path) -> io::Result<Self> {
+        let _ = directory;
+        Err(io::Error::other(
+            "the state machine does not implement `create`; declare it with durable_shards()",
+        ))
+    }
 
     /// Applies a command, deterministically. See [`StateMachine::apply`].
     ///
@@ -186,6 +253,25 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     /// Receives the context of the next command. See [`StateMachine::observe`].
     fn observe(&mut self, context: &Context) {
         let _ = context;
+    }
+
+    /// Returns the time of the next timer. See [`StateMachine::next_timer`].
+    ///
+    /// # Errors
+    ///
+    /// An error stops the shard on this node.
+    fn next_timer(&self) -> io::Result<Option<SystemTime>> {
+        Ok(None)
+    }
+
+    /// Handles a timer. See [`StateMachine::on_timer`].
+    ///
+    /// # Errors
+    ///
+    /// An error stops the shard on this node.
+    fn on_timer(&mut self, context: &Context) -> io::Result<()> {
+        let _ = context;
+        Ok(())
     }
 
     /// Returns the digest with which [replicas are compared](crate::Node::compare_replicas).
@@ -253,6 +339,15 @@ impl<S: StateMachine> StreamingStateMachine for S {
 
     fn observe(&mut self, context: &Context) {
         StateMachine::observe(self, context);
+    }
+
+    fn next_timer(&self) -> io::Result<Option<SystemTime>> {
+        Ok(StateMachine::next_timer(self))
+    }
+
+    fn on_timer(&mut self, context: &Context) -> io::Result<()> {
+        StateMachine::on_timer(self, context);
+        Ok(())
     }
 
     fn digest(&self) -> io::Result<Option<Digest>> {

@@ -38,6 +38,7 @@ impl Node {
     ///
     /// If the future is dropped, `path` holds either its old contents or the complete backup.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupSummary, Error> {
+        self.check_all_declared()?;
         let mut output = Output::create(path.as_ref()).await?;
         let manager = self.manager();
         let summary = manager.backup(&mut output.file, SNAPSHOT_TIMEOUT, |_| {});

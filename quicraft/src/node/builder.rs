@@ -13,8 +13,8 @@ use quicraft_transport::openraft_010::RaftTiming;
 
 use super::credentials::CredentialSource;
 use super::directory::DataDirectory;
-use crate::StreamingStateMachine;
-use crate::shard::{Declaration, Settings};
+use crate::shard::{Constructor, Declaration, Settings};
+use crate::{DurableStateMachine, StreamingStateMachine};
 
 /// Each process opens one session with each shard that it writes to. A shard remembers 256 of them.
 /// The window is far above the limit on requests in flight, so that one slow request does not hold
@@ -69,6 +69,8 @@ impl NodeBuilder {
                 sessions: SESSIONS,
                 snapshot_after_bytes: 1 << 20,
                 release: 0,
+                request_retention: Duration::from_secs(5 * 60),
+                request_bytes_max: 32 << 20,
             },
             manager,
             transport: TransportConfig::default().with_timing(RaftTiming::derive(&raft)),
@@ -117,7 +119,39 @@ impl NodeBuilder {
     /// snapshots independently, and their leaders are spread over the nodes. To add a set of shards
     /// to an existing cluster, see [`create_shards`](crate::Node::create_shards).
     pub fn shards<S: StreamingStateMachine>(mut self, name: &str, count: u32) -> Self {
-        self.shards.push(Declaration::new::<S>(name, count));
+        let constructor = Constructor::of::<S>();
+        self.shards
+            .push(Declaration::new::<S>(name, count, constructor));
+        self
+    }
+
+    /// Declares shards like [`shards`](Self::shards), for a state that continues from its own files
+    /// after a restart. Each replica is [opened](DurableStateMachine::open) with `settings`.
+    ///
+    /// Existing shards can become durable one node at a time, if their snapshots stay the same. To
+    /// take a node back, [rebuild](crate::Node::rebuild_replica) its replicas.
+    pub fn durable_shards<S: DurableStateMachine>(
+        mut self,
+        name: &str,
+        count: u32,
+        settings: S::Settings,
+    ) -> Self {
+        let constructor = Constructor::durable::<S>(settings);
+        self.shards
+            .push(Declaration::new::<S>(name, count, constructor));
+        self
+    }
+
+    /// Sets how long a shard remembers the [request IDs](crate::Shard::propose_once) that this node
+    /// proposes, and the size in bytes at which the shard refuses further ones. The defaults are
+    /// five minutes and 32 MiB per shard.
+    ///
+    /// `retention` is rounded up to whole seconds. Each ID counts for 128 bytes plus its encoded
+    /// response, so the defaults allow about 800 IDs per second and shard. The IDs are kept in
+    /// memory and in every snapshot.
+    pub const fn remember_requests(mut self, retention: Duration, bytes_max: u64) -> Self {
+        self.settings.request_retention = retention;
+        self.settings.request_bytes_max = bytes_max;
         self
     }
 
@@ -151,7 +185,8 @@ impl NodeBuilder {
 
     /// Sets the size in bytes of the commands after which a shard takes a snapshot and shortens its
     /// log. Defaults to 1 MiB. A shard with a larger snapshot also waits until its new log entries
-    /// are as large as that snapshot, counting 128 extra bytes for each entry.
+    /// are as large as that snapshot, counting 128 extra bytes for each entry. A
+    /// [durable](DurableStateMachine) state is synced instead.
     pub const fn snapshot_after_bytes(mut self, bytes: u64) -> Self {
         self.settings.snapshot_after_bytes = bytes;
         self

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::future::{BoxFuture, Shared, join, join_all};
 use quicraft_manager::RaftManager;
 use quicraft_storage::StorageError;
 use quicraft_transport::Transport;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::Problem;
-use crate::shard::{Host, Local, take_final_snapshots};
+use crate::shard::{Host, Kind, Local, take_final_snapshots};
 use crate::{Error, ErrorKind};
 
 /// How long the transport may take to close its links. No calls are in flight by then, so this only
@@ -64,6 +64,11 @@ impl Lifecycle {
         });
     }
 
+    /// Runs `work` until the node shuts down.
+    pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(work));
+    }
+
     pub(super) async fn stop(&self) -> Result<(), Error> {
         self.stop.cancel();
         self.stopped.clone().await
@@ -82,7 +87,8 @@ impl Parts {
         let stopped = Error::from(Problem::Stopped { node });
         // A fatal error may already be the reason.
         let is_graceful = self.host.stopped.set(stopped.clone()).is_ok();
-        let replicas = self.host.families.in_memory();
+        let [in_memory, durable] =
+            [Kind::InMemory, Kind::Durable].map(|it| self.host.families.running(it));
         let reason = self.host.stopped.get().unwrap_or(&stopped);
         for slot in self.host.families.slots() {
             slot.set(Local::Ended(reason.clone()));
@@ -94,11 +100,12 @@ impl Parts {
                 tracing::warn!(target: "quicraft::node", %error, "a shard did not stop gracefully");
             }
         }
-        if is_graceful {
-            // The remaining shards replay their logs at the next start.
-            let limit = self.manager.config().shutdown_timeout;
-            drop(timeout(limit, take_final_snapshots(replicas)).await);
-        }
+        let snapshots = take_final_snapshots(if is_graceful { in_memory } else { Vec::new() });
+        let files = join_all(durable.iter().map(|replica| replica.machine.close()));
+        // The remaining shards replay their logs at the next start.
+        let limit = self.manager.config().shutdown_timeout;
+        drop(timeout(limit, join(snapshots, files)).await);
+        drop(durable);
         let closed = self.host.storage.close().await;
         if let Some(transport) = self.transport {
             transport.shutdown(CLOSE_TIMEOUT).await;

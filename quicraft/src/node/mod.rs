@@ -5,7 +5,9 @@ mod builder;
 mod credentials;
 mod directory;
 mod lifecycle;
+mod repair;
 mod replicas;
+mod shard_sets;
 mod socket;
 mod start;
 
@@ -15,12 +17,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quicraft_manager::health::Health;
 use quicraft_manager::zones::{Zone, ZonePolicy};
 use quicraft_manager::{
-    ChangeOptions, ClusterStatus, GroupName, GroupSelection, MetaState, NewGroup, NodeRecord,
-    NodeStanding, RaftManager,
+    ChangeOptions, ClusterStatus, GroupName, GroupSelection, MetaState, NodeRecord, RaftManager,
 };
 use quicraft_storage::StorageError;
 use quicraft_transport::{Transport, TransportHandle};
@@ -84,11 +84,19 @@ impl Node {
         }))
     }
 
-    /// Shuts the node down once it can no longer serve any shard, so that its peers take over.
+    /// Starts the node's background tasks. One of them shuts the node down once it can no longer
+    /// serve any shard, so that its peers take over.
     fn supervise(&self, meta_failure: impl Future<Output = StorageError> + Send + 'static) {
         let host = || Arc::clone(self.host());
         let fatal = fatal_error(self.manager().clone(), host(), meta_failure);
         self.0.lifecycle.stop_on(host(), fatal);
+        let manager = || self.manager().clone();
+        self.0
+            .lifecycle
+            .spawn(repair::rebuild_lost_states(manager(), host()));
+        self.0
+            .lifecycle
+            .spawn(shard_sets::warn_of_undeclared(host()));
     }
 
     pub(crate) fn host(&self) -> &Arc<Host> {
@@ -174,10 +182,7 @@ impl Node {
     /// shard keeps working, but its log grows until a snapshot succeeds. The errors are also logged.
     pub fn snapshot_errors(&self) -> Vec<Error> {
         let slots = self.host().families.slots();
-        let errors = slots.filter_map(|slot| match slot.local() {
-            Local::Running(replica) => replica.machine.snapshot_error(),
-            Local::Absent | Local::Ended(_) => None,
-        });
+        let errors = slots.filter_map(|slot| slot.running()?.machine.snapshot_error());
         errors.map(Error::from).collect()
     }
 
@@ -216,6 +221,7 @@ impl Node {
     /// Returns an error if the ID or the address is in use, or if the change does not finish. See
     /// [changing the cluster](Node#changing-the-cluster).
     pub async fn add_node(&self, id: u64, address: impl ToString) -> Result<(), Error> {
+        self.check_all_declared()?;
         let (record, options) = (NodeRecord::new(id, [address.to_string()]), options());
         let added = self
             .manager()
@@ -231,6 +237,7 @@ impl Node {
     /// Returns an error if the cluster would lose its majority, or if the change does not finish.
     /// See [changing the cluster](Node#changing-the-cluster).
     pub async fn remove_node(&self, id: u64) -> Result<(), Error> {
+        self.check_all_declared()?;
         Ok(self.manager().remove_node(id, &options()).await.map(drop)?)
     }
 
@@ -246,6 +253,7 @@ impl Node {
         new: u64,
         address: impl ToString,
     ) -> Result<(), Error> {
+        self.check_all_declared()?;
         let (record, options) = (NodeRecord::new(new, [address.to_string()]), options());
         let replaced = self.manager().replace_node(old, record, &options);
         Ok(replaced.await.map(drop)?)
@@ -280,36 +288,6 @@ impl Node {
         Ok(set.await?)
     }
 
-    /// Creates shards that were [declared](NodeBuilder::shards) after the cluster had formed. Call
-    /// this once every member runs a release that declares them. Existing shards are not changed.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if this node does not declare the shards, or if the change does not finish.
-    /// See [changing the cluster](Node#changing-the-cluster).
-    pub async fn create_shards(&self, name: &str) -> Result<(), Error> {
-        let (family, deadline) = (self.host().families.get(name)?, options().deadline);
-        self.wait_until_ready(CHANGE_TIMEOUT).await?;
-        let cluster = self.cluster();
-        family.check_count(&cluster)?;
-        let is_member = |id: &u64| cluster.standing(*id) == Some(NodeStanding::Member);
-        let members: Vec<_> = cluster.nodes.keys().copied().filter(is_member).collect();
-        let groups = family.keys.groups().zip(members.iter().cycle());
-        let mut groups: Vec<_> = groups
-            .filter(|(name, _)| !cluster.groups.contains_key(name))
-            .map(|(name, &first)| NewGroup::new(name, members.clone()).bootstrapped_by(first))
-            .collect();
-        let manager = self.manager();
-        // The last shard comes first, because its number tells other nodes how many there are.
-        if let Some(last) = groups.pop() {
-            manager.create_group(last, deadline).await?;
-        }
-        let limit = manager.config().parallelism;
-        let create = |group| manager.create_group(group, deadline);
-        let groups = stream::iter(groups).map(Ok);
-        Ok(groups.try_for_each_concurrent(limit, create).await?)
-    }
-
     /// Returns the manager that runs this node's Raft groups.
     pub fn manager(&self) -> &RaftManager {
         &self.0.manager
@@ -321,8 +299,8 @@ impl Node {
     }
 
     /// Shuts the node down gracefully. It refuses new requests, transfers its leaderships to other
-    /// nodes, spends up to 10 s on snapshots of the states in memory that have changed, and then
-    /// releases its data directory and its port.
+    /// nodes, spends up to 10 s on snapshots of the states in memory that have changed and on
+    /// syncing the durable states, and then releases its data directory and its port.
     ///
     /// # Errors
     ///

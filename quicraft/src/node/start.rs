@@ -56,20 +56,22 @@ impl NodeBuilder {
         async move {
             let checked = self.check().await?;
             let socket = socket::bind(self.bind, checked.cluster.me, &self.members)?;
-            self.start_checked(checked, |it| it.udp_socket(socket))
+            self.start_checked(checked, |it| it.udp_socket(socket), |_| {})
                 .await
         }
         .boxed()
     }
 
-    /// Starts the node on a socket that `connect` gives to the transport.
+    /// Starts the node on a socket that `connect` gives to the transport. `prepare` receives the
+    /// manager before any group has started.
     #[cfg(feature = "testing")]
     pub(crate) async fn start_on(
         self,
         connect: impl FnOnce(TransportBuilder) -> TransportBuilder + Send + 'static,
+        prepare: impl FnOnce(&RaftManager) + Send + 'static,
     ) -> Result<Node, Error> {
         let checked = self.check().await?;
-        self.start_checked(checked, connect).await
+        self.start_checked(checked, connect, prepare).await
     }
 
     /// Starts the node in a simulator. This method is for Quicraft's own tests and is not a stable
@@ -142,6 +144,7 @@ impl NodeBuilder {
         &self,
         checked: Checked,
         connect: impl FnOnce(TransportBuilder) -> TransportBuilder,
+        prepare: impl FnOnce(&RaftManager),
     ) -> Result<Node, Error> {
         let storage = self.open_storage(&checked).await?;
         let started = async {
@@ -158,6 +161,7 @@ impl NodeBuilder {
             }
             let manager = RaftManager::new(transport.handle(), self.manager.clone())?;
             manager.watch_disk(storage.log().disk());
+            prepare(&manager);
             let node = Node::new(Some(transport), manager, host);
             join(node, checked.cluster, meta).await
         };

@@ -1,34 +1,50 @@
 //! Hides the type of the application's state machine, so that a shard's code is compiled only once.
 
 use std::any::Any;
-use std::fs;
+use std::fmt;
 use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
 
 use quicraft_storage::Checkpoint;
 
 use super::entry::{Response, decode, encode_response};
-use crate::{Context, Digest, StreamingStateMachine};
+use super::files::Files;
+use crate::{Bookmark, Context, Digest, DurableStateMachine, StreamingStateMachine};
 
 /// A [`StreamingStateMachine`] of any type, with encoded commands and responses.
 pub(super) trait Application: Any + Send + Sync {
     fn apply(&mut self, command: &[u8], context: &Context) -> io::Result<Response>;
     fn upgrade(&mut self, releases: RangeInclusive<u64>) -> io::Result<()>;
+    fn next_timer(&self) -> io::Result<Option<SystemTime>>;
+    fn on_timer(&mut self, context: &Context) -> io::Result<()>;
     fn digest(&self) -> io::Result<Option<Digest>>;
     fn checkpoint(&self) -> io::Result<Checkpoint>;
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()>;
+    fn durable(&mut self) -> Option<&mut dyn DurableApplication>;
+}
+
+/// A [`DurableStateMachine`] of any type.
+pub(super) trait DurableApplication {
+    fn bookmarks(&self) -> io::Result<Vec<Vec<u8>>>;
+    fn commit(&mut self, bookmark: &Bookmark) -> io::Result<()>;
+    fn sync(&mut self) -> io::Result<()>;
 }
 
 impl dyn Application {
     /// Returns the state machine if it has the type `S`.
     pub(super) fn get<S: StreamingStateMachine>(&self) -> Option<&S> {
         let any: &dyn Any = self;
-        any.downcast_ref().map(|Typed(state)| state)
+        any.downcast_ref().map(|Typed { state, .. }| state)
     }
 }
 
-struct Typed<S>(S);
+struct Typed<S> {
+    state: S,
+    as_durable: fn(&mut S) -> Option<&mut dyn DurableApplication>,
+}
 
 impl<S: StreamingStateMachine> Application for Typed<S> {
     fn apply(&mut self, command: &[u8], context: &Context) -> io::Result<Response> {
@@ -39,62 +55,126 @@ impl<S: StreamingStateMachine> Application for Typed<S> {
                 "{error}; run a release of the application that knows this command"
             ))
         })?;
-        self.0.observe(context);
-        Ok(match encode_response(&self.0.apply(command)?) {
+        self.state.observe(context);
+        Ok(match encode_response(&self.state.apply(command)?) {
             Ok(bytes) => Response::Value(bytes),
             Err(error) => Response::Unencodable(error.in_full()),
         })
     }
 
     fn upgrade(&mut self, releases: RangeInclusive<u64>) -> io::Result<()> {
-        self.0.upgrade(releases)
+        self.state.upgrade(releases)
+    }
+
+    fn next_timer(&self) -> io::Result<Option<SystemTime>> {
+        self.state.next_timer()
+    }
+
+    fn on_timer(&mut self, context: &Context) -> io::Result<()> {
+        self.state.observe(context);
+        self.state.on_timer(context)
     }
 
     fn digest(&self) -> io::Result<Option<Digest>> {
-        self.0.digest()
+        self.state.digest()
     }
 
     fn checkpoint(&self) -> io::Result<Checkpoint> {
-        let checkpoint = self.0.checkpoint()?;
+        let checkpoint = self.state.checkpoint()?;
         Ok(Box::new(|output: &mut dyn Write| {
             S::save(checkpoint, output)
         }))
     }
 
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        self.0.load(input)
+        self.state.load(input)
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn DurableApplication> {
+        (self.as_durable)(&mut self.state)
     }
 }
 
+impl<S: DurableStateMachine> DurableApplication for S {
+    fn bookmarks(&self) -> io::Result<Vec<Vec<u8>>> {
+        DurableStateMachine::bookmarks(self)
+    }
+
+    fn commit(&mut self, bookmark: &Bookmark) -> io::Result<()> {
+        DurableStateMachine::commit(self, bookmark)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        DurableStateMachine::sync(self)
+    }
+}
+
+/// The place where a state machine keeps its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    InMemory,
+    Streaming,
+    Durable,
+}
+
+type Open = dyn Fn(&Path) -> io::Result<Box<dyn Application>> + Send + Sync;
+
 /// Creates state machines of one type.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone)]
 pub(crate) struct Constructor {
-    create: fn(&Path) -> io::Result<Box<dyn Application>>,
-    pub(crate) is_in_memory: bool,
+    open: Arc<Open>,
+    pub(crate) kind: Kind,
+}
+
+impl fmt::Debug for Constructor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.kind.fmt(f)
+    }
 }
 
 impl Constructor {
     pub(crate) fn of<S: StreamingStateMachine>() -> Self {
         Self {
-            create: |directory| Ok(Box::new(Typed(S::create(directory)?))),
-            is_in_memory: S::IN_MEMORY,
+            open: Arc::new(|directory| {
+                Ok(Box::new(Typed {
+                    state: S::create(directory)?,
+                    as_durable: |_| None,
+                }))
+            }),
+            kind: match S::IN_MEMORY {
+                true => Kind::InMemory,
+                false => Kind::Streaming,
+            },
+        }
+    }
+
+    pub(crate) fn durable<S: DurableStateMachine>(settings: S::Settings) -> Self {
+        Self {
+            open: Arc::new(move |directory| {
+                Ok(Box::new(Typed {
+                    state: S::open(directory, &settings)?,
+                    as_durable: |state| Some(state),
+                }))
+            }),
+            kind: Kind::Durable,
         }
     }
 
     /// Creates an empty state machine, after deleting the files of any earlier one.
-    pub(super) fn create(&self, directory: &Path) -> io::Result<Box<dyn Application>> {
-        if !self.is_in_memory {
-            remove_directory(directory)?;
-            fs::create_dir_all(directory)?;
+    pub(super) fn create(&self, files: &Files) -> io::Result<Box<dyn Application>> {
+        match self.kind {
+            Kind::InMemory => {}
+            Kind::Streaming => files.reset_streaming()?,
+            Kind::Durable => files.reset_durable()?,
         }
-        (self.create)(directory)
+        self.open(files)
     }
-}
 
-/// Removes a directory with all its contents, if it exists.
-pub(crate) fn remove_directory(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
+    /// Opens a state machine on the files that exist.
+    pub(super) fn open(&self, files: &Files) -> io::Result<Box<dyn Application>> {
+        match self.kind {
+            Kind::InMemory | Kind::Streaming => (self.open)(files.streaming()),
+            Kind::Durable => (self.open)(&files.durable()),
+        }
     }
 }

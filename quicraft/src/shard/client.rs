@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, TryFutureExt as _};
-use openraft::ReadPolicy;
-use quicraft_manager::{ClientSession, RemoteGroup, RequestError, Reservation};
-use tokio::time::{Instant, timeout_at};
+use openraft::{LogIdOptionExt as _, ReadPolicy};
+use quicraft_manager::{ClientSession, Proposed, RemoteGroup, RequestError, Reservation};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::entry::{Command, Parts, Response, Types};
+use super::entry::{Command, Origin, Parts, Request, Response, Stamp, Types};
 use super::family::Family;
 use super::payload::Payload;
 use super::releases::commit_marker;
 use super::slot::{Local, Replica, Slot};
+use super::time::has_time;
 use crate::error::Problem;
 use crate::{Error, ErrorKind, Node};
 
@@ -25,6 +26,14 @@ use crate::{Error, ErrorKind, Node};
 enum Route {
     Local(Arc<Replica>),
     Remote(RemoteGroup<Types>),
+}
+
+/// An encoded command that has no place in a session yet.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    pub(super) value: Payload,
+    pub(super) frees_space: bool,
+    pub(super) request: Option<Request>,
 }
 
 /// The known outcome of one command.
@@ -60,7 +69,7 @@ impl Client {
         &self.scope.family.slots[self.number as usize]
     }
 
-    fn active_release(&self) -> u64 {
+    pub(super) fn active_release(&self) -> u64 {
         let node = &self.scope.node;
         node.host().active_release.get(node.manager())
     }
@@ -69,18 +78,17 @@ impl Client {
     /// the future is dropped, so that a later call can continue with the same command.
     pub(super) fn propose<'a>(
         &'a self,
-        value: &'a [u8],
-        frees_space: bool,
+        command: &'a Outgoing,
         progress: &'a mut Progress,
     ) -> BoxFuture<'a, Result<Payload, Error>> {
         let deadline = Instant::now() + self.timeout;
         async move {
             // A low disk must not prevent a caller from learning the outcome.
-            if matches!(progress, Progress::NotApplied) && !frees_space {
+            if matches!(progress, Progress::NotApplied) && !command.frees_space {
                 self.scope.node.manager().check_space(&self.slot().name)?;
             }
             loop {
-                if let Some(response) = self.attempt(value, progress, deadline).await? {
+                if let Some(response) = self.attempt(command, progress, deadline).await? {
                     return Ok(response);
                 }
             }
@@ -92,7 +100,7 @@ impl Client {
     /// applied and needs a new session.
     async fn attempt(
         &self,
-        value: &[u8],
+        command: &Outgoing,
         progress: &mut Progress,
         deadline: Instant,
     ) -> Result<Option<Payload>, Error> {
@@ -108,6 +116,10 @@ impl Client {
                 opened.map_err(|_| self.not_open())??
             }
         };
+        let Outgoing { value, request, .. } = command;
+        if request.is_some() && !has_time(&self.scope.node.host().meta.state()) {
+            return Err(Problem::NoTime { shard: shard() }.into());
+        }
         let (id, oldest, is_first) = if let Progress::Unknown(reservation) = progress {
             (reservation.id(), reservation.oldest(), false)
         } else {
@@ -123,11 +135,14 @@ impl Client {
             *progress = Progress::Unknown(reservation);
             first
         };
-        let release = self.active_release();
         let command = Command::new(Parts {
-            id,
-            oldest,
-            release,
+            origin: Origin {
+                id,
+                oldest,
+                request: *request,
+            },
+            release: self.active_release(),
+            stamp: Stamp::default(),
             value,
         });
         let proposed = match session.send(deadline, command).await {
@@ -143,29 +158,48 @@ impl Client {
                 return Err(self.without_effect(error));
             }
         };
+        // This releases the ID, so that the session can be found idle.
         *progress = Progress::Finished;
+        match &proposed.response {
+            // After the first call, the ID may belong to a session that was already replaced.
+            Response::Value(response) if is_first => cell.received(id, response.len()),
+            Response::Skipped if is_first => slot.discard_session(&cell),
+            _ => {}
+        }
+        self.conclude(proposed, is_first, progress)
+    }
+
+    /// Turns the shard's response into the result of an attempt.
+    fn conclude(
+        &self,
+        proposed: Proposed<Types>,
+        is_first: bool,
+        progress: &mut Progress,
+    ) -> Result<Option<Payload>, Error> {
+        let (slot, index) = (self.slot(), proposed.log_id.index);
+        // Most responses of a batch then leave this shared value unchanged.
+        if slot.acknowledged.load(Ordering::Relaxed) < index {
+            slot.acknowledged.fetch_max(index, Ordering::Relaxed);
+        }
+        let shard = || slot.name.clone();
         match proposed.response {
-            Response::Value(response) => {
-                if is_first {
-                    cell.received(id, response.len());
-                }
-                Ok(Some(response))
-            }
+            Response::Value(response) => Ok(Some(response)),
             Response::Unencodable(reason) => {
                 let shard = shard();
                 Err(Problem::NoResponse { shard, reason }.into())
             }
-            Response::Skipped => {
-                // After the first call, the ID may belong to a session that was already replaced.
-                if is_first {
-                    slot.discard_session(&cell);
-                }
-                if !is_first || proposed.was_repeated {
-                    return Err(Problem::SessionExpired { shard: shard() }.into());
-                }
-                // The skipped entry is the only copy of the command.
+            Response::TooManyIds => {
+                let limit = self.scope.node.host().settings.request_bytes_max;
+                let shard = shard();
+                Err(Problem::TooManyIds { shard, limit }.into())
+            }
+            // The skipped entry is the only copy of the command.
+            Response::Skipped if is_first && !proposed.was_repeated => {
                 *progress = Progress::NotApplied;
                 Ok(None)
+            }
+            Response::Skipped | Response::Token(_) => {
+                Err(Problem::SessionExpired { shard: shard() }.into())
             }
         }
     }
@@ -174,13 +208,13 @@ impl Client {
     /// active release.
     pub(super) fn catch_up(&self, deadline: Instant) -> BoxFuture<'_, Result<Arc<Replica>, Error>> {
         async move {
-            let replica = self.wait_for(deadline, || self.replica()).await?;
+            let replica = self.wait_for(Some(deadline), || self.replica()).await?;
             let release = self.active_release();
             let read = || replica.group.read(ReadPolicy::ReadIndex, deadline);
             read().await.map_err(|error| self.without_effect(error))?;
-            if replica.release.load(Ordering::Acquire) < release {
+            if replica.published.release.load(Ordering::Acquire) < release {
                 let marker = commit_marker(&replica.group, release, deadline);
-                let upgraded = marker.and_then(|()| read()).boxed().await;
+                let upgraded = marker.and_then(|_| read()).boxed().await;
                 upgraded.map_err(|error| self.without_effect(error))?;
             }
             Ok(replica)
@@ -188,15 +222,46 @@ impl Client {
         .boxed()
     }
 
-    /// Checks that `replica` still runs, which proves that its files have not been deleted.
-    pub(super) fn check_running(&self, replica: &Replica) -> Result<(), Error> {
-        let running = replica.group.check_running();
+    /// Waits until the local replica has applied the entry at `index`.
+    pub(super) fn reach(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Arc<Replica>, Error>> {
+        async move {
+            loop {
+                let replica = self.wait_for(Some(deadline), || self.replica()).await?;
+                let mut applies = replica.group.raft().watch_apply_progress();
+                loop {
+                    let reached = applies.get().index().unwrap_or(0);
+                    if reached >= index {
+                        return Ok(replica);
+                    }
+                    tokio::select! {
+                        biased;
+                        () = self.slot().replaced(&replica) => break,
+                        () = sleep_until(deadline) => {
+                            let shard = self.slot().name.clone();
+                            return Err(Problem::Behind { shard, reached, index }.into());
+                        }
+                        Ok(()) = applies.changed() => {}
+                    }
+                }
+            }
+        }
+        .boxed()
+    }
+
+    /// Checks that `replica` is not known to differ from the others, and that it still runs. That
+    /// also proves that its files have not been deleted.
+    pub(super) fn check_serving(&self, replica: &Replica) -> Result<(), Error> {
+        let running = replica.group.check_serving();
         running.map_err(|error| self.without_effect(error))
     }
 
     async fn open_session(&self, deadline: Instant) -> Result<ClientSession<Types>, Error> {
         let limits = self.scope.node.host().settings.sessions;
-        let opened = match self.wait_for(deadline, || self.route()).await? {
+        let opened = match self.wait_for(Some(deadline), || self.route()).await? {
             Route::Local(replica) => ClientSession::open(&replica.group, limits, deadline).await,
             Route::Remote(group) => ClientSession::open_remote(&group, limits, deadline).await,
         };
@@ -204,7 +269,7 @@ impl Client {
     }
 
     /// Returns the local replica if it is running.
-    fn replica(&self) -> Result<Option<Arc<Replica>>, Error> {
+    pub(super) fn replica(&self) -> Result<Option<Arc<Replica>>, Error> {
         match self.slot().local() {
             Local::Running(replica) => Ok(Some(replica)),
             Local::Ended(error) => Err(error),
@@ -223,9 +288,9 @@ impl Client {
     }
 
     /// Calls `find` after every change to the shard or the cluster, until it returns a value.
-    async fn wait_for<T>(
+    pub(super) async fn wait_for<T>(
         &self,
-        deadline: Instant,
+        deadline: Option<Instant>,
         find: impl Fn() -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         let (mut local, mut cluster) =
@@ -238,7 +303,9 @@ impl Client {
             tokio::select! {
                 _ = local.changed() => {}
                 _ = cluster.changed() => {}
-                () = tokio::time::sleep_until(deadline) => return Err(self.not_open()),
+                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {
+                    return Err(self.not_open());
+                }
             }
         }
     }

@@ -5,6 +5,8 @@
 
 use std::cell::Cell;
 use std::fmt;
+use std::num::NonZeroU64;
+use std::time::Duration;
 
 use bincode::config::standard;
 use bytes::BytesMut;
@@ -17,13 +19,18 @@ use super::payload::{INLINE_BYTES, Payload};
 
 /// The version of a [`Command`] that has no optional fields. Every release can read it.
 const PLAIN: u8 = 2;
-/// The version of a [`Command`] whose header is followed by a byte of flags, and then by one
-/// integer for each flag that is set. A command with an unknown flag is refused.
+/// The version of a [`Command`] whose header is followed by a byte of flags, and then by the field
+/// of each flag that is set, in the order of the flags. A command with an unknown flag is refused.
 const EXTENDED: u8 = 3;
 /// The flag for the release that was active on the proposing node.
 const HAS_RELEASE: u8 = 1;
-/// The size of the longest header with its optional fields. A typical header has 14 bytes.
-const HEADER_BYTES_MAX: usize = 1 + 8 + 3 * 9 + 1 + 9;
+/// The flag for a [`Request`].
+const HAS_REQUEST: u8 = 2;
+/// The flags for the two parts of a [`Stamp`].
+const HAS_TIME: u8 = 4;
+const HAS_CLUSTER: u8 = 8;
+/// The size of the longest header with its optional fields. A typical header has 24 bytes.
+const HEADER_BYTES_MAX: usize = (1 + 8 + 3 * 9) + 1 + 9 + (16 + 2 * 9) + 2 * 9;
 
 thread_local! {
     /// A reusable buffer for encoding short values.
@@ -51,93 +58,167 @@ pub(crate) struct Command(Payload);
 /// The contents of a [`Command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Parts<'a> {
-    pub(crate) id: CommandId,
-    /// The sequence number of the session's oldest command in flight.
-    pub(crate) oldest: u64,
+    pub(crate) origin: Origin,
     /// The shard switches to this release first, unless it has already done so. A command that
     /// needs a release therefore never overtakes the marker.
     pub(crate) release: u64,
+    pub(crate) stamp: Stamp,
     pub(crate) value: &'a [u8],
+}
+
+/// The values by which a shard recognises a command that it has applied before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) id: CommandId,
+    /// The sequence number of the session's oldest command in flight.
+    pub(crate) oldest: u64,
+    pub(crate) request: Option<Request>,
+}
+
+impl Origin {
+    /// No session uses the sequence number 0, so an entry with this origin is never applied.
+    pub(crate) const MARKER: Self = Self {
+        id: CommandId {
+            client: 0,
+            opened: 0,
+            sequence: 0,
+        },
+        oldest: 0,
+        request: None,
+    };
+}
+
+/// An application's request ID. It carries the proposing node's limits, so that replicas with
+/// different settings still make the same decisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Request {
+    /// A hash of the ID.
+    pub(crate) key: u128,
+    /// How long the response is remembered.
+    pub(crate) seconds: u64,
+    /// The size of the shard's table of IDs from which this one is refused.
+    pub(crate) bytes_max: u64,
+}
+
+impl Request {
+    pub(crate) fn new(id: &[u8], retention: Duration, bytes_max: u64) -> Self {
+        let mut key = [0; 16];
+        blake3::Hasher::new()
+            .update(id)
+            .finalize_xof()
+            .fill(&mut key);
+        let partial_second = u64::from(retention.subsec_nanos() != 0);
+        Self {
+            key: u128::from_be_bytes(key),
+            seconds: retention.as_secs().saturating_add(partial_second),
+            bytes_max,
+        }
+    }
+}
+
+/// The values that the leader adds to a command. 0 means that a value is absent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    /// Microseconds since 1970.
+    pub(crate) time: u64,
+    /// The short ID of a restored cluster, until the shard has recorded it.
+    pub(crate) cluster: u64,
 }
 
 impl Command {
     pub(crate) fn new(parts: Parts<'_>) -> Self {
-        let Parts {
-            id,
-            oldest,
-            release,
-            value,
-        } = parts;
+        let (Origin { id, oldest, .. }, Stamp { time, cluster }) = (parts.origin, parts.stamp);
+        let request = parts.origin.request;
+        let request = request.map(|it| (it.key.to_be_bytes(), it.seconds, it.bytes_max));
+        let [release, time, cluster] = [parts.release, time, cluster].map(NonZeroU64::new);
+        let flag = |flag, is_set: bool| flag * u8::from(is_set);
+        let flags = flag(HAS_RELEASE, release.is_some())
+            | flag(HAS_REQUEST, request.is_some())
+            | flag(HAS_TIME, time.is_some())
+            | flag(HAS_CLUSTER, cluster.is_some());
+        let version = if flags == 0 { PLAIN } else { EXTENDED };
         let [_, _, _, _, _, _, _, _, client @ ..] = id.client.to_be_bytes();
-        let header = |version| -> Header {
-            (
-                version,
-                client,
-                id.opened,
-                id.sequence,
-                id.sequence - oldest,
-            )
-        };
+        let header: Header = (
+            version,
+            client,
+            id.opened,
+            id.sequence,
+            id.sequence - oldest,
+        );
         let mut bytes = [0; HEADER_BYTES_MAX];
-        let length = match release {
-            0 => bincode::encode_into_slice(header(PLAIN), &mut bytes, standard()),
-            _ => bincode::encode_into_slice(
-                (header(EXTENDED), HAS_RELEASE, release),
-                &mut bytes,
-                standard(),
-            ),
-        };
-        #[expect(clippy::expect_used, reason = "the buffer fits the longest header")]
-        let length = length.expect("the header fits");
-        Self(Payload::concat(&[&bytes[..length], value]))
+        let mut length = put(Some(header), &mut bytes);
+        length += put((flags != 0).then_some(flags), &mut bytes[length..]);
+        length += put(release, &mut bytes[length..]);
+        length += put(request, &mut bytes[length..]);
+        length += put(time, &mut bytes[length..]);
+        length += put(cluster, &mut bytes[length..]);
+        Self(Payload::concat(&[&bytes[..length], parts.value]))
     }
 
-    /// Creates a command that only switches the shard to `release`. No session uses the sequence
-    /// number 0, so the command is skipped afterwards.
+    /// Creates an entry that has no command, and switches the shard to `release`.
     pub(crate) fn marker(release: u64) -> Self {
-        let id = CommandId {
-            client: 0,
-            opened: 0,
-            sequence: 0,
-        };
         Self::new(Parts {
-            id,
-            oldest: 0,
+            origin: Origin::MARKER,
             release,
+            stamp: Stamp::default(),
             value: &[],
         })
     }
 
     /// Returns the contents, or `None` if the command has an unknown layout.
     pub(crate) fn parts(&self) -> Option<Parts<'_>> {
-        let mut rest = &self.0[..];
-        let (version, client, opened, sequence, ahead): Header = take(&mut rest)?;
-        let flags = match version {
+        let rest = &mut &self.0[..];
+        let (version, client, opened, sequence, ahead): Header = take(rest)?;
+        let flags: u8 = match version {
             PLAIN => 0,
-            EXTENDED => take(&mut rest)?,
+            EXTENDED => take(rest).filter(|&flags| flags < 2 * HAS_CLUSTER)?,
             _ => return None,
         };
-        let release = match flags {
-            0 => 0,
-            HAS_RELEASE => take(&mut rest)?,
-            _ => return None,
+        let number = |flag, rest: &mut &[u8]| match flags & flag {
+            0 => Some(0),
+            _ => take(rest),
         };
-        let client = u64::from_be_bytes(client).into();
-        Some(Parts {
+        let release = number(HAS_RELEASE, rest)?;
+        let request = match flags & HAS_REQUEST {
+            0 => None,
+            _ => Some(Request {
+                key: u128::from_be_bytes(take(rest)?),
+                seconds: take(rest)?,
+                bytes_max: take(rest)?,
+            }),
+        };
+        let (time, cluster) = (number(HAS_TIME, rest)?, number(HAS_CLUSTER, rest)?);
+        let origin = Origin {
             id: CommandId {
-                client,
+                client: u64::from_be_bytes(client).into(),
                 opened,
                 sequence,
             },
             oldest: sequence.checked_sub(ahead)?,
+            request,
+        };
+        Some(Parts {
+            origin,
             release,
+            stamp: Stamp { time, cluster },
             value: rest,
         })
+    }
+
+    pub(crate) fn is_extended(&self) -> bool {
+        self.0.first() == Some(&EXTENDED)
     }
 
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
+}
+
+/// Encodes a part of a header if it is present, and returns its length.
+#[expect(clippy::expect_used, reason = "the buffer fits the longest header")]
+fn put(value: Option<impl bincode::Encode>, bytes: &mut [u8]) -> usize {
+    let encode = |value| bincode::encode_into_slice(value, bytes, standard());
+    value.map_or(Ok(0), encode).expect("the header fits")
 }
 
 /// Decodes a value from the start of `bytes`, and advances past it.
@@ -170,6 +251,10 @@ pub(crate) enum Response {
     /// The entry was skipped, because it has no command or its session has expired.
     #[default]
     Skipped,
+    /// The entry was a marker, and this is its fencing token.
+    Token(u64),
+    /// The command was not applied, because the table of request IDs is full.
+    TooManyIds,
 }
 
 /// Encodes a new command with its field names, so that later releases can decode it. `bytes_max`
@@ -225,37 +310,64 @@ mod tests {
 
     #[test]
     fn command_layout_is_stable() {
-        let id = CommandId {
-            client: 2,
-            opened: 3,
-            sequence: 5,
-        };
-        let plain = [2, 0, 0, 0, 0, 0, 0, 0, 2, 3, 5, 1, 9];
-        let extended = [3, 0, 0, 0, 0, 0, 0, 0, 2, 3, 5, 1, 1, 7, 9];
-        for (release, bytes) in [(0, &plain[..]), (7, &extended)] {
-            let parts = Parts {
-                id,
+        let (client, opened, sequence) = (2, 3, 5);
+        let plain = Parts {
+            origin: Origin {
+                id: CommandId {
+                    client,
+                    opened,
+                    sequence,
+                },
                 oldest: 4,
-                release,
-                value: &[9],
-            };
+                request: None,
+            },
+            release: 0,
+            stamp: Stamp::default(),
+            value: &[9],
+        };
+        let mut full = Parts {
+            release: 7,
+            ..plain
+        };
+        let request = Request::new(b"abc", Duration::from_millis(1_500), 6);
+        (full.origin.request, full.stamp.time, full.stamp.cluster) = (Some(request), 10, 11);
+        // This is the start of the BLAKE3 hash of "abc".
+        let key = 0x6437_b3ac_3846_5133_ffb6_3b75_273a_8db5_u128.to_be_bytes();
+        let session = [0, 0, 0, 0, 0, 0, 0, 2, 3, 5, 1];
+        let cases: [(_, &[&[u8]]); 3] = [
+            (plain, &[&[2], &session, &[9]]),
+            (
+                Parts {
+                    release: 7,
+                    ..plain
+                },
+                &[&[3], &session, &[1, 7, 9]],
+            ),
+            (full, &[&[3], &session, &[15, 7], &key, &[2, 6, 10, 11, 9]]),
+        ];
+        for (parts, bytes) in cases {
             let command = Command::new(parts);
-            assert_eq!(*command.0, *bytes);
+            assert_eq!(*command.0, *bytes.concat());
             assert_eq!(command.parts(), Some(parts));
         }
     }
 
     #[test]
     fn largest_numbers_fit_in_the_header() {
-        let id = CommandId {
-            client: u64::MAX.into(),
-            opened: u64::MAX,
-            sequence: u64::MAX,
-        };
+        let (opened, sequence, time, cluster) = (u64::MAX, u64::MAX, u64::MAX, u64::MAX);
+        let client = u64::MAX.into();
         let parts = Parts {
-            id,
-            oldest: 0,
+            origin: Origin {
+                id: CommandId {
+                    client,
+                    opened,
+                    sequence,
+                },
+                oldest: 0,
+                request: Some(Request::new(b"", Duration::MAX, u64::MAX)),
+            },
             release: u64::MAX,
+            stamp: Stamp { time, cluster },
             value: &[],
         };
         let command = Command::new(parts);

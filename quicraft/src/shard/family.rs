@@ -1,14 +1,15 @@
-//! A named set of shards that the application has declared.
+//! The named sets of shards that the application has declared.
 
 use std::any::{TypeId, type_name};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quicraft_manager::{GroupName, MetaState, ShardFamily};
 
-use super::application::Constructor;
-use super::slot::Slot;
+use super::application::{Constructor, Kind};
+use super::slot::{Replica, Slot};
+use crate::Error;
 use crate::error::Problem;
-use crate::{Error, StreamingStateMachine};
 
 /// The arguments of [`NodeBuilder::shards`](crate::NodeBuilder::shards).
 #[derive(Clone, Debug)]
@@ -20,12 +21,12 @@ pub(crate) struct Declaration {
 }
 
 impl Declaration {
-    pub(crate) fn new<S: StreamingStateMachine>(name: &str, count: u32) -> Self {
+    pub(crate) fn new<S: 'static>(name: &str, count: u32, constructor: Constructor) -> Self {
         Self {
             name: name.to_owned(),
             count,
             state: (TypeId::of::<S>(), type_name::<S>()),
-            constructor: Constructor::of::<S>(),
+            constructor,
         }
     }
 }
@@ -45,7 +46,7 @@ impl Family {
         Ok(Self {
             slots: keys.groups().map(Slot::new).map(Arc::new).collect(),
             keys,
-            constructor: declaration.constructor,
+            constructor: declaration.constructor.clone(),
             state: declaration.state,
         })
     }
@@ -89,5 +90,63 @@ impl Family {
             })),
             _ => Ok(()),
         }
+    }
+}
+
+/// All shards that the application has declared.
+#[derive(Debug)]
+pub(crate) struct Families(BTreeMap<String, Arc<Family>>);
+
+impl Families {
+    pub(crate) fn new(declarations: &[Declaration]) -> Result<Self, Error> {
+        let mut families = BTreeMap::new();
+        for declaration in declarations {
+            let family = Family::new(declaration)?;
+            let name = family.keys.name().to_owned();
+            let is_reserved = name == GroupName::meta().family();
+            if is_reserved || families.insert(name.clone(), Arc::new(family)).is_some() {
+                return Err(Problem::NameTaken { name }.into());
+            }
+        }
+        Ok(Self(families))
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Result<&Arc<Family>, Error> {
+        let undeclared = || Problem::Undeclared {
+            name: name.to_owned(),
+        };
+        Ok(self.0.get(name).ok_or_else(undeclared)?)
+    }
+
+    pub(crate) fn slots(&self) -> impl Iterator<Item = &Arc<Slot>> {
+        self.0.values().flat_map(|family| &family.slots)
+    }
+
+    /// Returns the running replicas whose states are of the given kind.
+    pub(crate) fn running(&self, kind: Kind) -> Vec<Arc<Replica>> {
+        let families = self.0.values().filter(|it| it.constructor.kind == kind);
+        let slots = families.flat_map(|family| &family.slots);
+        slots.filter_map(|slot| slot.running()).collect()
+    }
+
+    /// Returns whether any state has files.
+    pub(crate) fn has_files(&self) -> bool {
+        let mut families = self.0.values();
+        families.any(|family| family.constructor.kind != Kind::InMemory)
+    }
+
+    pub(crate) fn declares(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Returns the name of the set of each shard that `cluster` has, but this node does not declare.
+    pub(crate) fn undeclared<'a>(
+        &'a self,
+        cluster: &'a MetaState,
+    ) -> impl Iterator<Item = &'a str> {
+        let shards = cluster.groups.keys();
+        let shards = shards.filter(|&name| cluster.meta.as_ref() != Some(name));
+        let names = shards.map(GroupName::family);
+        names.filter(|name| !self.declares(name))
     }
 }

@@ -1,77 +1,35 @@
 //! Opens and deletes this node's replicas of shards, when the manager asks for it.
 
-use std::collections::BTreeMap;
-use std::future::pending;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join};
-use openraft::async_runtime::WatchReceiver as _;
-use openraft::errors::Fatal;
+use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
 use quicraft_manager::recovery::{RecoveryStorage, ScratchGroup};
 use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager, StoredGroup};
-use quicraft_storage::Storage;
+use quicraft_storage::{Durable as _, Storage, StorageError};
 use quicraft_transport::GroupId;
 use quicraft_transport::task::spawn_blocking;
-use tokio::sync::{Semaphore, SetOnce};
+use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::application::remove_directory;
+use super::application::Kind;
 use super::entry::Types;
-use super::family::{Declaration, Family};
-use super::releases::{ActiveRelease, commit_markers};
+use super::family::Families;
+use super::files::{Files, remove_directory};
+use super::releases::ActiveRelease;
 use super::slot::{Local, Replica, ShardMachine, Slot};
-use super::snapshots::Schedule;
 use super::state::{Published, Settings, ShardState};
+use super::supervisor::Supervisor;
+use super::time::{ShardClock, ShardStamper};
 use crate::Error;
 use crate::error::Problem;
 
 /// The name of the directory of a streaming state that a recovery only tries out.
 const SCRATCH: &str = "scratch";
-
-/// All shards that the application has declared.
-#[derive(Debug)]
-pub(crate) struct Families(BTreeMap<String, Arc<Family>>);
-
-impl Families {
-    pub(crate) fn new(declarations: &[Declaration]) -> Result<Self, Error> {
-        let mut families = BTreeMap::new();
-        for declaration in declarations {
-            let family = Family::new(declaration)?;
-            let name = family.keys.name().to_owned();
-            let is_reserved = name == GroupName::meta().family();
-            if is_reserved || families.insert(name.clone(), Arc::new(family)).is_some() {
-                return Err(Problem::NameTaken { name }.into());
-            }
-        }
-        Ok(Self(families))
-    }
-
-    pub(crate) fn get(&self, name: &str) -> Result<&Arc<Family>, Error> {
-        let undeclared = || Problem::Undeclared {
-            name: name.to_owned(),
-        };
-        Ok(self.0.get(name).ok_or_else(undeclared)?)
-    }
-
-    pub(crate) fn slots(&self) -> impl Iterator<Item = &Arc<Slot>> {
-        self.0.values().flat_map(|family| &family.slots)
-    }
-
-    /// Returns the running replicas whose states are in memory.
-    pub(crate) fn in_memory(&self) -> Vec<Arc<Replica>> {
-        let families = self.0.values().filter(|it| it.constructor.is_in_memory);
-        let slots = families.flat_map(|family| &family.slots);
-        let running = slots.filter_map(|slot| match slot.local() {
-            Local::Running(replica) => Some(replica),
-            Local::Absent | Local::Ended(_) => None,
-        });
-        running.collect()
-    }
-}
 
 /// Runs the shards of a node on its storage.
 #[derive(Debug)]
@@ -84,9 +42,11 @@ pub(crate) struct Host {
     pub(crate) failure: SetOnce<Error>,
     /// The reason why the whole node has stopped.
     pub(crate) stopped: SetOnce<Error>,
+    /// The durable states that have lost their files, and must be copied from another node.
+    pub(crate) lost: watch::Sender<BTreeSet<GroupName>>,
     pub(super) active_release: ActiveRelease,
     /// The permit to measure the size of a state.
-    measuring: Semaphore,
+    pub(super) measuring: Semaphore,
     raft: Arc<Config>,
     /// The parent of the directories of streaming state machines.
     directory: PathBuf,
@@ -113,6 +73,7 @@ impl Host {
             settings,
             failure: SetOnce::new(),
             stopped: SetOnce::new(),
+            lost: watch::Sender::default(),
             active_release: ActiveRelease::default(),
             measuring: Semaphore::new(1),
             raft,
@@ -120,36 +81,44 @@ impl Host {
         })
     }
 
-    /// Loads a shard's state from its snapshot, and opens its log.
+    /// Loads a shard's state from its snapshot or its own files, and opens its log.
     pub(crate) async fn load(
         &self,
         name: &GroupName,
         id: GroupId,
-    ) -> Result<(StoredGroup<Types, ShardState>, Published), Error> {
-        let state = self.empty_state(name, self.directory_of(id)).await?;
+    ) -> Result<(StoredGroup<Types, ShardState>, Arc<Published>), Error> {
+        let (constructor, files) = (
+            &self.families.get(name.family())?.constructor,
+            self.files_of(id),
+        );
+        let state = match constructor.kind {
+            // The storage decides whether the files can be kept.
+            Kind::Durable => {
+                ShardState::new(name.clone(), constructor.clone(), files, self.settings)
+            }
+            Kind::InMemory | Kind::Streaming => self.empty_state(name, files).await?,
+        };
         let (published, raft) = (state.published(), Arc::clone(&self.raft));
         let group = StoredGroup::open(&self.storage, name.clone(), id, raft, state);
         Ok((group.await?, published))
     }
 
-    /// Creates an empty state for a shard, after deleting any files in `directory`.
-    async fn empty_state(&self, name: &GroupName, directory: PathBuf) -> Result<ShardState, Error> {
-        let (constructor, settings) =
-            (self.families.get(name.family())?.constructor, self.settings);
-        let failed = Error::io("create the state in", directory.clone());
-        let name = name.clone();
-        let create = move || ShardState::new(name, constructor, directory, settings);
-        let state = match constructor.is_in_memory {
-            true => create(),
-            false => blocking(create).await,
+    /// Creates an empty state for a shard, after deleting any `files`.
+    async fn empty_state(&self, name: &GroupName, files: Files) -> Result<ShardState, Error> {
+        let constructor = &self.families.get(name.family())?.constructor;
+        let failed = Error::io("create the state in", files.streaming().to_owned());
+        let mut state = ShardState::new(name.clone(), constructor.clone(), files, self.settings);
+        let create = move || state.reset().map(|()| state);
+        let state = match constructor.kind {
+            Kind::InMemory => create(),
+            Kind::Streaming | Kind::Durable => blocking(create).await,
         };
         state.map_err(failed)
     }
 
     /// Removes the files that the scratch states of a recovery have left.
     pub(crate) async fn remove_scratch(&self) -> Result<(), Error> {
-        let mut families = self.families.0.values();
-        if families.all(|family| family.constructor.is_in_memory) {
+        if !self.families.has_files() {
             return Ok(());
         }
         let directory = self.directory.join(SCRATCH);
@@ -159,8 +128,8 @@ impl Host {
             .map_err(failed)
     }
 
-    fn directory_of(&self, id: GroupId) -> PathBuf {
-        self.directory.join(id.get().to_string())
+    fn files_of(&self, id: GroupId) -> Files {
+        Files::new(self.directory.join(id.get().to_string()))
     }
 
     /// Records that this node cannot continue as it should.
@@ -172,7 +141,7 @@ impl Host {
 
     /// Stops a shard on this node until the next restart. Opening it again would only repeat the
     /// error, after reloading the whole state.
-    fn fail(&self, slot: &Slot, error: Error) -> Error {
+    pub(super) fn fail(&self, slot: &Slot, error: Error) -> Error {
         self.report(&error);
         slot.set(Local::Ended(error.clone()));
         error
@@ -196,98 +165,78 @@ impl Host {
         match slot.local() {
             Local::Ended(error) => return Err(format!("{error:#}").into()),
             Local::Running(_) if manager.operations(&name).is_ok() => return Ok(()),
-            Local::Running(_) | Local::Absent => slot.set(Local::Absent),
+            Local::Running(_) | Local::Absent => slot.close().await,
         }
         count.map_err(|error| self.fail(slot, error))?;
-        let (
-            spec,
-            Published {
-                applied_bytes,
-                release,
-            },
-        ) = match self.load(&name, id).await {
+        let (spec, published) = match self.load(&name, id).await {
             Ok(loaded) => loaded,
             Err(error) if is_transient(&error) => return Err(error.into()),
+            Err(error) if self.request_rebuild(&manager, &name, &error) => return Err(error.into()),
             Err(error) => return Err(self.fail(slot, error).into()),
         };
-        let log = spec.log.sizes();
-        let (machine, failed) = (spec.machine.clone(), |source| {
-            let shard = name.clone();
-            self.fail(slot, Problem::ShardFailed { shard, source }.into())
-        });
-        let group = match manager.start_group(spec).await {
+        let (log, machine) = (spec.log.sizes(), spec.machine.clone());
+        let clock = Arc::new(ShardClock::new(Arc::clone(&published), self.meta.clone()));
+        let stamper = ShardStamper(Arc::clone(&clock));
+        let group = match manager.start_stamped_group(spec, stamper).await {
             Ok(group) => group,
-            // openraft applies the committed entries while it starts.
-            Err(error) => match machine.failure() {
-                Some(source) => return Err(failed(source.clone().into()).into()),
-                None => return Err(error.into()),
-            },
+            Err(error) => {
+                machine.close().await;
+                // openraft applies the committed entries while it starts.
+                let Some(source) = machine.failure() else {
+                    return Err(error.into());
+                };
+                let (shard, source) = (name, source.clone().into());
+                let error = Problem::ShardFailed { shard, source };
+                return Err(self.fail(slot, error.into()).into());
+            }
         };
-        let schedule = Schedule {
-            id,
-            raft: group.raft().clone(),
+        let waiters = Arc::default();
+        let supervisor = Supervisor {
+            host: Arc::clone(&self),
+            slot: Arc::clone(slot),
+            manager,
+            group: group.clone(),
             machine: machine.clone(),
             log,
-            applied_bytes,
+            kind: family.constructor.kind,
+            published: Arc::clone(&published),
+            clock,
+            waiters: Arc::clone(&waiters),
         };
-        let markers = {
-            let (group, release) = (group.clone(), Arc::clone(&release));
-            let (me, active) = (
-                manager.transport().node_id().get(),
-                manager.watch_active_release(),
-            );
-            async move { commit_markers(&group, me, &release, active).await }
-        };
-        let task = Arc::clone(&self).supervise(Arc::clone(slot), schedule, markers);
         slot.set(Local::Running(Arc::new(Replica {
             group,
             machine,
-            release,
-            _task: AbortOnDropHandle::new(tokio::spawn(task)),
+            published,
+            waiters,
+            _task: AbortOnDropHandle::new(tokio::spawn(supervisor.run())),
         })));
         Ok(())
     }
 
-    /// Runs `markers` and triggers a replica's snapshots until its Raft stops, and reports the
-    /// cause if that is a failure.
-    async fn supervise(
-        self: Arc<Self>,
-        slot: Arc<Slot>,
-        schedule: Schedule,
-        markers: impl Future<Output = ()>,
-    ) {
-        let Schedule { raft, machine, .. } = &schedule;
-        // These metrics change rarely, and their channel closes when the Raft stops.
-        let mut changes = raft.server_metrics();
-        let stopped = async { while changes.changed().await.is_ok() {} };
-        let work = join(schedule.run(&self.measuring), markers).then(|_| pending());
-        tokio::select! {
-            _ = machine.failed() => {}
-            () = stopped => {}
-            () = work => {}
-        }
-        let state = raft.metrics().borrow_watched().running_state.clone();
-        let source: FactoryError = match (machine.failure(), state) {
-            (Some(error), _) => error.clone().into(),
-            (None, Err(Fatal::Stopped)) => return,
-            // A failure of the log is reported once, for the whole node.
-            (None, _) if self.storage.log().failed().now_or_never().is_some() => return,
-            // A Raft that panics does not record its state.
-            (None, state) => state.err().unwrap_or(Fatal::Panicked).into(),
-        };
-        let shard = slot.name.clone();
-        self.fail(&slot, Problem::ShardFailed { shard, source }.into());
+    /// Returns whether `error` means that a durable state is lost, and another node can provide it.
+    fn request_rebuild(&self, manager: &RaftManager, name: &GroupName, error: &Error) -> bool {
+        let (cluster, me) = (self.meta.state(), manager.transport().node_id().get());
+        let mut voters = cluster
+            .groups
+            .get(name)
+            .into_iter()
+            .flat_map(|it| &it.voters);
+        let is_lost = matches!(error.downcast_ref(), Some(StorageError::StateLost { .. }));
+        let can_rebuild = is_lost && voters.any(|&voter| voter != me);
+        self.lost
+            .send_if_modified(|lost| can_rebuild && lost.insert(name.clone()));
+        can_rebuild
     }
 
     async fn delete(self: Arc<Self>, name: GroupName, id: GroupId) -> Result<(), FactoryError> {
         let family = self.families.get(name.family()).ok();
         if let Some(slot) = family.and_then(|family| family.slot(&name)) {
-            slot.set(Local::Absent);
+            slot.close().await;
         }
         self.storage.delete_group(id).await?;
-        if family.is_none_or(|family| !family.constructor.is_in_memory) {
-            let directory = self.directory_of(id);
-            blocking(move || remove_directory(&directory)).await?;
+        if family.is_none_or(|family| family.constructor.kind != Kind::InMemory) {
+            let files = self.files_of(id);
+            blocking(move || files.remove()).await?;
         }
         Ok(())
     }
@@ -327,6 +276,10 @@ impl GroupFactory for Factory {
     ) -> BoxFuture<'static, Result<(), FactoryError>> {
         Arc::clone(&self.0).delete(name, id).boxed()
     }
+
+    fn runs(&self, name: &GroupName) -> bool {
+        self.0.families.declares(name.family())
+    }
 }
 
 impl RecoveryStorage for Factory {
@@ -337,9 +290,8 @@ impl RecoveryStorage for Factory {
     ) -> BoxFuture<'static, Result<ScratchGroup, FactoryError>> {
         let host = Arc::clone(&self.0);
         async move {
-            let state = host
-                .empty_state(&name, host.directory.join(SCRATCH))
-                .await?;
+            let files = Files::new(host.directory.join(SCRATCH).join("state"));
+            let state = host.empty_state(&name, files).await?;
             let machine: ShardMachine = host.storage.scratch(id, state);
             let snapshots = machine.snapshots();
             Ok(ScratchGroup::new::<Types, _, _>(machine, snapshots))

@@ -4,14 +4,24 @@ mod application;
 mod client;
 mod entry;
 mod family;
+mod files;
 mod host;
+mod journal;
+mod leading;
 mod payload;
 mod proposal;
+mod reads;
 mod releases;
+mod requests;
 mod session;
 mod slot;
 mod snapshots;
 mod state;
+mod supervisor;
+mod tables;
+mod time;
+mod timers;
+mod waiters;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -21,17 +31,18 @@ use std::time::Duration;
 use quicraft_manager::GroupName;
 use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::CodecError;
-use tokio::time::{Instant, timeout_at};
 
-use self::client::{Client, Progress, Scope};
+pub(crate) use self::application::{Constructor, Kind};
+use self::client::{Client, Outgoing, Progress, Scope};
+use self::entry::Request;
 pub(crate) use self::entry::Types;
-pub(crate) use self::family::{Declaration, Family};
-pub(crate) use self::host::{Factory, Families, Host};
-use self::payload::Payload;
+pub(crate) use self::family::{Declaration, Families, Family};
+pub(crate) use self::host::{Factory, Host};
 pub use self::proposal::Proposal;
 pub(crate) use self::slot::Local;
 pub(crate) use self::snapshots::take_final_snapshots;
 pub(crate) use self::state::Settings;
+pub(crate) use self::time::time_of;
 use crate::error::Problem;
 use crate::{Error, Node, StreamingStateMachine};
 
@@ -39,7 +50,7 @@ use crate::{Error, Node, StreamingStateMachine};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most bytes that the session's header and the manager's reserve add to a command in the log.
-const HEADERS_BYTES_MAX: usize = 180;
+const HEADERS_BYTES_MAX: usize = 240;
 
 /// A named set of shards that hold states of the type `S`, from [`Node::shards`]. May be cloned
 /// cheaply.
@@ -128,7 +139,7 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// If the leader fails, the command is sent to the next leader until the timeout expires. It is
     /// applied only once, however often it is sent.
     ///
-    /// A command may be nested 136 levels deep. With its field names and up to 180 bytes of
+    /// A command may be nested 136 levels deep. With its field names and up to 240 bytes of
     /// headers, it must fit in a [log entry](quicraft_transport::TransportConfig::entry_bytes_max)
     /// of 4 MiB. A response must fit in a
     /// [frame](quicraft_transport::TransportConfig::frame_bytes_max) of 8 MiB. A node may have
@@ -143,11 +154,59 @@ impl<S: StreamingStateMachine> Shard<S> {
     ///
     /// If the future is dropped, the command is applied at most once.
     pub async fn propose(&self, command: S::Command) -> Result<S::Response, Error> {
-        let (encoded, mut progress) = (self.encode(&command)?, Progress::NotApplied);
-        let frees_space = S::frees_space(&command);
+        self.submit(command, None).await
+    }
+
+    /// Proposes a command like [`Shard::propose`], unless the shard has already applied one with
+    /// the same `request_id`. In that case, returns the earlier response and ignores `command`.
+    ///
+    /// Use this when your own clients retry. The retry may arrive on any node, and after any
+    /// restart. An ID may have any length, and must be unique among all clients of the shard. By
+    /// default, it is [remembered](crate::NodeBuilder::remember_requests) for five minutes from the
+    /// first time it was applied.
+    ///
+    /// ```
+    /// use quicraft::{Error, Shard, StateMachine};
+    ///
+    /// async fn handle<S: StateMachine>(
+    ///     shard: &Shard<S>,
+    ///     (user, idempotency_key): (u64, &str),
+    ///     command: S::Command,
+    /// ) -> Result<S::Response, Error> {
+    ///     shard.propose_once(format!("{user}/{idempotency_key}"), command).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// An error describes only this call, so an earlier one may have applied the command. It is
+    /// always safe to call again while the ID is remembered. A shard whose table of IDs is full
+    /// refuses new ones until others have expired. A cluster that has no
+    /// [time](crate::Context::time) yet refuses all of them.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the command may be applied. Call this method again to get its
+    /// response.
+    pub async fn propose_once(
+        &self,
+        request_id: impl AsRef<[u8]>,
+        command: S::Command,
+    ) -> Result<S::Response, Error> {
+        let settings = &self.client.scope.node.host().settings;
+        let (retention, bytes_max) = (settings.request_retention, settings.request_bytes_max);
+        let request = Request::new(request_id.as_ref(), retention, bytes_max);
+        self.submit(command, Some(request)).await
+    }
+
+    async fn submit(
+        &self,
+        command: S::Command,
+        request: Option<Request>,
+    ) -> Result<S::Response, Error> {
+        let (outgoing, mut progress) = (self.encode(&command, request)?, Progress::NotApplied);
         drop(command);
-        let response = self.client.propose(&encoded, frees_space, &mut progress);
-        self.decode(&response.await?)
+        self.decode(&self.client.propose(&outgoing, &mut progress).await?)
     }
 
     /// Encodes a command, and returns a [`Proposal`] that can be sent repeatedly without applying
@@ -159,8 +218,7 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// [limits](Shard::propose).
     #[expect(clippy::needless_pass_by_value, reason = "this matches `propose`")]
     pub fn prepare(&self, command: S::Command) -> Result<Proposal<S>, Error> {
-        let (encoded, frees_space) = (self.encode(&command)?, S::frees_space(&command));
-        Ok(Proposal::new(self.clone(), encoded, frees_space))
+        Ok(Proposal::new(self.clone(), self.encode(&command, None)?))
     }
 
     fn decode(&self, response: &[u8]) -> Result<S::Response, Error> {
@@ -171,11 +229,18 @@ impl<S: StreamingStateMachine> Shard<S> {
         Ok(response?)
     }
 
-    fn encode(&self, command: &S::Command) -> Result<Payload, Error> {
+    fn encode(&self, command: &S::Command, request: Option<Request>) -> Result<Outgoing, Error> {
         let limit = self.client.scope.node.transport().config().entry_bytes_max;
         let shard = || self.name().clone();
         let size = match entry::encode_command(command, limit.saturating_sub(HEADERS_BYTES_MAX)) {
-            Ok(encoded) if encoded.len() <= limit => return Ok(encoded),
+            Ok(value) if value.len() <= limit => {
+                let frees_space = S::frees_space(command);
+                return Ok(Outgoing {
+                    value,
+                    frees_space,
+                    request,
+                });
+            }
             Ok(encoded) => encoded.len(),
             Err(CodecError::TooLong { size, .. }) => size,
             Err(source) => {
@@ -185,37 +250,6 @@ impl<S: StreamingStateMachine> Shard<S> {
         };
         let shard = shard();
         Err(Problem::TooLarge { shard, size, limit }.into())
-    }
-
-    /// Calls `read` with this node's copy of the state, once that copy reflects every command that
-    /// was acknowledged before this call. That takes one round trip on the leader, and two on other
-    /// nodes.
-    ///
-    /// `read` runs on the caller's task. Other reads can run concurrently, but the shard's commands
-    /// wait until it returns, so keep it short. If this node leaves the shard during the call,
-    /// `read` may find the state's files deleted. Its result is then discarded.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the shard has no leader or does not run on this node. A read has no side
-    /// effects, so it is always safe to repeat.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe.
-    pub async fn read<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, Error> {
-        let deadline = Instant::now() + self.client.timeout;
-        let replica = self.client.catch_up(deadline).await?;
-        let reading = replica.machine.read(|state| state.get().map(read));
-        let Ok(value) = timeout_at(deadline, reading).await else {
-            return Err(self.client.not_open());
-        };
-        self.client.check_running(&replica)?;
-        let value = value.map_err(|source| Problem::ShardFailed {
-            shard: self.name().clone(),
-            source: Box::new(source),
-        })?;
-        value.ok_or_else(|| self.client.scope.family.other_type::<S>())
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quicraft_transport::limits::WAIT_MAX;
 
 use super::Shard;
-use super::client::Progress;
+use super::client::{Outgoing, Progress};
 use super::payload::Payload;
 use crate::error::Problem;
 use crate::{Error, StreamingStateMachine};
@@ -38,19 +38,17 @@ use crate::{Error, StreamingStateMachine};
 #[must_use = "a proposal does nothing until it is sent"]
 pub struct Proposal<S> {
     shard: Shard<S>,
-    command: Payload,
-    frees_space: bool,
+    command: Outgoing,
     progress: Progress,
     /// The shard's response, once `progress` is finished.
     result: Option<Result<Payload, Error>>,
 }
 
 impl<S: StreamingStateMachine> Proposal<S> {
-    pub(super) const fn new(shard: Shard<S>, command: Payload, frees_space: bool) -> Self {
+    pub(super) const fn new(shard: Shard<S>, command: Outgoing) -> Self {
         Self {
             shard,
             command,
-            frees_space,
             progress: Progress::NotApplied,
             result: None,
         }
@@ -83,8 +81,7 @@ impl<S: StreamingStateMachine> Proposal<S> {
             Some(result) => result.clone(),
             None => {
                 let (client, progress) = (&self.shard.client, &mut self.progress);
-                let proposed = client.propose(&self.command, self.frees_space, progress);
-                proposed.await
+                client.propose(&self.command, progress).await
             }
         };
         match (&self.progress, result) {
@@ -106,7 +103,7 @@ impl<S> fmt::Debug for Proposal<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Proposal")
             .field("shard", self.shard.name())
-            .field("command", &self.command)
+            .field("command", &self.command.value)
             .finish_non_exhaustive()
     }
 }

@@ -6,7 +6,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quicraft_manager::{Group, GroupOperations as _, RaftManager, RequestError, RequestOptions};
+use quicraft_manager::{
+    Group, GroupOperations as _, Proposed, RaftManager, RequestError, RequestOptions,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -39,17 +41,15 @@ impl ActiveRelease {
     }
 }
 
-/// Makes a shard switch to `release`, unless it has already done so.
+/// Commits an entry without a command. It makes the shard switch to `release` unless it has already
+/// done so, fires the timers that are due, and responds with a fencing token.
 pub(super) async fn commit_marker(
     group: &Group<Types, ShardMachine>,
     release: u64,
     deadline: Instant,
-) -> Result<(), RequestError> {
+) -> Result<Proposed<Types>, RequestError> {
     let options = RequestOptions::until(deadline).idempotent();
-    group
-        .propose(Command::marker(release), options)
-        .await
-        .map(drop)
+    group.propose(Command::marker(release), options).await
 }
 
 /// Commits a marker for each release in `active` that is newer than the `applied` one, if the node

@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::TIMEOUT;
-use super::entry::{Command, Parts, Types};
+use super::entry::{Command, Origin, Parts, Stamp, Types};
 use super::payload::INLINE_BYTES;
 
 /// The size in bytes of the responses that are worth an extra log entry to release.
@@ -58,9 +58,13 @@ impl Session {
         let is_idle = self.client.get().is_some_and(ClientSession::is_idle);
         if is_idle && self.retained_bytes.swap(0, Ordering::SeqCst) != 0 {
             let command = Command::new(Parts {
-                id: CommandId { sequence, ..id },
-                oldest: sequence,
+                origin: Origin {
+                    id: CommandId { sequence, ..id },
+                    oldest: sequence,
+                    request: None,
+                },
                 release: 0,
+                stamp: Stamp::default(),
                 value: &[],
             });
             tokio::spawn(Arc::clone(self).release(command));

@@ -5,13 +5,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quicraft_manager::{Group, GroupName};
 use quicraft_storage::Machine;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Types;
 use super::session::Session;
-use super::state::ShardState;
+use super::state::{Published, ShardState};
+use super::waiters::Waiters;
 use crate::Error;
+
+/// The number of waiters that make their first read concurrently. It is a quarter of the default
+/// limit on requests in flight, so that a crowd of new waiters leaves room for other requests.
+const FIRST_CHECKS_MAX: usize = 1_024;
 
 pub(crate) type ShardMachine = Machine<Types, ShardState>;
 
@@ -20,9 +25,9 @@ pub(crate) type ShardMachine = Machine<Types, ShardState>;
 pub(crate) struct Replica {
     pub(crate) group: Group<Types, ShardMachine>,
     pub(crate) machine: ShardMachine,
-    /// The release that the replica's state has switched to.
-    pub(crate) release: Arc<AtomicU64>,
-    /// The task that triggers snapshots, commits release markers and reports a failure.
+    pub(crate) published: Arc<Published>,
+    pub(crate) waiters: Arc<Waiters>,
+    /// The task that does the replica's background work, and reports a failure.
     pub(crate) _task: AbortOnDropHandle<()>,
 }
 
@@ -40,6 +45,9 @@ pub(crate) enum Local {
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) name: GroupName,
+    /// The highest log index of a command that this node has acknowledged.
+    pub(crate) acknowledged: AtomicU64,
+    pub(super) first_checks: Semaphore,
     local: watch::Sender<Local>,
     session: Mutex<Arc<Session>>,
 }
@@ -48,6 +56,8 @@ impl Slot {
     pub(crate) fn new(name: GroupName) -> Self {
         Self {
             name,
+            acknowledged: AtomicU64::new(0),
+            first_checks: Semaphore::new(FIRST_CHECKS_MAX),
             local: watch::Sender::new(Local::Absent),
             session: Mutex::default(),
         }
@@ -59,6 +69,30 @@ impl Slot {
 
     pub(crate) fn changes(&self) -> watch::Receiver<Local> {
         self.local.subscribe()
+    }
+
+    /// Returns the local replica if it is running.
+    pub(crate) fn running(&self) -> Option<Arc<Replica>> {
+        match self.local() {
+            Local::Running(replica) => Some(replica),
+            Local::Absent | Local::Ended(_) => None,
+        }
+    }
+
+    /// Waits until `replica` is no longer the running one.
+    pub(crate) async fn replaced(&self, replica: &Arc<Replica>) {
+        let is_current = |it: &Local| matches!(it, Local::Running(it) if Arc::ptr_eq(it, replica));
+        // The sender belongs to `self`, so the channel cannot close.
+        drop(self.changes().wait_for(|it| !is_current(it)).await);
+    }
+
+    /// Removes the replica, whose Raft must have stopped, and closes its files.
+    pub(super) async fn close(&self) {
+        let replica = self.running();
+        self.set(Local::Absent);
+        if let Some(replica) = replica {
+            replica.machine.close().await;
+        }
     }
 
     /// Changes the state, unless it is final.

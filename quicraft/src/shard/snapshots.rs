@@ -63,16 +63,17 @@ impl Urgency {
 }
 
 /// Triggers the snapshots of one replica.
-pub(super) struct Schedule {
+pub(super) struct Schedule<'a> {
     pub(super) id: GroupId,
-    pub(super) raft: Raft<Types, ShardMachine>,
-    pub(super) machine: ShardMachine,
-    pub(super) log: Arc<dyn LogSizes>,
+    pub(super) raft: &'a Raft<Types, ShardMachine>,
+    pub(super) machine: &'a ShardMachine,
+    pub(super) log: &'a dyn LogSizes,
+    pub(super) is_durable: bool,
     /// The total cost in bytes of the applied commands.
     pub(super) applied_bytes: watch::Receiver<u64>,
 }
 
-impl Schedule {
+impl Schedule<'_> {
     /// Triggers snapshots until the Raft has stopped. `measuring` has one permit for the whole node.
     pub(super) async fn run(&self, measuring: &Semaphore) {
         tokio::select! {
@@ -114,7 +115,8 @@ impl Schedule {
                 () = sleep(Urgency::NORMAL.delay) => {}
             }
             let (was_low, applied) = (disk.is_low(), applies.get());
-            if was_low || self.machine.snapshot_bytes() >= SHRINK_BYTES_MIN {
+            // The file of a durable state is being sent, and is deleted afterwards.
+            if was_low || !self.is_durable && self.machine.snapshot_bytes() >= SHRINK_BYTES_MIN {
                 let is_triggered = Box::pin(self.shrink(measuring)).await?;
                 // openraft ignores a trigger while it builds an earlier snapshot, so check again.
                 if is_triggered && self.machine.snapshot_error().is_none() {

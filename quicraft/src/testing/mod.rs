@@ -32,6 +32,7 @@
 //! # }
 //! ```
 
+mod clock;
 mod network;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ use tempfile::TempDir;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout};
 
+use self::clock::Clock;
 use self::network::{Blocked, Socket};
 use crate::error::Problem;
 use crate::{Error, ErrorKind, Node, NodeBuilder};
@@ -78,6 +80,7 @@ pub struct TestCluster {
     /// The nodes on one side of the partition. Empty if there is no partition.
     isolated: BTreeSet<u64>,
     blocked: Blocked,
+    clock: Clock,
     directory: TempDir,
 }
 
@@ -114,6 +117,7 @@ impl TestCluster {
             authority: Authority::new(name).map_err(invalid)?,
             isolated: BTreeSet::new(),
             blocked: Blocked::default(),
+            clock: Clock::default(),
             directory: TempDir::new().map_err(Error::io("create", std::env::temp_dir()))?,
         };
         for _ in 0..nodes {
@@ -299,8 +303,11 @@ impl TestCluster {
             address: member.address,
             blocked: self.blocked.clone(),
         });
-        let builder = self.builder(id);
-        let node = builder.start_on(|it| it.abstract_socket(socket, Arc::new(TokioRuntime)));
+        let (builder, clock) = (self.builder(id), self.clock.clone());
+        let node = builder.start_on(
+            |transport| transport.abstract_socket(socket, Arc::new(TokioRuntime)),
+            |manager| manager.clock().set_source(move || clock.now()),
+        );
         self.member_mut(id).node = Some(Box::pin(node).await?);
         Ok(())
     }

@@ -11,7 +11,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::file_state::FileState;
 use crate::{
-    Counters, PATIENCE, assert_error, cluster, count, counters, increment, leader, snapshot,
+    Counters, PATIENCE, assert_error, cluster, count, counters, eventually, increment, leader,
+    snapshot,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -160,5 +161,51 @@ async fn recovery_takes_the_newest_copy_among_the_survivors() {
     survivor.recover(&exports, |_| true).await.unwrap();
     cluster.restart(1).await.unwrap();
     assert_eq!(increment(cluster.node(1), "a").await, 2);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undeclared_shards_are_kept_until_they_are_retired() {
+    let both = |node| counters(node).shards::<FileState>("file", 3);
+    let mut cluster = TestCluster::start(2, both).await.unwrap();
+    let file = |node: &quicraft::Node| {
+        node.shards::<FileState>("file")
+            .unwrap()
+            .for_key("")
+            .with_timeout(PATIENCE)
+    };
+    file(cluster.node(1)).propose((7, 5)).await.unwrap();
+    let error = cluster.node(1).retire_shards("file").await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "this node uses them");
+
+    cluster.node(1).hold_release().await.unwrap();
+    cluster
+        .upgrade(|node| counters(node).release(1))
+        .await
+        .unwrap();
+    let error = cluster.node(1).retire_shards("file").await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "call activate_release first");
+    let error = cluster.node(1).remove_node(2).await.unwrap_err();
+    assert_error(&error, ErrorKind::Config, "delete them with retire_shards");
+    cluster.reconfigure(both);
+    for id in [1, 2] {
+        cluster.restart(id).await.unwrap();
+    }
+    assert_eq!(file(cluster.node(2)).propose((7, 1)).await.unwrap(), 6);
+
+    cluster
+        .upgrade(|node| counters(node).release(1))
+        .await
+        .unwrap();
+    cluster.node(1).activate_release().await.unwrap();
+    assert_eq!(cluster.node(1).retire_shards("file").await.unwrap(), 3);
+    let is_empty = |id| {
+        fs::read_dir(cluster.directory(id).join("state"))
+            .unwrap()
+            .count()
+            == 0
+    };
+    eventually(|| is_empty(1) && is_empty(2)).await;
+    cluster.add_node().await.unwrap();
     cluster.shutdown().await.unwrap();
 }

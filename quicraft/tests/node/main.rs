@@ -6,18 +6,23 @@ mod administration;
 mod bad_shards;
 mod configuration;
 mod disk_space;
+mod durable;
 mod failures;
 mod file_state;
 mod limits;
 mod releases;
 mod replicas;
+mod request_ids;
 mod requests;
+mod time;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quicraft::manager::GroupAction;
 use quicraft::testing::TestCluster;
-use quicraft::{Node, NodeBuilder, Shard, StateMachine};
+use quicraft::{Node, NodeBuilder, Shard, StateMachine, StreamingStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -64,7 +69,10 @@ async fn count(node: &Node, name: &str) -> u64 {
 
 /// Returns the leader of the shard that holds the counter `name`.
 async fn leader(node: &Node, name: &str) -> u64 {
-    let shard = shard(node, name);
+    leader_of(node, &shard(node, name)).await
+}
+
+async fn leader_of<S: StreamingStateMachine>(node: &Node, shard: &Shard<S>) -> u64 {
     let group = node.manager().operations(shard.name()).unwrap();
     loop {
         shard.read(|_| ()).await.unwrap();
@@ -78,6 +86,24 @@ async fn leader(node: &Node, name: &str) -> u64 {
 async fn snapshot(node: &Node) {
     let directory = tempfile::tempdir().unwrap();
     node.backup(directory.path().join("backup")).await.unwrap();
+}
+
+/// Makes every node other than `except` drop its whole log of `shard`.
+async fn purge_logs<S: StreamingStateMachine>(
+    cluster: &TestCluster,
+    shard: fn(&Node) -> Shard<S>,
+    except: u64,
+) {
+    for node in cluster.nodes().filter(|node| node.id() != except) {
+        let (group, deadline) = (
+            node.manager().operations(shard(node).name()).unwrap(),
+            Instant::now() + PATIENCE,
+        );
+        shard(node).read(|_| ()).await.unwrap();
+        for action in [GroupAction::Snapshot, GroupAction::Purge { upto: u64::MAX }] {
+            group.act(action, deadline).await.unwrap();
+        }
+    }
 }
 
 #[track_caller]

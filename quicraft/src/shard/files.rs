@@ -1,0 +1,100 @@
+//! The directory in which one replica's state machine keeps its files.
+//!
+//! The directory of a durable state has the extension `durable`, so that no release mistakes it for
+//! one that may be emptied. A file with the extension `incomplete` exists from the moment that the
+//! directory is emptied until the new state has been synced.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+#[derive(Clone, Debug)]
+pub(super) struct Files {
+    /// The directory of a state that is not durable.
+    base: PathBuf,
+}
+
+impl Files {
+    pub(super) const fn new(base: PathBuf) -> Self {
+        Self { base }
+    }
+
+    pub(super) fn streaming(&self) -> &Path {
+        &self.base
+    }
+
+    pub(super) fn durable(&self) -> PathBuf {
+        self.base.with_extension("durable")
+    }
+
+    fn marker(&self) -> PathBuf {
+        self.base.with_extension("incomplete")
+    }
+
+    fn parent(&self) -> &Path {
+        self.base.parent().unwrap_or(&self.base)
+    }
+
+    /// Returns whether the directory of a durable state exists and has been synced.
+    pub(super) fn is_complete(&self) -> io::Result<bool> {
+        Ok(self.durable().try_exists()? && !self.marker().try_exists()?)
+    }
+
+    /// Deletes all files, and creates the empty directory of a state that is not durable.
+    pub(super) fn reset_streaming(&self) -> io::Result<()> {
+        remove_directory(&self.base)?;
+        fs::create_dir_all(&self.base)
+    }
+
+    /// Deletes all files, and creates the empty, incomplete directory of a durable state.
+    pub(super) fn reset_durable(&self) -> io::Result<()> {
+        fs::create_dir_all(self.parent())?;
+        File::create(self.marker())?;
+        sync_directory(self.parent())?;
+        remove_directory(&self.base)?;
+        remove_directory(&self.durable())?;
+        fs::create_dir(self.durable())
+    }
+
+    /// Records that the files of a durable state have been synced.
+    pub(super) fn complete(&self) -> io::Result<()> {
+        if !self.marker().try_exists()? {
+            return Ok(());
+        }
+        // Each of these directories may be new.
+        let durable = self.durable();
+        let directories = durable.ancestors().take(3);
+        for directory in directories.filter(|it| !it.as_os_str().is_empty()) {
+            sync_directory(directory)?;
+        }
+        fs::remove_file(self.marker())?;
+        sync_directory(self.parent())
+    }
+
+    /// Deletes the files of either kind of state.
+    pub(super) fn remove(&self) -> io::Result<()> {
+        remove_directory(&self.base)?;
+        remove_directory(&self.durable())?;
+        ignore_missing(fs::remove_file(self.marker()))
+    }
+}
+
+/// Removes a directory with all its contents, if it exists.
+pub(super) fn remove_directory(directory: &Path) -> io::Result<()> {
+    ignore_missing(fs::remove_dir_all(directory))
+}
+
+fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn sync_directory(directory: &Path) -> io::Result<()> {
+    // A directory can be synced only on systems that can open it as a file.
+    match cfg!(unix) {
+        true => File::open(directory)?.sync_all(),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,162 @@
+//! Turns the changes to a shard's [`Tables`] into the bookmarks of a durable state, and back.
+//!
+//! A bookmark starts with its kind and a section that holds the position in the log. A complete
+//! bookmark continues with the tables. Writing those for every batch would cost as much as all
+//! retained responses, so a partial bookmark has only the header and the batch's [`Step`]s.
+
+use std::{io, mem};
+
+use quicraft_manager::CommandId;
+
+use super::entry::{Origin, Request, Response};
+use super::payload::Payload;
+use super::tables::{Header, Tables, encode, read_section, write_section};
+use crate::Bookmark;
+
+const COMPLETE: u8 = 1;
+const PARTIAL: u8 = 2;
+
+/// The size up to which partial bookmarks may accumulate, however small the tables are.
+const PARTIAL_BYTES_MIN: usize = 64 << 10;
+
+/// The arguments of one call of [`Tables::respond`]: the log index and the time, the origin, and
+/// the response if the command was applied. These are tuples, so that no field names are stored.
+type Step = (
+    (u64, u64),
+    (u128, u64, u64, u64),
+    Option<(u128, u64, u64)>,
+    Option<Response>,
+);
+
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    steps: Vec<Step>,
+    /// The bytes of partial bookmarks that may still be written. While this is 0, the next bookmark
+    /// is complete.
+    allowance: usize,
+}
+
+impl Journal {
+    /// Records a call of [`Tables::respond`], and the result of `apply` if that was called.
+    pub(super) fn record(&mut self, origin: Origin, at: (u64, u64), applied: Option<Response>) {
+        let Origin { id, oldest, .. } = origin;
+        let session = (id.client, id.opened, id.sequence, oldest);
+        let request = origin.request.map(|it| (it.key, it.seconds, it.bytes_max));
+        self.steps.push((at, session, request, applied));
+    }
+
+    /// Returns the bookmark for everything that has been recorded since the previous one.
+    pub(super) fn bookmark(&mut self, tables: &Tables, position: &[u8]) -> io::Result<Bookmark> {
+        let (steps, is_complete) = (mem::take(&mut self.steps), self.allowance == 0);
+        let mut bytes = vec![if is_complete { COMPLETE } else { PARTIAL }];
+        write_section(encode(&Payload::concat(&[position]))?, &mut bytes)?;
+        if is_complete {
+            tables.checkpoint()?(&mut bytes)?;
+            self.allowance = bytes.len().max(PARTIAL_BYTES_MIN);
+        } else {
+            write_section(encode(&(tables.header, steps))?, &mut bytes)?;
+            self.allowance = self.allowance.saturating_sub(bytes.len());
+        }
+        Ok(Bookmark {
+            bytes,
+            replaces_earlier: is_complete,
+        })
+    }
+}
+
+/// Returns the tables and the position that `bookmarks` end with, or `None` if there are none.
+pub(super) fn replay(bookmarks: &[Vec<u8>]) -> io::Result<Option<(Tables, Vec<u8>)>> {
+    let invalid = || io::Error::other("the bookmarks are incomplete or out of order");
+    let mut replayed = None::<(Tables, Vec<u8>)>;
+    for bookmark in bookmarks {
+        let (&kind, mut input) = bookmark.split_first().ok_or_else(invalid)?;
+        let position: Payload = read_section(&mut input)?;
+        let tables = match (kind, replayed) {
+            (COMPLETE, _) => Tables::read(&mut input)?,
+            (PARTIAL, Some((mut tables, _))) => {
+                let (header, steps): (Header, Vec<Step>) = read_section(&mut input)?;
+                for ((index, time), session, request, applied) in steps {
+                    if time < mem::replace(&mut tables.header.time, time) {
+                        return Err(invalid());
+                    }
+                    let origin = origin(session, request);
+                    tables.respond(origin, index, || applied.ok_or_else(invalid))?;
+                }
+                tables.header = header;
+                tables
+            }
+            _ => return Err(invalid()),
+        };
+        replayed = Some((tables, position.to_vec()));
+    }
+    Ok(replayed)
+}
+
+fn origin(session: (u128, u64, u64, u64), request: Option<(u128, u64, u64)>) -> Origin {
+    let (client, opened, sequence, oldest) = session;
+    Origin {
+        id: CommandId {
+            client,
+            opened,
+            sequence,
+        },
+        oldest,
+        request: request.map(|(key, seconds, bytes_max)| Request {
+            key,
+            seconds,
+            bytes_max,
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quicraft_manager::SessionLimits;
+
+    use super::super::entry::Stamp;
+    use super::*;
+
+    fn stored(tables: &Tables) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        tables.checkpoint().unwrap()(&mut bytes).unwrap();
+        bytes
+    }
+
+    /// The commands repeat, sessions are evicted, and request IDs expire and fill their table.
+    #[test]
+    fn bookmarks_restore_the_tables_and_stay_bounded() {
+        let (mut tables, mut journal) = (Tables::new(SessionLimits::new(3, 8)), Journal::default());
+        let (mut bookmarks, mut complete) = (Vec::new(), 0);
+        for index in 1..=3_000_u64 {
+            let random = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+            let (client, sequence) = (index / 50 + random % 2, index / 2 + 1);
+            let request = (random % 3 == 0).then_some(((random % 40).into(), 1, 1_500));
+            let origin = origin((client.into(), index - 1, sequence, sequence - 1), request);
+            let (time, cluster) = (index * 20_000, index / 1_000);
+            tables.header.advance(Stamp { time, cluster });
+            let (response, mut applied) = (Payload::concat(&[&index.to_le_bytes()]), None);
+            let apply = || Ok(applied.insert(Response::Value(response)).clone());
+            tables.respond(origin, index, apply).unwrap();
+            journal.record(origin, (index, time), applied);
+            if random % 4 != 0 {
+                continue;
+            }
+            let bookmark = journal.bookmark(&tables, &index.to_le_bytes()).unwrap();
+            if bookmark.replaces_earlier {
+                bookmarks.clear();
+                complete += 1;
+            }
+            bookmarks.push(bookmark.bytes);
+            assert!(bookmarks.concat().len() < PARTIAL_BYTES_MIN + 5_000);
+            if random % 64 == 0 {
+                let (replayed, position) = replay(&bookmarks).unwrap().unwrap();
+                assert_eq!(position, index.to_le_bytes());
+                assert_eq!(stored(&replayed), stored(&tables), "at {index}");
+            }
+        }
+        assert!((2..10).contains(&complete), "{complete} complete bookmarks");
+        assert!(replay(&bookmarks[1..]).is_err());
+        bookmarks.swap(1, 2);
+        assert!(replay(&bookmarks).is_err());
+    }
+}

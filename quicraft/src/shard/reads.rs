@@ -1,0 +1,192 @@
+//! The ways to look at a shard's state: a linearizable read, a local read, and a wait.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::Shard;
+use super::slot::Replica;
+use super::state::ShardState;
+use super::waiters::WAITERS_MAX;
+use crate::error::Problem;
+use crate::{Error, StreamingStateMachine};
+
+impl<S: StreamingStateMachine> Shard<S> {
+    /// Calls `read` with this node's copy of the state, once that copy reflects every command that
+    /// was acknowledged before this call. That takes one round trip on the leader, and two on other
+    /// nodes.
+    ///
+    /// `read` runs on the caller's task. Other reads can run concurrently, but the shard's commands
+    /// wait until it returns, so keep it short. If this node leaves the shard during the call,
+    /// `read` may find the state's files deleted. Its result is then discarded.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the shard has no leader or does not run on this node. A read has no side
+    /// effects, so it is always safe to repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn read<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, Error> {
+        let deadline = Instant::now() + self.client.timeout;
+        let replica = self.client.catch_up(deadline).await?;
+        self.inspect(&replica, deadline, |state, _| state.get().map(read))
+            .await
+    }
+
+    /// Calls `read` with this node's copy of the state, without contacting any other node. Returns
+    /// the result, and the log index that the copy has reached.
+    ///
+    /// The copy may be outdated, and may not have been
+    /// [upgraded](crate::StateMachine::upgrade) to the active release yet. The call first waits
+    /// until the copy has reached `min_index`. Pass 0 to accept any copy, the index of an earlier
+    /// read to never go back, or an [acknowledged index](Self::acknowledged_index) to see a write.
+    /// An index is valid on every node, but only for the same shard.
+    ///
+    /// ```
+    /// use quicraft::{Error, Shard, StateMachine};
+    ///
+    /// async fn write_here_and_read_there<S: StateMachine + Clone>(
+    ///     (here, there): (Shard<S>, Shard<S>),
+    ///     command: S::Command,
+    /// ) -> Result<S, Error> {
+    ///     here.propose(command).await?;
+    ///     let (state, _) = there.read_local(here.acknowledged_index(), S::clone).await?;
+    ///     Ok(state)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the shard does not run on this node, if the copy is known to
+    /// [differ](crate::Node::compare_replicas) from the others, or if it does not reach `min_index`
+    /// within the timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn read_local<T>(
+        &self,
+        min_index: u64,
+        read: impl FnOnce(&S) -> T,
+    ) -> Result<(T, u64), Error> {
+        let deadline = Instant::now() + self.client.timeout;
+        let replica = self.client.reach(min_index, deadline).await?;
+        let read = |state: &ShardState, index| Some((read(state.get()?), index));
+        self.inspect(&replica, deadline, read).await
+    }
+
+    /// Returns a log index that covers every command of this shard that has been acknowledged on
+    /// this node since it started, or 0 if there is none. See [`Shard::read_local`].
+    pub fn acknowledged_index(&self) -> u64 {
+        self.client.slot().acknowledged.load(Ordering::Relaxed)
+    }
+
+    /// Waits until `find` returns a value for the state, and returns that value.
+    ///
+    /// The first call of `find` is a linearizable [read](Self::read). After that, `find` is called
+    /// when this node's copy has changed, which costs no network traffic. Several changes may be
+    /// combined, so a condition that holds only briefly can be missed. To see every change, keep a
+    /// revision number or a list of events in the state.
+    ///
+    /// The wait continues across failovers. It has no time limit, and sees no changes while this
+    /// node is cut off from the leader. Use `tokio::time::timeout` to limit it.
+    ///
+    /// The shard's commands wait while `find` runs, so keep it short. They never wait for the
+    /// caller. All conditions of a shard together get about 3 % of its time, so with many waiters
+    /// they are checked less often, but at least once per second.
+    ///
+    /// ```
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Config { revision: u64, text: String }
+    /// # impl quicraft::StateMachine for Config {
+    /// #     type Command = ();
+    /// #     type Response = ();
+    /// #     fn apply(&mut self, (): ()) {}
+    /// # }
+    /// async fn follow(shard: quicraft::Shard<Config>) -> Result<(), quicraft::Error> {
+    ///     let mut seen = 0;
+    ///     loop {
+    ///         let newer = move |it: &Config| (it.revision > seen).then(|| (it.revision, it.text.clone()));
+    ///         let (revision, text) = shard.wait_for(newer).await?;
+    ///         println!("{text}");
+    ///         seen = revision;
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Shard::read`], and an error if the node or the shard stops, or if
+    /// 100,000 callers are already waiting for this shard on this node.
+    ///
+    /// # Panics
+    ///
+    /// A panic in `find` is passed on to the caller, and does not affect the shard.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn wait_for<T: Send + 'static>(
+        &self,
+        find: impl FnMut(&S) -> Option<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        // The function is shared, because it outlives a replica that is rebuilt.
+        let find = Arc::new(Mutex::new(find));
+        loop {
+            let deadline = Instant::now() + self.client.timeout;
+            let permits = &self.client.slot().first_checks;
+            let permit = timeout_at(deadline, permits.acquire()).await;
+            let permit = permit.map_err(|_| self.client.not_open())?;
+            let replica = self.client.catch_up(deadline).await?;
+            drop(permit);
+            let (sender, found) = oneshot::channel();
+            let (find, mut sender) = (Arc::clone(&find), Some(sender));
+            let mut check = move |state: &ShardState| {
+                let mut find = find.lock().unwrap_or_else(PoisonError::into_inner);
+                let result = catch_unwind(AssertUnwindSafe(|| find(state.get()?))).transpose();
+                let sent = result.and_then(|result| Some(sender.take()?.send(result)));
+                sent.is_some()
+            };
+            let begin = |state: &ShardState, _| match check(state) {
+                true => Some(Ok(None)),
+                false => Some(replica.waiters.add(Box::new(check)).map(Some).ok_or(())),
+            };
+            let Ok(_waiting) = self.inspect(&replica, deadline, begin).await? else {
+                let (shard, limit) = (self.name().clone(), WAITERS_MAX);
+                return Err(Problem::TooManyWaiters { shard, limit }.into());
+            };
+            tokio::select! {
+                biased;
+                Ok(result) = found => {
+                    let value = result.unwrap_or_else(|panic| resume_unwind(panic));
+                    return self.client.check_serving(&replica).map(|()| value);
+                }
+                () = self.client.slot().replaced(&replica) => {}
+            }
+        }
+    }
+
+    /// Calls `read` with the state of `replica` and its log index. `read` returns `None` if the
+    /// state has another type.
+    async fn inspect<T>(
+        &self,
+        replica: &Replica,
+        deadline: Instant,
+        read: impl FnOnce(&ShardState, u64) -> Option<T>,
+    ) -> Result<T, Error> {
+        let Ok(value) = timeout_at(deadline, replica.machine.read_with_index(read)).await else {
+            return Err(self.client.not_open());
+        };
+        self.client.check_serving(replica)?;
+        let value = value.map_err(|source| Problem::ShardFailed {
+            shard: self.name().clone(),
+            source: Box::new(source),
+        })?;
+        value.ok_or_else(|| self.client.scope.family.other_type::<S>())
+    }
+}

@@ -1,0 +1,129 @@
+//! The responses that a shard remembers under the application's own request IDs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::entry::{Request, Response};
+use super::time::MICROS_PER_SECOND;
+
+/// The bytes that an ID counts for, apart from its response. This is about its size in memory.
+const ID_BYTES: u64 = 128;
+
+/// A table of responses that expire. It depends only on the log, so it is the same on every node.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Stored")]
+pub(super) struct Requests {
+    /// The time at which each response expires, and the response.
+    responses: BTreeMap<u128, (u64, Response)>,
+    #[serde(skip)]
+    expiries: BTreeSet<(u64, u128)>,
+    #[serde(skip)]
+    bytes: u64,
+}
+
+/// The serialized form of a table.
+#[derive(Deserialize)]
+struct Stored {
+    responses: BTreeMap<u128, (u64, Response)>,
+}
+
+impl From<Stored> for Requests {
+    fn from(Stored { responses }: Stored) -> Self {
+        Self {
+            expiries: responses.iter().map(|(&key, it)| (it.0, key)).collect(),
+            bytes: responses.values().map(|it| cost(&it.1)).sum(),
+            responses,
+        }
+    }
+}
+
+fn cost(response: &Response) -> u64 {
+    let bytes = match response {
+        Response::Value(value) => value.len(),
+        // The text of an error may differ between releases, and must not make replicas differ.
+        _ => 0,
+    };
+    ID_BYTES + bytes as u64
+}
+
+impl Requests {
+    pub(super) fn is_empty(&self) -> bool {
+        self.responses.is_empty()
+    }
+
+    /// Forgets the responses that have expired at `time`.
+    pub(super) fn expire(&mut self, time: u64) {
+        while let Some(&(expires, key)) = self.expiries.first()
+            && expires <= time
+        {
+            self.expiries.pop_first();
+            self.bytes -= self.responses.remove(&key).map_or(0, |it| cost(&it.1));
+        }
+    }
+
+    /// Returns the earlier response to `request`, or else calls `apply` and remembers its response.
+    /// A full table refuses new IDs, because forgetting one early could apply a command twice.
+    pub(super) fn respond<E>(
+        &mut self,
+        request: Request,
+        time: u64,
+        apply: impl FnOnce() -> Result<Response, E>,
+    ) -> Result<Response, E> {
+        if let Some((_, response)) = self.responses.get(&request.key) {
+            return Ok(response.clone());
+        }
+        if self.bytes >= request.bytes_max {
+            return Ok(Response::TooManyIds);
+        }
+        let response = apply()?;
+        let expires = time.saturating_add(request.seconds.saturating_mul(MICROS_PER_SECOND));
+        self.bytes += cost(&response);
+        self.expiries.insert((expires, request.key));
+        self.responses
+            .insert(request.key, (expires, response.clone()));
+        Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::payload::Payload;
+    use super::*;
+
+    /// Sends the ID `key` at `time`, and returns the time at which it was applied.
+    fn send(table: &mut Requests, key: u128, time: u64) -> Option<u64> {
+        let request = Request {
+            key,
+            seconds: 1,
+            bytes_max: 2 * (ID_BYTES + 8),
+        };
+        let apply = || Ok::<_, ()>(Response::Value(Payload::concat(&[&time.to_le_bytes()])));
+        table.expire(time);
+        match table.respond(request, time, apply).unwrap() {
+            Response::Value(bytes) => Some(u64::from_le_bytes(bytes[..].try_into().unwrap())),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn id_is_remembered_until_exactly_its_retention_has_passed() {
+        let table = &mut Requests::default();
+        assert_eq!(send(table, 1, 5), Some(5));
+        assert_eq!(send(table, 1, 1_000_004), Some(5));
+        assert_eq!(send(table, 1, 1_000_005), Some(1_000_005));
+    }
+
+    #[test]
+    fn full_table_refuses_new_ids_but_still_responds_to_old_ones() {
+        let table = &mut Requests::default();
+        assert_eq!(send(table, 1, 1), Some(1));
+        assert_eq!(send(table, 2, 2), Some(2));
+        let responses = std::mem::take(&mut table.responses);
+        *table = Stored { responses }.into();
+        assert_eq!(send(table, 3, 3), None);
+        assert_eq!(send(table, 1, 4), Some(1));
+        assert_eq!(send(table, 3, 1_000_001), Some(1_000_001));
+        assert_eq!(send(table, 4, 1_000_001), None);
+    }
+}

@@ -1,0 +1,324 @@
+//! The replicated state of a shard: the application's state machine and the shard's [`Tables`]. A
+//! snapshot holds the tables, and then the application's data.
+
+use std::io::{self, Read, Write};
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quicraft_manager::{GroupName, SessionLimits};
+use quicraft_storage::{Checkpoint, Durable, State};
+use tokio::sync::watch;
+
+use super::application::{Application, Constructor, DurableApplication, Kind};
+use super::entry::{Command, Origin, Parts, Response, Stamp};
+use super::files::Files;
+use super::journal::{Journal, replay};
+use super::tables::Tables;
+use super::time::micros_of;
+use crate::{Context, Digest, StreamingStateMachine};
+
+/// The size of snapshot data that is considered as expensive as a log entry without its command. It
+/// covers the entry's header on disk, and the time to replay the entry when the node starts.
+const ENTRY_COST_BYTES: u64 = 128;
+
+/// The number of timers that fire at one log entry. Replicas would differ if this ever changed.
+const TIMERS_PER_ENTRY: usize = 1_000;
+
+/// The settings that all shards of a node share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) sessions: SessionLimits,
+    /// See [`NodeBuilder::snapshot_after_bytes`](crate::NodeBuilder::snapshot_after_bytes).
+    pub(crate) snapshot_after_bytes: u64,
+    /// The application release that this node runs.
+    pub(crate) release: u64,
+    /// See [`NodeBuilder::remember_requests`](crate::NodeBuilder::remember_requests).
+    pub(crate) request_retention: Duration,
+    pub(crate) request_bytes_max: u64,
+}
+
+/// The values that can be read without locking the state.
+#[derive(Debug, Default)]
+pub(crate) struct Published {
+    /// The total size of the applied commands, plus [`ENTRY_COST_BYTES`] for each. It is updated
+    /// after every `snapshot_after_bytes` of commands, so that most commands wake no task.
+    pub(super) applied_bytes: watch::Sender<u64>,
+    /// The time of the next timer. A change is signalled only if it makes that time earlier.
+    pub(super) due: watch::Sender<Option<u64>>,
+    /// Copies of the values in the header.
+    pub(super) release: AtomicU64,
+    pub(super) time: AtomicU64,
+    pub(super) cluster: AtomicU64,
+}
+
+pub(crate) struct ShardState {
+    /// The application's state machine. It is `None` while it is being replaced, and while the
+    /// files of a durable state are closed.
+    application: Option<Box<dyn Application>>,
+    tables: Tables,
+    /// The changes to `tables` since the last commit. Only a durable state has a journal.
+    journal: Option<Journal>,
+    /// The context of the latest command. Its index is 0 if none was applied since the last load.
+    context: Context,
+    /// The time of the application's next timer.
+    due: Option<u64>,
+    published: Arc<Published>,
+    constructor: Constructor,
+    files: Files,
+    settings: Settings,
+    unreported_bytes: u64,
+    unreported_entries: u64,
+}
+
+impl ShardState {
+    /// Creates a state that has no state machine until it is [reset](Durable::reset) or reopened.
+    pub(super) fn new(
+        shard: GroupName,
+        constructor: Constructor,
+        files: Files,
+        settings: Settings,
+    ) -> Self {
+        Self {
+            application: None,
+            tables: Tables::new(settings.sessions),
+            journal: None,
+            context: Context {
+                shard: Arc::new(shard),
+                ..Context::default()
+            },
+            due: None,
+            published: Arc::default(),
+            constructor,
+            files,
+            settings,
+            unreported_bytes: 0,
+            unreported_entries: 0,
+        }
+    }
+
+    pub(crate) fn published(&self) -> Arc<Published> {
+        Arc::clone(&self.published)
+    }
+
+    /// Returns the application's state machine, if it has the type `S`.
+    pub(crate) fn get<S: StreamingStateMachine>(&self) -> Option<&S> {
+        self.application.as_deref()?.get()
+    }
+
+    /// Returns whether the state has applied a command from the log after the index `covered`.
+    pub(crate) fn has_changed_since(&self, covered: Option<u64>) -> bool {
+        self.context.index > covered.unwrap_or(0)
+    }
+
+    fn durable_application(&mut self) -> io::Result<&mut dyn DurableApplication> {
+        let application = self.application.as_mut().and_then(|it| it.durable());
+        application.ok_or_else(not_open)
+    }
+
+    /// Checks that this node can continue with data of `release`.
+    fn check_release(&self, release: u64) -> io::Result<()> {
+        let own = self.settings.release;
+        if release <= own {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the shard has switched to release {release} and cannot go back, but this node runs \
+             release {own}; start it with release {release} or a later one"
+        )))
+    }
+
+    /// Replaces the state with `tables` and a new state machine, which `fill` receives empty.
+    fn replace(
+        &mut self,
+        tables: Tables,
+        fill: impl FnOnce(&mut dyn Application) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.check_release(tables.header.release)?;
+        // The old state must release its memory and its files first.
+        self.application = None;
+        let application = self.constructor.create(&self.files)?;
+        fill(self.application.insert(application).as_mut())?;
+        self.continue_with(tables)
+    }
+
+    /// Continues with `tables`, which must belong to the current state machine.
+    fn continue_with(&mut self, tables: Tables) -> io::Result<()> {
+        (self.tables, self.context.index) = (tables, 0);
+        self.journal = (self.constructor.kind == Kind::Durable).then(Journal::default);
+        self.publish_header();
+        self.schedule()
+    }
+
+    fn publish_header(&mut self) {
+        let (header, published) = (&self.tables.header, &self.published);
+        self.context.release = header.release;
+        self.context.time = header.time;
+        self.context.restored_at = header.restored_at;
+        published.release.store(header.release, Ordering::Release);
+        published.time.store(header.time, Ordering::Relaxed);
+        published.cluster.store(header.cluster, Ordering::Relaxed);
+    }
+
+    /// Asks the application for its next timer. This must follow every change to its state.
+    fn schedule(&mut self) -> io::Result<()> {
+        let application = self.application.as_ref().ok_or_else(not_open)?;
+        let due = application.next_timer()?.map(micros_of);
+        if mem::replace(&mut self.due, due) != due {
+            self.published.due.send_if_modified(|current| {
+                let previous = mem::replace(current, due);
+                due.is_some_and(|due| previous.is_none_or(|previous| due < previous))
+            });
+        }
+        Ok(())
+    }
+
+    fn upgrade(&mut self, release: u64) -> io::Result<()> {
+        self.check_release(release)?;
+        let application = self.application.as_mut().ok_or_else(not_open)?;
+        application.upgrade(self.tables.header.release + 1..=release)?;
+        self.tables.header.release = release;
+        self.schedule()
+    }
+
+    fn fire_timers(&mut self) -> io::Result<()> {
+        for _ in 0..TIMERS_PER_ENTRY {
+            let time = self.tables.header.time;
+            if time == 0 || self.due.is_none_or(|due| due > time) {
+                break;
+            }
+            let application = self.application.as_mut().ok_or_else(not_open)?;
+            application.on_timer(&self.context)?;
+            self.tables.header.advance(Stamp::default());
+            self.publish_header();
+            self.schedule()?;
+        }
+        Ok(())
+    }
+
+    fn respond(&mut self, origin: Origin, value: &[u8]) -> io::Result<Response> {
+        let application = self.application.as_mut().ok_or_else(not_open)?;
+        let (context, mut is_applied) = (&self.context, false);
+        let response = self.tables.respond(origin, context.index, || {
+            is_applied = true;
+            application.apply(value, context)
+        })?;
+        if let Some(journal) = &mut self.journal {
+            let applied = is_applied.then(|| response.clone());
+            journal.record(origin, (context.index, context.time), applied);
+        }
+        if is_applied {
+            self.schedule()?;
+        }
+        Ok(response)
+    }
+
+    fn count(&mut self, command: &Command) {
+        self.unreported_bytes += command.len() as u64;
+        self.unreported_entries += 1;
+        if self.unreported_bytes >= self.settings.snapshot_after_bytes {
+            let entries = mem::take(&mut self.unreported_entries);
+            let bytes = mem::take(&mut self.unreported_bytes) + entries * ENTRY_COST_BYTES;
+            let applied_bytes = &self.published.applied_bytes;
+            applied_bytes.send_modify(|total| *total += bytes);
+        }
+    }
+}
+
+fn not_open() -> io::Error {
+    io::Error::other("the state machine is not open")
+}
+
+impl State for ShardState {
+    type Command = Command;
+    type Response = Response;
+
+    fn apply(&mut self, index: u64, command: Command) -> io::Result<Response> {
+        let unknown = || io::Error::other("the command was written by another release of Quicraft");
+        let Parts {
+            origin,
+            release,
+            stamp,
+            value,
+        } = command.parts().ok_or_else(unknown)?;
+        self.count(&command);
+        self.context.index = index;
+        self.tables.header.advance(stamp);
+        if release > self.tables.header.release {
+            self.upgrade(release)?;
+        }
+        self.publish_header();
+        self.fire_timers()?;
+        let response = self.respond(origin, value)?;
+        Ok(match origin == Origin::MARKER {
+            true => Response::Token(self.context.fencing_token()),
+            false => response,
+        })
+    }
+
+    fn checkpoint(&self) -> io::Result<Checkpoint> {
+        let tables = self.tables.checkpoint()?;
+        let application = self.application.as_ref().ok_or_else(not_open)?;
+        let save = application.checkpoint()?;
+        Ok(Box::new(move |output: &mut dyn Write| {
+            tables(output)?;
+            save(output)
+        }))
+    }
+
+    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
+        self.replace(Tables::read(input)?, |application| application.load(input))
+    }
+
+    /// The tables are left out, because equal responses may have different encodings.
+    fn digest(&self) -> io::Result<Option<Digest>> {
+        self.application.as_ref().ok_or_else(not_open)?.digest()
+    }
+
+    fn may_block(&self) -> bool {
+        self.constructor.kind != Kind::InMemory
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn Durable> {
+        (self.constructor.kind == Kind::Durable).then_some(self)
+    }
+}
+
+impl Durable for ShardState {
+    fn reopen(&mut self) -> io::Result<Option<Vec<u8>>> {
+        if !self.files.is_complete()? {
+            return Ok(None);
+        }
+        self.application = Some(self.constructor.open(&self.files)?);
+        let Some((tables, position)) = replay(&self.durable_application()?.bookmarks()?)? else {
+            return Ok(None);
+        };
+        self.check_release(tables.header.release)?;
+        self.continue_with(tables)?;
+        Ok(Some(position))
+    }
+
+    /// This also creates the first state machine of a state that is not durable.
+    fn reset(&mut self) -> io::Result<()> {
+        self.replace(Tables::new(self.settings.sessions), |_| Ok(()))
+    }
+
+    fn commit(&mut self, position: &[u8]) -> io::Result<()> {
+        let journal = self.journal.as_mut().ok_or_else(not_open)?;
+        let bookmark = journal.bookmark(&self.tables, position)?;
+        self.durable_application()?.commit(&bookmark)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.durable_application()?.sync()?;
+        self.files.complete()
+    }
+
+    fn close(&mut self) {
+        self.application = None;
+    }
+}
+
+#[cfg(test)]
+mod tests;

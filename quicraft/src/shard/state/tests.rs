@@ -1,0 +1,233 @@
+//! Tests of how a shard's state applies entries and survives snapshots.
+
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use quicraft_manager::CommandId;
+use serde::{Deserialize, Serialize};
+
+use super::super::entry::{decode, encode_response};
+use super::super::time::time_of;
+use super::*;
+
+/// A sum, to which each upgrade adds 100 for every release that it covers.
+#[derive(Default, Serialize, Deserialize)]
+struct Sum(u64);
+
+impl crate::StateMachine for Sum {
+    type Command = u64;
+    type Response = u64;
+
+    fn apply(&mut self, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+
+    fn upgrade(&mut self, releases: RangeInclusive<u64>) {
+        self.0 += 100 * releases.count() as u64;
+    }
+}
+
+fn empty(release: u64) -> ShardState {
+    empty_of::<Sum>(release)
+}
+
+fn empty_of<S: crate::StateMachine>(release: u64) -> ShardState {
+    let settings = Settings {
+        sessions: SessionLimits::default(),
+        snapshot_after_bytes: 1,
+        release,
+        request_retention: Duration::ZERO,
+        request_bytes_max: 0,
+    };
+    let (name, files) = ("sum/0".parse().unwrap(), Files::new(PathBuf::new()));
+    let mut state = ShardState::new(name, Constructor::of::<S>(), files, settings);
+    state.reset().unwrap();
+    state
+}
+
+fn command(sequence: u64, oldest: u64, release: u64, value: &[u8]) -> Command {
+    let id = CommandId {
+        client: 7,
+        opened: 0,
+        sequence,
+    };
+    Command::new(Parts {
+        origin: Origin {
+            id,
+            oldest,
+            request: None,
+        },
+        release,
+        stamp: Stamp::default(),
+        value,
+    })
+}
+
+/// Applies a command that adds 10, and returns its response unless it was skipped.
+fn add_in(state: &mut ShardState, release: u64, sequence: u64, oldest: u64) -> Option<u64> {
+    let command = command(
+        sequence,
+        oldest,
+        release,
+        &encode_response(&10_u64).unwrap(),
+    );
+    match state.apply(1, command).unwrap() {
+        Response::Value(bytes) => Some(decode(&bytes).unwrap()),
+        _ => None,
+    }
+}
+
+fn add(state: &mut ShardState, sequence: u64, oldest: u64) -> Option<u64> {
+    add_in(state, 0, sequence, oldest)
+}
+
+fn snapshot(state: &ShardState) -> Vec<u8> {
+    let mut snapshot = Vec::new();
+    state.checkpoint().unwrap()(&mut snapshot).unwrap();
+    snapshot
+}
+
+#[test]
+fn repeated_command_is_applied_once_even_across_a_snapshot() {
+    let mut before = empty(0);
+    assert_eq!(add(&mut before, 1, 1), Some(10));
+    assert_eq!(add(&mut before, 2, 1), Some(20));
+    let mut after = empty(0);
+    after.restore(&mut &snapshot(&before)[..]).unwrap();
+    assert_eq!(add(&mut after, 1, 1), Some(10));
+    assert_eq!(add(&mut after, 3, 3), Some(30));
+    // The client has acknowledged this response, so the table has dropped it.
+    assert_eq!(add(&mut after, 2, 1), None);
+    assert_eq!(after.get::<Sum>().unwrap().0, 30);
+}
+
+#[test]
+fn repeated_id_without_a_value_releases_the_earlier_responses() {
+    let mut state = empty(0);
+    assert_eq!(add(&mut state, 1, 1), Some(10));
+    assert_eq!(add(&mut state, 2, 1), Some(20));
+    state.apply(2, command(2, 2, 0, &[])).unwrap();
+    assert_eq!(add(&mut state, 1, 1), None);
+    assert_eq!(state.get::<Sum>().unwrap().0, 20);
+}
+
+#[test]
+fn small_commands_count_with_the_cost_of_their_entries() {
+    let mut state = empty(0);
+    add(&mut state, 1, 1);
+    assert!(*state.published().applied_bytes.borrow() > ENTRY_COST_BYTES);
+}
+
+#[test]
+fn each_release_is_migrated_once_before_the_first_entry_that_names_it() {
+    let mut before = empty(3);
+    assert_eq!(add_in(&mut before, 2, 1, 1), Some(210));
+    let mut after = empty(3);
+    after.restore(&mut &snapshot(&before)[..]).unwrap();
+    after.apply(2, Command::marker(2)).unwrap();
+    assert_eq!(add_in(&mut after, 1, 2, 1), Some(220));
+    after.apply(3, Command::marker(3)).unwrap();
+    assert_eq!(after.get::<Sum>().unwrap().0, 320);
+}
+
+#[test]
+fn older_release_refuses_the_marker_and_the_snapshots_after_it() {
+    let (mut old, mut new) = (empty(1), empty(2));
+    assert!(!snapshot(&new).starts_with(&[0xff; 8]));
+    old.restore(&mut &snapshot(&new)[..]).unwrap();
+    new.apply(1, Command::marker(2)).unwrap();
+    let snapshot = snapshot(&new);
+    let header = b"\xff\xff\xff\xff\xff\xff\xff\xff\x0a\0\0\0\0\0\0\0\x81\xa7release\x02";
+    assert!(snapshot.starts_with(header));
+    let applied = old.apply(1, Command::marker(2)).map(drop);
+    for result in [applied, old.restore(&mut &snapshot[..])] {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("start it with release 2"), "{error}");
+    }
+}
+
+/// Timers in microseconds, and the time and the seed with which each has fired.
+#[derive(Default, Serialize, Deserialize)]
+struct Alarms {
+    pending: Vec<u64>,
+    fired: Vec<(SystemTime, u64)>,
+}
+
+impl crate::StateMachine for Alarms {
+    /// The timers to add, of which the last one fires first.
+    type Command = Vec<u64>;
+    type Response = ();
+
+    fn apply(&mut self, timers: Vec<u64>) {
+        self.pending.extend(timers);
+    }
+
+    fn next_timer(&self) -> Option<SystemTime> {
+        self.pending.last().copied().map(time_of)
+    }
+
+    fn on_timer(&mut self, context: &Context) {
+        self.pending.pop();
+        self.fired.push((context.time(), context.seed()));
+    }
+}
+
+fn with_alarms(timers: &Vec<u64>) -> ShardState {
+    let mut state = empty_of::<Alarms>(0);
+    let command = command(1, 1, 0, &encode_response(timers).unwrap());
+    state.apply(1, command).unwrap();
+    state
+}
+
+/// Applies a marker with the given stamp, and returns the times at which timers have fired so far.
+fn tick(state: &mut ShardState, time: u64, cluster: u64) -> Vec<u64> {
+    let (marker, stamp) = (Command::marker(0), Stamp { time, cluster });
+    let parts = marker.parts().unwrap();
+    state
+        .apply(2, Command::new(Parts { stamp, ..parts }))
+        .unwrap();
+    let fired = state.get::<Alarms>().unwrap().fired.iter();
+    fired.map(|it| micros_of(it.0)).collect()
+}
+
+#[test]
+fn timer_fires_once_at_the_first_entry_that_has_reached_it() {
+    let mut before = with_alarms(&vec![300, 200, 0]);
+    assert_eq!(tick(&mut before, 0, 0), [0; 0], "the shard has no time yet");
+    assert_eq!(tick(&mut before, 198, 0), [198]);
+    let mut after = empty_of::<Alarms>(0);
+    after.restore(&mut &snapshot(&before)[..]).unwrap();
+    assert_eq!(*after.published.due.borrow(), Some(200));
+    // A new leader's clock is behind, but the time does not go back.
+    assert_eq!(tick(&mut after, 50, 0), [198, 200]);
+    assert_eq!(tick(&mut after, 299, 0), [198, 200]);
+    assert_eq!(tick(&mut after, 900, 0), [198, 200, 900]);
+    assert_eq!(*after.published.due.borrow(), None);
+}
+
+#[test]
+fn one_entry_fires_a_limited_number_of_timers_each_with_its_own_seed() {
+    let mut state = with_alarms(&vec![5; TIMERS_PER_ENTRY + 1]);
+    assert_eq!(tick(&mut state, 10, 0).len(), TIMERS_PER_ENTRY);
+    assert_eq!(tick(&mut state, 10, 0).len(), TIMERS_PER_ENTRY + 1);
+    let fired = state.get::<Alarms>().unwrap().fired.iter();
+    let seeds: std::collections::BTreeSet<_> = fired.map(|it| it.1).collect();
+    assert_eq!(seeds.len(), TIMERS_PER_ENTRY + 1);
+}
+
+#[test]
+fn each_restore_is_recorded_at_its_first_entry() {
+    let mut state = with_alarms(&Vec::new());
+    for (time, cluster, restored_at) in [
+        (1, 0, 0),
+        (20, 7, 20),
+        (30, 7, 20),
+        (40, 0, 20),
+        (50, 8, 50),
+    ] {
+        tick(&mut state, time, cluster);
+        assert_eq!(state.context.restored_at, restored_at);
+    }
+}

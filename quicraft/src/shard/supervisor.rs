@@ -1,0 +1,95 @@
+//! The task that does a replica's background work, and reports when the replica has failed.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::join4;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
+use quicraft_manager::{FactoryError, Group, RaftManager};
+use quicraft_storage::LogSizes;
+
+use super::application::Kind;
+use super::entry::Types;
+use super::host::Host;
+use super::releases::commit_markers;
+use super::slot::{ShardMachine, Slot};
+use super::snapshots::Schedule;
+use super::state::Published;
+use super::time::ShardClock;
+use super::timers::Timers;
+use super::waiters::Waiters;
+use crate::error::Problem;
+
+pub(super) struct Supervisor {
+    pub(super) host: Arc<Host>,
+    pub(super) slot: Arc<Slot>,
+    pub(super) manager: RaftManager,
+    pub(super) group: Group<Types, ShardMachine>,
+    pub(super) machine: ShardMachine,
+    pub(super) log: Arc<dyn LogSizes>,
+    pub(super) kind: Kind,
+    pub(super) published: Arc<Published>,
+    pub(super) clock: Arc<ShardClock>,
+    pub(super) waiters: Arc<Waiters>,
+}
+
+impl Supervisor {
+    /// Works until the replica's Raft stops, and reports the cause if that is a failure.
+    pub(super) async fn run(self) {
+        let (raft, machine) = (self.group.raft(), &self.machine);
+        // These metrics change rarely, and their channel closes when the Raft stops.
+        let mut changes = raft.server_metrics();
+        let stopped = async { while changes.changed().await.is_ok() {} };
+        tokio::select! {
+            _ = machine.failed() => {}
+            () = stopped => {}
+            () = self.work().then(|()| pending()) => {}
+        }
+        let state = raft.metrics().borrow_watched().running_state.clone();
+        let source: FactoryError = match (machine.failure(), state) {
+            (Some(error), _) => error.clone().into(),
+            (None, Err(Fatal::Stopped)) => return,
+            // A failure of the log is reported once, for the whole node.
+            (None, _) if self.host.storage.log().failed().now_or_never().is_some() => return,
+            // A Raft that panics does not record its state.
+            (None, state) => state.err().unwrap_or(Fatal::Panicked).into(),
+        };
+        let shard = self.slot.name.clone();
+        // This aborts the current task, so the files are closed by another one.
+        self.host
+            .fail(&self.slot, Problem::ShardFailed { shard, source }.into());
+        tokio::spawn(async move { self.machine.close().await });
+    }
+
+    async fn work(&self) {
+        let (group, manager, published) = (&self.group, &self.manager, &self.published);
+        let snapshots = Schedule {
+            id: group.id(),
+            raft: group.raft(),
+            machine: &self.machine,
+            log: &*self.log,
+            is_durable: self.kind == Kind::Durable,
+            applied_bytes: published.applied_bytes.subscribe(),
+        };
+        let timers = Timers {
+            group,
+            manager,
+            meta: &self.host.meta,
+            clock: &self.clock,
+            due: published.due.subscribe(),
+        };
+        let (me, active) = (
+            manager.transport().node_id().get(),
+            manager.watch_active_release(),
+        );
+        join4(
+            snapshots.run(&self.host.measuring),
+            commit_markers(group, me, &published.release, active),
+            timers.run(),
+            self.waiters.run(group.raft(), &self.machine),
+        )
+        .await;
+    }
+}

@@ -1,0 +1,161 @@
+//! The replicated values that a shard keeps for itself, alongside the application's state.
+//!
+//! They are stored as sections, each of which is a little-endian `u64` length and an encoded value.
+//! Format 1 has only the session table. Format 2 starts with [`HAS_HEADER`] and the [`Header`],
+//! followed by the request IDs if there are any, and then the session table.
+
+use std::io::{self, Read, Write};
+
+use quicraft_manager::{Delivery, SessionLimits, SessionTable};
+use quicraft_storage::Checkpoint;
+use quicraft_transport::openraft_010::LargeValue;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::entry::{Origin, Response, Stamp};
+use super::requests::Requests;
+
+/// The start of format 2. No section can have this length.
+const HAS_HEADER: u64 = u64::MAX;
+
+/// The shard's single values. A header that has data in an unknown field is refused. Times are in
+/// microseconds since 1970, and 0 means none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Header {
+    pub(super) release: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) time: u64,
+    /// The restored cluster that the shard has last been part of.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) cluster: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) restored_at: u64,
+    /// Whether a section of request IDs follows. This is set only in the stored form.
+    #[serde(skip_serializing_if = "is_default")]
+    has_requests: bool,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Header {
+    /// Moves the time forward, by at least a microsecond once the shard has a time.
+    pub(super) fn advance(&mut self, stamp: Stamp) {
+        let next = self.time.saturating_add(u64::from(self.time != 0));
+        self.time = next.max(stamp.time);
+        if stamp.cluster != 0 && stamp.cluster != self.cluster {
+            (self.cluster, self.restored_at) = (stamp.cluster, self.time);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Tables {
+    pub(super) header: Header,
+    sessions: SessionTable<Response>,
+    requests: Requests,
+}
+
+impl Tables {
+    pub(super) fn new(limits: SessionLimits) -> Self {
+        Self {
+            header: Header::default(),
+            sessions: SessionTable::new(limits),
+            requests: Requests::default(),
+        }
+    }
+
+    /// Returns the response to the command at `index`. Calls `apply` unless the command has been
+    /// applied before, or must be refused.
+    pub(super) fn respond(
+        &mut self,
+        origin: Origin,
+        index: u64,
+        apply: impl FnOnce() -> io::Result<Response>,
+    ) -> io::Result<Response> {
+        let (id, time) = (origin.id, self.header.time);
+        self.requests.expire(time);
+        let response = match self.sessions.judge(id, index) {
+            Delivery::Fresh => {
+                let response = match origin.request {
+                    Some(request) => self.requests.respond(request, time, apply)?,
+                    None => apply()?,
+                };
+                self.sessions.record(id, index, response.clone());
+                response
+            }
+            Delivery::Repeated(response) => response.clone(),
+            _ => Response::Skipped,
+        };
+        self.sessions.acknowledge(id.client, origin.oldest);
+        Ok(response)
+    }
+
+    /// Captures the tables, and returns a function that writes them.
+    pub(super) fn checkpoint(&self) -> io::Result<Checkpoint> {
+        let has_requests = !self.requests.is_empty();
+        let header = Header {
+            has_requests,
+            ..self.header
+        };
+        let requests = has_requests.then(|| encode(&self.requests)).transpose()?;
+        let sessions = encode(&self.sessions)?;
+        Ok(Box::new(move |output: &mut dyn Write| {
+            // Without a header, nodes that only know format 1 can still load the snapshot.
+            if header != Header::default() {
+                output.write_all(&HAS_HEADER.to_le_bytes())?;
+                write_section(encode(&header)?, output)?;
+            }
+            requests.map_or(Ok(()), |requests| write_section(requests, output))?;
+            write_section(sessions, output)
+        }))
+    }
+
+    pub(super) fn read(input: &mut dyn Read) -> io::Result<Self> {
+        let (mut length, mut header) = (read_length(input)?, Header::default());
+        let mut requests = Requests::default();
+        if length == HAS_HEADER {
+            header = read_section(input)?;
+            if std::mem::take(&mut header.has_requests) {
+                requests = read_section(input)?;
+            }
+            length = read_length(input)?;
+        }
+        Ok(Self {
+            header,
+            sessions: read_value(length, input)?,
+            requests,
+        })
+    }
+}
+
+pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<LargeValue<T>> {
+    LargeValue::encode(value).map_err(io::Error::other)
+}
+
+pub(super) fn write_section<T: Serialize + DeserializeOwned>(
+    value: LargeValue<T>,
+    output: &mut dyn Write,
+) -> io::Result<()> {
+    let bytes = value.verify().map_err(io::Error::other)?;
+    output.write_all(&(bytes.len() as u64).to_le_bytes())?;
+    output.write_all(&bytes)
+}
+
+pub(super) fn read_section<T: Serialize + DeserializeOwned>(input: &mut dyn Read) -> io::Result<T> {
+    read_value(read_length(input)?, input)
+}
+
+fn read_length(input: &mut dyn Read) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    input.read_exact(&mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
+fn read_value<T: Serialize + DeserializeOwned>(length: u64, input: &mut dyn Read) -> io::Result<T> {
+    let mut bytes = Vec::new();
+    input.take(length).read_to_end(&mut bytes)?;
+    LargeValue::decode_all(&bytes, |_| false).map_err(io::Error::other)
+}

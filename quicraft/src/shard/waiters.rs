@@ -1,0 +1,156 @@
+//! Checks the conditions of the callers that wait for a replica's state to change.
+//!
+//! One task checks all conditions, so that a command wakes no caller whose condition is still
+//! false. The task releases the state after a short while, and pauses in proportion to its work.
+//! However many callers wait, commands therefore lose only a small share of their time.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openraft::Raft;
+use tokio::sync::Notify;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
+
+use super::entry::Types;
+use super::slot::ShardMachine;
+use super::state::ShardState;
+
+/// The number of callers that may wait for one shard on one node.
+pub(crate) const WAITERS_MAX: usize = 100_000;
+
+/// The time after which the state is released. It is checked after every `CLOCK_STRIDE` conditions,
+/// because reading the clock costs as much as a typical condition.
+const TURN: Duration = Duration::from_micros(250);
+const CLOCK_STRIDE: usize = 8;
+
+/// The time between the starts of two rounds, as a multiple of the first round's duration.
+const PACE: u32 = 32;
+
+/// The longest pause between two rounds, and the shortest one that is worth a timer.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// Checks a caller's condition, and returns `true` once the caller has been given its result.
+pub(super) type Check = Box<dyn FnMut(&ShardState) -> bool + Send>;
+
+#[derive(Default)]
+pub(crate) struct Waiters {
+    checks: Mutex<Checks>,
+    added: Notify,
+}
+
+#[derive(Default)]
+struct Checks {
+    by_number: BTreeMap<u64, Check>,
+    next: u64,
+}
+
+impl fmt::Debug for Waiters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Waiters").finish_non_exhaustive()
+    }
+}
+
+/// Removes a check when it is dropped.
+pub(super) struct Waiting<'a> {
+    waiters: &'a Waiters,
+    number: u64,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let check = self.waiters.checks().by_number.remove(&self.number);
+        drop(check);
+    }
+}
+
+impl Waiters {
+    fn checks(&self) -> MutexGuard<'_, Checks> {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a check, unless there are too many. The caller must hold the state in which the
+    /// condition was false, so that no change can be missed.
+    pub(super) fn add(&self, check: Check) -> Option<Waiting<'_>> {
+        let mut checks = self.checks();
+        if checks.by_number.len() >= WAITERS_MAX {
+            return None;
+        }
+        let number = checks.next;
+        checks.next += 1;
+        checks.by_number.insert(number, check);
+        self.added.notify_one();
+        Some(Waiting {
+            waiters: self,
+            number,
+        })
+    }
+
+    /// Runs the checks after each change to the state, until the replica has stopped.
+    pub(super) async fn run(&self, raft: &Raft<Types, ShardMachine>, machine: &ShardMachine) {
+        let (mut applies, mut not_before) = (raft.watch_apply_progress(), Instant::now());
+        let mut checked = None;
+        loop {
+            while self.checks().by_number.is_empty() {
+                self.added.notified().await;
+            }
+            while applies.get() == checked {
+                if applies.changed().await.is_err() {
+                    return;
+                }
+            }
+            if not_before > Instant::now() + PAUSE_MIN {
+                sleep_until(not_before).await;
+            }
+            checked = applies.get();
+            let began = Instant::now();
+            // Boxed, because a shard without waiters would otherwise hold this future.
+            let Some(spent) = Box::pin(self.round(machine)).await else {
+                return;
+            };
+            not_before = (not_before.max(began) + spent * PACE).min(Instant::now() + PAUSE_MAX);
+        }
+    }
+
+    /// Runs every check once, and returns the time that took. Returns `None` if the state machine
+    /// has failed.
+    async fn round(&self, machine: &ShardMachine) -> Option<Duration> {
+        let (mut from, end, mut spent) = (0, self.checks().next, Duration::ZERO);
+        loop {
+            let turn = |state: &ShardState| {
+                let began = Instant::now();
+                (self.turn(state, from..end, began + TURN), began.elapsed())
+            };
+            let (next, elapsed) = machine.read(turn).await.ok()?;
+            spent += elapsed;
+            let Some(next) = next else {
+                return Some(spent);
+            };
+            from = next;
+            yield_now().await;
+        }
+    }
+
+    /// Runs the checks with the given `numbers` until `deadline`, and returns the number to
+    /// continue with.
+    fn turn(&self, state: &ShardState, numbers: Range<u64>, deadline: Instant) -> Option<u64> {
+        let (mut checks, mut finished, mut next) = (self.checks(), Vec::new(), None);
+        for (count, (&number, check)) in checks.by_number.range_mut(numbers).enumerate() {
+            if count % CLOCK_STRIDE == 1 && Instant::now() >= deadline {
+                next = Some(number);
+                break;
+            }
+            if check(state) {
+                finished.push(number);
+            }
+        }
+        for number in finished {
+            checks.by_number.remove(&number);
+        }
+        next
+    }
+}

@@ -1,0 +1,52 @@
+//! The wall clock of a test cluster, which a test can move forward.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use quicraft_identity::WallClock;
+use tokio::time::Instant;
+
+use super::{LINK_TIMEOUT, TestCluster};
+
+/// The furthest that a clock can be advanced: about 1,000 years.
+const AHEAD_MAX: Duration = Duration::from_secs(1_000 * 365 * 24 * 60 * 60);
+
+/// The system's clock, plus the time that has been skipped. Clones share the same time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Clock(Arc<Mutex<Duration>>);
+
+impl Clock {
+    pub(super) fn now(&self) -> SystemTime {
+        WallClock::system_time() + *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn advance(&self, by: Duration) {
+        let mut ahead = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *ahead = ahead.saturating_add(by).min(AHEAD_MAX);
+    }
+}
+
+impl TestCluster {
+    /// Moves the [time](crate::Context::time) of all nodes forward, including those that start
+    /// later. Timeouts and certificates are not affected.
+    ///
+    /// Timers that have become due fire before the next command. To see their effect without a
+    /// command, use [`Shard::wait_for`](crate::Shard::wait_for). A node that cannot reach a
+    /// majority follows within 10 s after it can again.
+    pub async fn advance_time(&self, by: Duration) {
+        self.clock.advance(by);
+        let side = |id| self.isolated.contains(&id);
+        let size = |id| {
+            self.live_nodes()
+                .filter(|it| side(it.id()) == side(id))
+                .count()
+        };
+        let nodes = self.live_nodes().filter(|node| {
+            let members = node.cluster().admitted().count();
+            2 * size(node.id()) > members
+        });
+        let deadline = Instant::now() + LINK_TIMEOUT;
+        join_all(nodes.map(|node| node.manager().clock().synchronize(deadline))).await;
+    }
+}

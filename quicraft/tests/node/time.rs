@@ -1,0 +1,217 @@
+//! The time of commands, timers, and work that only a leader does.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use quicraft::certs::WallClock;
+use quicraft::testing::TestCluster;
+use quicraft::{Context, ErrorKind, Node, NodeBuilder, Shard, StateMachine};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+
+use crate::{PATIENCE, assert_error, leader_of};
+
+const HOUR: Duration = Duration::from_secs(60 * 60);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Alarms {
+    pending: BTreeSet<SystemTime>,
+    /// The time for which each alarm was set, and the time at which it fired.
+    fired: Vec<(SystemTime, SystemTime)>,
+    #[serde(skip)]
+    context: Context,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Seen {
+    time: SystemTime,
+    token: u64,
+    restored_at: Option<SystemTime>,
+    fired: usize,
+}
+
+impl StateMachine for Alarms {
+    /// The delay of a new alarm.
+    type Command = Option<Duration>;
+    type Response = Seen;
+
+    fn observe(&mut self, context: &Context) {
+        self.context = context.clone();
+    }
+
+    fn apply(&mut self, delay: Option<Duration>) -> Seen {
+        let time = self.context.time();
+        self.pending.extend(delay.map(|delay| time + delay));
+        Seen {
+            time,
+            token: self.context.fencing_token(),
+            restored_at: self.context.restored_at(),
+            fired: self.fired.len(),
+        }
+    }
+
+    fn next_timer(&self) -> Option<SystemTime> {
+        self.pending.first().copied()
+    }
+
+    fn on_timer(&mut self, context: &Context) {
+        let due = self.pending.pop_first().unwrap();
+        self.fired.push((due, context.time()));
+    }
+}
+
+fn alarms(node: NodeBuilder) -> NodeBuilder {
+    node.shards::<Alarms>("alarms", 1)
+}
+
+fn shard(node: &Node) -> Shard<Alarms> {
+    let shards = node.shards("alarms").unwrap();
+    shards.for_key("").with_timeout(PATIENCE)
+}
+
+async fn set(node: &Node, delay: impl Into<Option<Duration>>) -> Seen {
+    shard(node).propose(delay.into()).await.unwrap()
+}
+
+/// Waits until `count` alarms have fired, without proposing a command.
+async fn fired(node: &Node, count: usize) {
+    let shard = shard(node);
+    let fired = shard.wait_for(move |it| (it.fired.len() >= count).then(|| it.fired.clone()));
+    let fired = timeout(PATIENCE, fired).await.unwrap().unwrap();
+    assert!(
+        fired.len() == count && fired.iter().all(|(due, at)| due <= at),
+        "{fired:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timers_fire_once_across_a_failover_and_a_restart() {
+    let mut cluster = TestCluster::start(3, alarms).await.unwrap();
+    let old = leader_of(cluster.node(1), &shard(cluster.node(1))).await;
+    for delay in [2 * HOUR, HOUR, Duration::from_millis(50)] {
+        set(cluster.node(old), delay).await;
+    }
+    fired(cluster.node(old), 1).await;
+    cluster.kill(old).await.unwrap();
+    cluster.advance_time(HOUR).await;
+    fired(cluster.node(old % 3 + 1), 2).await;
+    for id in 1..=3 {
+        cluster.kill(id).await.unwrap();
+    }
+    cluster.advance_time(HOUR).await;
+    for id in 1..=3 {
+        cluster.restart(id).await.unwrap();
+    }
+    fired(cluster.node(old), 3).await;
+    assert_eq!(set(cluster.node(old), None).await.fired, 3);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_whose_clock_is_years_wrong_neither_expires_timers_nor_stops_time() {
+    let cluster = TestCluster::start(3, alarms).await.unwrap();
+    let leader = cluster.node(leader_of(cluster.node(1), &shard(cluster.node(1))).await);
+    let (clock, years) = (leader.manager().clock(), 100_000 * HOUR);
+    let first = set(leader, HOUR).await;
+    let wrong = [first.time + years, first.time - years];
+    for (count, wrong) in (1..).zip(wrong) {
+        clock.set_source(move || wrong);
+        assert!(clock.synchronize(Instant::now() + PATIENCE).await);
+        let time = set(leader, Duration::from_millis(20)).await.time;
+        assert!(time > first.time && time <= WallClock::system_time() + PATIENCE);
+        fired(leader, count).await;
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timers_fire_on_a_low_disk() {
+    let mut cluster = TestCluster::start(1, alarms).await.unwrap();
+    set(cluster.node(1), HOUR).await;
+    cluster.reconfigure(|node| {
+        alarms(node).configure_manager(|config| config.disk_reserve_bytes = Some(u64::MAX))
+    });
+    cluster.restart(1).await.unwrap();
+    let (node, name) = (cluster.node(1), shard(cluster.node(1)).name().clone());
+    let mut events = node.manager().events();
+    fired(node, 0).await;
+    while node.manager().check_space(&name).is_ok() {
+        drop(timeout(PATIENCE, events.recv()).await.unwrap());
+    }
+    cluster.advance_time(HOUR).await;
+    fired(node, 1).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_is_visible_and_fencing_tokens_keep_rising() {
+    let mut cluster = TestCluster::start(1, alarms).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let (backup, mut restored_at) = (directory.path().join("backup"), None);
+    for _ in 0..2 {
+        cluster.node(1).backup(&backup).await.unwrap();
+        for _ in 0..20 {
+            set(cluster.node(1), None).await;
+        }
+        let lost = set(cluster.node(1), None).await;
+        assert_eq!(lost.restored_at, restored_at);
+        cluster.stop(1).await.unwrap();
+        fs::remove_dir_all(cluster.directory(1)).unwrap();
+        cluster.builder(1).restore(&backup).await.unwrap();
+        cluster.restart(1).await.unwrap();
+        let first = set(cluster.node(1), None).await;
+        assert!(
+            first.token > lost.token && first.restored_at > Some(lost.time),
+            "{first:?}"
+        );
+        restored_at = first.restored_at;
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+/// A cluster that has never recorded a release may still have nodes that cannot read a time.
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_without_a_release_has_no_time_until_it_switches() {
+    let older = |node| alarms(node).configure_manager(|config| config.activates_releases = false);
+    let cluster = TestCluster::start(1, older).await.unwrap();
+    let node = cluster.node(1);
+    assert_eq!(set(node, HOUR).await.time, SystemTime::UNIX_EPOCH);
+    let error = shard(node).propose_once("id", None).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "call activate_release");
+    node.activate_release().await.unwrap();
+    fired(node, 1).await;
+    shard(node).propose_once("id", None).await.unwrap();
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_work_is_cancelled_in_a_partition_and_moves_with_a_higher_token() {
+    let mut cluster = TestCluster::start(3, alarms).await.unwrap();
+    let (started, mut starts) = mpsc::channel(64);
+    let spawn = |node: &Node| {
+        let (id, shard, started) = (node.id(), shard(node), started.clone());
+        let work = move |token| {
+            // The channel closes when the work is dropped.
+            let (mut running, cancelled) = tokio::sync::oneshot::channel::<()>();
+            started.try_send((id, token, cancelled)).unwrap();
+            async move { running.closed().await }
+        };
+        tokio::spawn(async move { shard.while_leading(work).await })
+    };
+    let tasks: Vec<_> = cluster.nodes().map(spawn).collect();
+    let (old, old_token, cancelled) = timeout(PATIENCE, starts.recv()).await.unwrap().unwrap();
+    cluster.partition([old]);
+    timeout(PATIENCE, cancelled).await.unwrap().unwrap_err();
+    let (new, new_token, _running) = timeout(PATIENCE, starts.recv()).await.unwrap().unwrap();
+    assert!(new != old && new_token > old_token);
+    cluster.shutdown().await.unwrap();
+    for task in tasks {
+        assert_error(
+            &task.await.unwrap().unwrap_err(),
+            ErrorKind::Stopped,
+            "shut down",
+        );
+    }
+}

@@ -1,0 +1,130 @@
+//! Waiting for a condition, and reading the local copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use quicraft::{Error, ErrorKind, Node};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::{Counters, PATIENCE, assert_error, cluster, increment, leader, purge_logs, shard};
+
+/// Starts `waiters` tasks that wait until the counter `a` has reached `count`, and returns once
+/// each has checked it.
+async fn wait_for(node: &Node, count: u64, waiters: u32) -> Vec<JoinHandle<Result<u64, Error>>> {
+    let checked = Arc::new(Semaphore::new(0));
+    let spawn = |_| {
+        let (shard, mut checked) = (shard(node, "a"), Some(Arc::clone(&checked)));
+        let find = move |it: &Counters| {
+            checked.take().inspect(|it| it.add_permits(1));
+            it.0.get("a").copied().filter(|&it| it >= count)
+        };
+        tokio::spawn(async move { shard.wait_for(find).await })
+    };
+    let tasks = (0..waiters).map(spawn).collect();
+    drop(
+        timeout(PATIENCE, checked.acquire_many(waiters))
+            .await
+            .unwrap(),
+    );
+    tasks
+}
+
+async fn assert_found(tasks: Vec<JoinHandle<Result<u64, Error>>>, count: u64) {
+    for task in tasks {
+        assert_eq!(
+            timeout(PATIENCE, task).await.unwrap().unwrap().unwrap(),
+            count
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_survive_a_failover_a_snapshot_and_a_rebuild() {
+    let mut cluster = cluster(3).await;
+    let old = leader(cluster.node(1), "a").await;
+    let other = cluster.node(old % 3 + 1).clone();
+    // More callers wait than may have a request in flight.
+    let after_failover = wait_for(&other, 1, 5_000).await;
+    let after_snapshot = wait_for(cluster.node(old), 2, 1).await;
+    let after_rebuild = wait_for(cluster.node(old), 3, 1).await;
+    let never = wait_for(&other, 4, 1).await.remove(0);
+    cluster.partition([old]);
+    increment(&other, "a").await;
+    assert_found(after_failover, 1).await;
+
+    increment(&other, "a").await;
+    purge_logs(&cluster, |node| shard(node, "a"), old).await;
+    cluster.heal();
+    assert_found(after_snapshot, 2).await;
+
+    other
+        .rebuild_replica(shard(&other, "a").name(), old)
+        .await
+        .unwrap();
+    increment(&other, "a").await;
+    assert_found(after_rebuild, 3).await;
+    cluster.shutdown().await.unwrap();
+    assert_error(
+        &never.await.unwrap().unwrap_err(),
+        ErrorKind::Stopped,
+        "shut down",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_that_stalls_or_panics_affects_no_other_caller() {
+    let cluster = cluster(1).await;
+    let (node, shard) = (cluster.node(1), shard(cluster.node(1), "a"));
+    let checks = Arc::new(Semaphore::new(0));
+    let checked = Arc::clone(&checks);
+    let mut stalled = Box::pin(shard.wait_for(move |it| {
+        checked.add_permits(1);
+        it.0.get("a").copied()
+    }));
+    tokio::select! {
+        _ = &mut stalled => panic!("the counter does not exist yet"),
+        _ = checks.acquire() => {}
+    }
+    let other = shard.clone();
+    let panics = |it: &Counters| it.0.get("a").map(|_| panic!("in the condition"));
+    let panicked = tokio::spawn(async move { other.wait_for::<()>(panics).await });
+    let healthy = wait_for(node, 3, 1).await;
+    for _ in 0..3 {
+        increment(node, "a").await;
+    }
+    assert!(panicked.await.unwrap_err().is_panic());
+    assert_found(healthy, 3).await;
+    assert!(stalled.now_or_never().unwrap().unwrap() >= 1);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_read_needs_no_majority_and_waits_for_a_write_on_another_node() {
+    let mut cluster = cluster(3).await;
+    let (here, there) = (shard(cluster.node(1), "a"), shard(cluster.node(2), "a"));
+    let count = |it: &Counters| it.0["a"];
+    increment(cluster.node(1), "a").await;
+    let (_, first) = there
+        .read_local(here.acknowledged_index(), count)
+        .await
+        .unwrap();
+    cluster.partition([2]);
+    increment(cluster.node(1), "a").await;
+    let (stale, reached) = there.read_local(first, count).await.unwrap();
+    assert!(stale == 1 && (first..here.acknowledged_index()).contains(&reached));
+
+    let hasty = there.clone().with_timeout(Duration::from_millis(50));
+    let error = hasty.read_local(here.acknowledged_index(), count).await;
+    assert_error(
+        &error.unwrap_err(),
+        ErrorKind::Unavailable,
+        "has reached only index",
+    );
+    cluster.heal();
+    let fresh = there.read_local(here.acknowledged_index(), count).await;
+    assert_eq!(fresh.unwrap().0, 2);
+    cluster.shutdown().await.unwrap();
+}
