@@ -35,7 +35,7 @@ pub trait DurableStateMachine: StreamingStateMachine {
     /// Stores `bookmark` and all changes since the last commit, including those of a
     /// [load](StreamingStateMachine::load), in one atomic step.
     ///
-    /// This need not sync. A crash may undo the latest commits, because the log still has their
+    /// This should not sync, because later commands wait for it. A crash may undo the latest commits, because the log still has their
     /// commands, but it must never leave part of a commit. Bookmarks differ between nodes, so leave
     /// them out of a [digest](StreamingStateMachine::digest).
     fn commit(&mut self, bookmark: &Bookmark) -> io::Result<()>;

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 pub(crate) enum Runner {
     /// tokio's blocking thread pool.
     BlockingPool,
-    /// The caller's task, after a delay that a simulator chooses.
+    /// The caller's task, after the delay that a simulator chooses for a sync.
     Simulated(Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>),
 }
 
@@ -38,6 +38,17 @@ impl Runner {
                 delay().await;
                 catch_panic(work)
             }
+        }
+    }
+
+    /// Runs `work` like [`Runner::run`]. It does not sync, so a simulator adds no delay.
+    pub(crate) async fn run_unsynced<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        match self {
+            Self::BlockingPool => self.run(work).await,
+            Self::Simulated(_) => catch_panic(work),
         }
     }
 }

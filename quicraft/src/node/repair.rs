@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use quicraft_manager::{ClusterError, GroupName, RaftManager};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use quicraft_manager::{ClusterError, GroupName, GroupRole, GroupSelection, RaftManager};
 use quicraft_transport::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -22,7 +22,11 @@ const FILE: &str = "rebuilding";
 /// The pause after a rebuild has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Rebuilds the shards in [`Host::lost`] one at a time, for as long as the node runs.
+/// How long a rebuild may take to replace the unusable files with an empty state. It then starts
+/// over, because a concurrent change may have put the node back into the shard too early.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Rebuilds the shards in [`Host::lost`], for as long as the node runs.
 pub(super) async fn rebuild_lost_states(manager: RaftManager, host: Arc<Host>) {
     let mut stored = BTreeSet::new();
     if host.families.has_files() {
@@ -43,25 +47,48 @@ pub(super) async fn rebuild_lost_states(manager: RaftManager, host: Arc<Host>) {
         } else if names.is_empty() && lost.changed().await.is_err() {
             return;
         }
-        for name in names.intersection(&stored) {
-            if rebuild(&manager, name).await {
-                host.lost.send_modify(|lost| drop(lost.take(name)));
+        let (manager, host) = (&manager, &host);
+        let attempt = |name: GroupName| async move {
+            if rebuild(manager, host, &name).boxed().await {
+                host.lost.send_modify(|lost| drop(lost.take(&name)));
             }
-        }
+        };
+        let names = stream::iter(&names & &stored);
+        names
+            .for_each_concurrent(manager.config().parallelism, attempt)
+            .await;
     }
 }
 
 /// Tries to rebuild this node's replica of `shard`. Returns `false` if it should be tried again.
-async fn rebuild(manager: &RaftManager, shard: &GroupName) -> bool {
-    let node = manager.transport().node_id().get();
-    tracing::warn!(
-        target: "quicraft::node",
-        node, %shard, "the state's files cannot be used, so it is copied from another node"
-    );
-    let rebuilt = manager
-        .rebuild_replica(shard, node, &options())
-        .boxed()
-        .await;
+async fn rebuild(manager: &RaftManager, host: &Host, shard: &GroupName) -> bool {
+    let (node, options) = (manager.transport().node_id().get(), options());
+    let is_open = || manager.operations(shard).is_ok();
+    let rebuilt = if is_open() {
+        // An earlier attempt has begun to copy the state, which must not be deleted again.
+        let role = host
+            .meta
+            .state()
+            .groups
+            .get(shard)
+            .and_then(|it| it.role(node));
+        let (groups, role) = (
+            GroupSelection::Some([shard.clone()].into()),
+            role.or(Some(GroupRole::Voter)),
+        );
+        manager.place(node, groups, role, &options).await.map(drop)
+    } else {
+        tracing::warn!(
+            target: "quicraft::node",
+            node, %shard, "the state's files cannot be used, so it is copied from another node"
+        );
+        let is_stuck = sleep(OPEN_TIMEOUT).map(|()| !is_open());
+        tokio::select! {
+            biased;
+            rebuilt = manager.rebuild_replica(shard, node, &options) => rebuilt,
+            true = is_stuck => return false,
+        }
+    };
     let Err(error) = rebuilt else {
         return true;
     };

@@ -272,7 +272,7 @@ where
         }
         let this = self.clone();
         let apply = move || this.apply_batch(&mut applied, batch);
-        self.0.snapshots.runner().run(apply).await
+        self.0.snapshots.runner().run_unsynced(apply).await
     }
 
     fn apply_batch(

@@ -297,7 +297,10 @@ fn deadline() -> Instant {
 }
 
 /// Runs `request` on a node. Returns `None` if the node crashes first.
-async fn while_up<T>(access: &ClientAccess, request: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn while_up<T>(
+    access: &ClientAccess,
+    request: impl Future<Output = T>,
+) -> Option<T> {
     let mut down = access.down.clone();
     tokio::select! {
         biased;

@@ -4,6 +4,7 @@
 mod client;
 mod failover;
 mod proposals;
+mod timers;
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
@@ -21,6 +22,7 @@ use tokio::task::JoinHandle;
 use self::client::Client;
 use self::failover::follow_failovers;
 pub(crate) use self::proposals::{Proposal, Proposals};
+pub(crate) use self::timers::TimerClients;
 use crate::cluster::{App, Cluster, Contents, Proposer, scratch_group};
 use crate::kv::Encoding;
 use crate::trace::Trace;

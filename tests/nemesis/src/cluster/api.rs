@@ -4,13 +4,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quicraft::{Error, Shard, Simulation, StateMachine};
+use quicraft::{Error, Shard, Simulation, StreamingStateMachine};
 use quicraft_manager::{
     ClusterSpec, FactoryError, GroupName, GroupOperations, RaftManager, SessionLimits,
 };
 
-use crate::disk::Storage;
-use crate::kv::{ApiRegisters, AuditedRegisters, Content, KvCommand, KvResponse, Order, Version};
+use super::app::App;
+use super::leaderships::Leaderships;
+use crate::kv::{
+    ApiRegisters, AuditedRegisters, Content, DurableCommand, DurableRegisters, DurableResponse,
+    KvCommand, KvResponse, Order, Surroundings, Version,
+};
 
 /// The name of the shards, which matches the names of the groups in other runs.
 const FAMILY: &str = "orders";
@@ -26,6 +30,8 @@ pub enum AnyShard {
     One(Shard<ApiRegisters>),
     /// A shard in release 2.
     Two(Shard<AuditedRegisters>),
+    /// A shard whose state is on disk.
+    Durable(Shard<DurableRegisters>),
 }
 
 impl AnyShard {
@@ -33,6 +39,10 @@ impl AnyShard {
         match self {
             Self::One(shard) => shard.propose(command).await,
             Self::Two(shard) => shard.propose(command).await,
+            Self::Durable(shard) => match shard.propose(DurableCommand::Change(command)).await? {
+                DurableResponse::Changed(response) => Ok(response),
+                other => panic!("a change got the response {other:?}"),
+            },
         }
     }
 
@@ -40,13 +50,14 @@ impl AnyShard {
         match self {
             Self::One(shard) => shard.read(|state| read(&state.content)).await,
             Self::Two(shard) => shard.read(|state| read(&state.content)).await,
+            Self::Durable(shard) => shard.read(|state| read(&state.data.content)).await,
         }
     }
 
     /// Returns whether a read finds that the state has been migrated to release 2.
     pub async fn is_migrated(&self) -> bool {
         match self {
-            Self::One(_) => false,
+            Self::One(_) | Self::Durable(_) => false,
             Self::Two(shard) => shard.read(|it| it.audit != 0).await.unwrap_or(false),
         }
     }
@@ -67,41 +78,56 @@ impl fmt::Debug for ApiShard {
     }
 }
 
-/// Starts the node that `cluster` describes.
+/// Starts the node that `cluster` describes. With `surroundings`, its states are durable, and it
+/// does work while it leads them.
 pub(super) async fn start(
     manager: RaftManager,
     cluster: ClusterSpec,
-    storage: &Storage,
-    version: Version,
-) -> Result<quicraft::Node, FactoryError> {
+    app: &App,
+    surroundings: Option<Surroundings>,
+    leaderships: &Leaderships,
+) -> Result<(), FactoryError> {
     let members = cluster.members.iter();
-    let builder = quicraft::Node::builder("")
+    let directory = surroundings.as_ref().map(|it| it.files.directory());
+    let builder = quicraft::Node::builder(directory.unwrap_or_default())
         .members(members.map(|member| (member.node, &member.addresses[0])))
         .snapshot_after_bytes(2 << 10);
     let count = u32::try_from(cluster.groups.len())?;
-    let mut builder = match version {
-        Version::One => builder.shards::<ApiRegisters>(FAMILY, count),
-        Version::Two => builder.shards::<AuditedRegisters>(FAMILY, count),
+    let mut builder = match (surroundings, app.version) {
+        (Some(it), _) => builder.durable_shards::<DurableRegisters>(FAMILY, count, it),
+        (None, Version::One) => builder.shards::<ApiRegisters>(FAMILY, count),
+        (None, Version::Two) => builder.shards::<AuditedRegisters>(FAMILY, count),
     };
     if let Some(zone) = cluster.zone {
         builder = builder.zone(zone);
     }
     let started = builder.simulate(Simulation {
         manager,
-        storage: storage.with_snapshot_files()?,
+        storage: app.storage.with_snapshot_files()?,
         entries_kept: 20,
         sessions: SESSIONS,
     });
-    Ok(started.await?)
+    let node = started.await?;
+    if let Ok(shards) = node.shards::<DurableRegisters>(FAMILY) {
+        for shard in shards.iter() {
+            tokio::spawn(leaderships.clone().work(shard, node.manager().clone()));
+        }
+    }
+    drop(app.opened.api.set(node));
+    Ok(())
 }
 
 /// Returns a node's handle to the shard `name`, whether or not the node has a replica of it.
 pub(super) fn shard(node: &quicraft::Node, name: &GroupName) -> Option<AnyShard> {
     let one = typed_shard(node, name).map(AnyShard::One);
     one.or_else(|| typed_shard(node, name).map(AnyShard::Two))
+        .or_else(|| typed_shard(node, name).map(AnyShard::Durable))
 }
 
-fn typed_shard<S: StateMachine>(node: &quicraft::Node, name: &GroupName) -> Option<Shard<S>> {
+fn typed_shard<S: StreamingStateMachine>(
+    node: &quicraft::Node,
+    name: &GroupName,
+) -> Option<Shard<S>> {
     let shard = node.shards(name.family()).ok()?.get(name.shard()?)?;
     Some(shard.with_timeout(REQUEST_TIMEOUT))
 }

@@ -20,9 +20,11 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::app::App;
+use super::leaderships::Leaderships;
 use super::plan::{Plan, Preset};
 use super::recovery::OnlineBackup;
 use super::state::{Directory, Next, NodeState, fork, remembers, supersede};
+use super::wall::WallClocks;
 use crate::disk::Tail;
 use crate::kv::Version;
 
@@ -55,6 +57,10 @@ pub struct Cluster {
     pub(super) online_backups: Arc<Mutex<Vec<OnlineBackup>>>,
     /// The number of crashes that interrupted a snapshot file.
     pub interrupted_snapshots: usize,
+    /// The clocks from which the nodes take the time of their commands.
+    pub wall: WallClocks,
+    /// The work that only leaders do.
+    pub leaderships: Leaderships,
 }
 
 impl Deref for Cluster {
@@ -89,6 +95,8 @@ impl Cluster {
             problems: Arc::default(),
             online_backups: Arc::default(),
             interrupted_snapshots: 0,
+            wall: WallClocks::new(),
+            leaderships: Leaderships::default(),
         }
     }
 

@@ -119,6 +119,8 @@ pub struct Plan {
     pub uses_api: bool,
     /// Whether the cluster switches to a release once all nodes run it.
     pub switches_releases: bool,
+    /// Whether the states are durable and have timers. This needs `uses_api`.
+    pub is_durable: bool,
 }
 
 impl Plan {
@@ -145,6 +147,7 @@ impl Plan {
             has_zones: false,
             uses_api: false,
             switches_releases: false,
+            is_durable: false,
             protocol: Protocol::default(),
             managed: true,
             // Switch every 20 seeds, so that each kind of run occurs with and without host names.

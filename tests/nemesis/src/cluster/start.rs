@@ -18,7 +18,7 @@ use super::lifecycle::Cluster;
 use super::plan::{begins_alone, zone_of};
 use super::state::NodeState;
 use crate::disk::{Power, Storage, SyncTime};
-use crate::kv::{Version, demands_release_two};
+use crate::kv::{Surroundings, Version, demands_release_two};
 
 /// The ID of the first group in runs that start without a managed cluster.
 const FIRST_GROUP: u64 = 2;
@@ -64,7 +64,7 @@ impl Cluster {
     pub(super) fn node_config(&self, id: u64, socket: SocketOptions) -> NodeConfig {
         let state = &self.states[&id];
         let mut manager = state.preset().manager();
-        manager.activates_releases = self.plan.switches_releases;
+        manager.activates_releases = self.plan.switches_releases || self.plan.is_durable;
         manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
         NodeConfig {
             members: self.cluster_spec(id).members,
@@ -115,10 +115,17 @@ impl Cluster {
         self.boots.insert(node.transport.boot(), state.disk);
         let (managed, uses_api) = (state.managed, self.plan.uses_api);
         let problems = Arc::clone(&self.problems);
+        let (wall, leaderships) = (self.wall.clone(), self.leaderships.clone());
+        let surroundings = self.plan.is_durable.then(|| Surroundings {
+            files: app.storage.states.clone(),
+            power: app.storage.power.clone(),
+            clocks: wall.clone(),
+            problems: Arc::clone(&problems),
+        });
+        node.manager.clock().set_source(move || wall.of(id));
         node.run(|manager| async move {
             let begun = if uses_api {
-                let started = api::start(manager, spec, &app.storage, app.version).await;
-                started.map(|node| drop(app.opened.api.set(node)))
+                api::start(manager, spec, &app, surroundings, &leaderships).await
             } else if managed {
                 app.begin(&manager, spec).await
             } else {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Disk;
 use super::group::Snapshots;
 use super::simulated::{Crash, Simulated};
+use super::states::StateFiles;
 
 /// The size of the end of a segment that is lost or damaged. It holds a few seconds of writes.
 const LOST_BYTES_MAX: u64 = 16 << 10;
@@ -43,6 +44,7 @@ pub struct Image {
     pub(super) snapshots: Snapshots,
     /// The snapshots of a node that runs through the `quicraft` crate.
     pub(super) snapshot_files: Arc<Simulated>,
+    pub(super) states: StateFiles,
     pub(super) meta: MetaMachine,
     /// An earlier state of `meta`, which the application has flushed to its disk.
     pub(super) flushed_meta: MetaMachine,
@@ -58,6 +60,7 @@ impl Image {
             files: Arc::new(self.files.crash(Crash::Process, 0)),
             snapshots: self.snapshots.clone(),
             snapshot_files: Arc::new(self.snapshot_files.crash(Crash::Process, 0)),
+            states: self.states.copy(None),
             meta: self.meta.copy(),
             flushed_meta: self.flushed_meta.copy(),
             is_used: self.is_used,
@@ -84,6 +87,11 @@ impl Image {
     pub fn has_partial_snapshot(&self) -> bool {
         let names = self.snapshot_files.names().unwrap_or_default();
         names.iter().any(|name| name.ends_with(".tmp"))
+    }
+
+    /// Deletes the files of the durable states.
+    pub fn lose_states(&mut self) {
+        self.states = StateFiles::default();
     }
 
     /// Damages the log files.

@@ -5,6 +5,7 @@
 //!   controls the disk's latency and free space.
 //! - [`Image`]: the stored data of a node that is not running. [`FileDamage`] corrupts it.
 //! - [`Storage`]: the open storage of a running node.
+//! - [`StateFiles`]: the files of the states that survive a restart.
 //! - [`GroupDisk`], [`ObservedLog`]: the snapshot and the log of one group.
 
 mod files;
@@ -15,6 +16,7 @@ mod power;
 #[expect(dead_code, reason = "only the log store's tests use some methods")]
 #[path = "../../../../storage/src/disk/simulated.rs"]
 mod simulated;
+mod states;
 mod storage;
 mod volume;
 
@@ -26,4 +28,5 @@ pub use self::group::{DiskView, GroupDisk};
 pub use self::image::{FileDamage, Image};
 pub use self::log::ObservedLog;
 pub use self::power::{Power, SyncTime};
+pub use self::states::{StateFile, StateFiles};
 pub use self::storage::{Storage, Tail};

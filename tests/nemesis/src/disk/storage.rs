@@ -14,6 +14,7 @@ use quicraft_manager::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOpt
 use quicraft_manager::storage::{self, StorageError};
 use quicraft_tests::managed::MetaMachine;
 use quicraft_transport::GroupId;
+use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
@@ -22,6 +23,7 @@ use super::group::{GroupDisk, Snapshots};
 use super::image::{FileDamage, Image};
 use super::power::Power;
 use super::simulated::{Crash, Simulated};
+use super::states::StateFiles;
 use super::volume::{Powered, Supply};
 use super::{Disk, lock};
 
@@ -46,6 +48,8 @@ pub struct Storage {
     pub power: Power,
     /// The state machine of the meta group.
     pub meta: MetaMachine,
+    /// The files of the durable states.
+    pub states: StateFiles,
     flushed_meta: Arc<Mutex<MetaMachine>>,
     store: LogStore,
     files: Arc<Simulated>,
@@ -81,6 +85,7 @@ impl Storage {
             power,
             flushed_meta: Arc::new(Mutex::new(image.meta.copy())),
             meta: image.meta,
+            states: image.states,
             store,
             files: image.files,
             supply,
@@ -184,6 +189,9 @@ impl Storage {
             files: Arc::new(self.files.crash(crash, seed)),
             snapshots: lock(&self.snapshots).clone(),
             snapshot_files: Arc::new(self.snapshot_files.crash(crash, seed)),
+            states: self
+                .states
+                .copy((tail != Tail::Kept).then(|| SmallRng::seed_from_u64(seed))),
             meta: self.meta.copy(),
             flushed_meta: lock(&self.flushed_meta).copy(),
             is_used: true,

@@ -29,7 +29,7 @@ pub struct ApiRegisters {
 }
 
 /// Applies a command, and mixes `salt` into the digest that the checker compares.
-fn apply(content: &mut Content, command: &KvCommand<Order>, salt: u64) -> KvResponse {
+pub(super) fn apply(content: &mut Content, command: &KvCommand<Order>, salt: u64) -> KvResponse {
     let took = content.apply(salt, Some(Decoded::of(command)));
     KvResponse::to(command, took == Some(true))
 }

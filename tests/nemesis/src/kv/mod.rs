@@ -10,6 +10,7 @@
 
 mod api;
 mod command;
+mod durable;
 mod machine;
 mod registers;
 mod release;
@@ -19,6 +20,7 @@ pub use self::api::{ApiRegisters, AuditedRegisters};
 pub use self::command::{
     Change, Encoding, Full, InSession, KvCommand, Order, PricedOrder, Request,
 };
+pub use self::durable::{DurableCommand, DurableRegisters, DurableResponse, Surroundings, Timed};
 pub use self::machine::KvMachine;
 pub use self::registers::{Content, Promotion, Registers, SESSION_LIMITS, Step};
 pub use self::release::{

@@ -41,7 +41,7 @@ impl Settings {
         let spec = self.spec(seed);
         // The `quicraft` crate always uses adaptive timing. So do three in five runs of most kinds.
         let is_adaptive = match spec.kind {
-            Kind::Api | Kind::Releases => true,
+            Kind::Api | Kind::Releases | Kind::Timers => true,
             Kind::Presets => false,
             _ => (seed + seed / 20) % 5 < 3,
         };
@@ -85,8 +85,9 @@ impl Case {
             // A running node finds a damaged entry only if it reads that entry from the disk.
             plan.log.cache_bytes = 2 << 10;
         }
-        plan.uses_api = matches!(spec.kind, Kind::Api | Kind::Releases);
+        plan.uses_api = matches!(spec.kind, Kind::Api | Kind::Releases | Kind::Timers);
         plan.switches_releases = spec.kind == Kind::Releases;
+        plan.is_durable = spec.kind == Kind::Timers;
         plan.preset = self.preset;
         plan.has_zones = spec.has_zones(seed);
         plan.grows = !spec.kind.damages_disks() && spec.kind != Kind::Disasters;

@@ -15,7 +15,7 @@ use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
 use super::schedule::{Disaster, Schedule, Step};
 use super::spec::{Kind, SimulationSpec};
-use crate::clients::{Clients, Pace, Workload};
+use crate::clients::{Clients, Pace, TimerClients, Workload};
 use crate::cluster::{Cluster, Node, Plan, Tail};
 use crate::trace::{Datagram, Trace};
 
@@ -85,6 +85,7 @@ impl Simulation {
             waits_for_upgrade: (self.plan.seed / 40).is_multiple_of(2),
         };
         let mut clients = Clients::start(&cluster, workload, &trace);
+        let timers = self.plan.is_durable.then(|| TimerClients::start(&cluster));
         let (mut injector, mut report) = (Injector::new(cluster), Report::default());
         let mut steps = VecDeque::from(self.schedule.steps());
         let mut played = Duration::ZERO;
@@ -161,6 +162,12 @@ impl Simulation {
                 "only {requests} requests, too few for a meaningful run"
             ));
         }
+        let mut timers_set = 0;
+        if let Some(timers) = timers {
+            let problems;
+            (problems, timers_set) = timers.finish(&injector.cluster).await;
+            problems.into_iter().for_each(|it| observer.violate(it));
+        }
         self.equal(&mut injector, &mut observer).await;
         if self.plan.uses_api {
             check_replicas(&injector.cluster, &mut observer).await;
@@ -169,6 +176,7 @@ impl Simulation {
         let cluster = &mut injector.cluster;
         let counts = [
             ("snapshots interrupted", cluster.interrupted_snapshots),
+            ("timers", timers_set),
             ("backups", cluster.online_backups().len()),
         ];
         let counts = std::mem::take(&mut injector.repairs.counts)

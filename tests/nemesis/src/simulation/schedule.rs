@@ -54,6 +54,10 @@ pub enum Step {
     FreeDisk(u64),
     /// Skews a node's wall clock by this many seconds.
     Skew(u64, i64),
+    /// Sets the error in milliseconds of the clock from which a node takes the time of commands.
+    SetClock(u64, i64),
+    /// Crashes a node, and deletes the files of its durable states.
+    LoseStates(u64),
     /// Gives a node a new certificate.
     Renew(u64),
     /// Gives a node a certificate that expires after this many seconds.

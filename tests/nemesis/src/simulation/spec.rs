@@ -41,6 +41,8 @@ pub enum Kind {
     Api,
     /// Nodes run through the `quicraft` crate, and are upgraded to a release whose `apply` differs.
     Releases,
+    /// Nodes run through the `quicraft` crate with durable states, timers and wrong clocks.
+    Timers,
     /// The cluster is restored from an online backup, or recovered from a lost majority.
     Disasters,
 }
@@ -55,6 +57,7 @@ impl Kind {
             5 => Self::Upgrades,
             6 | 14 => Self::Restores,
             8 if seed % 40 == 28 => Self::Releases,
+            4 if seed % 40 == 24 => Self::Timers,
             9 => Self::Protocols,
             10 => Self::Presets,
             15 => Self::Takeovers,
@@ -117,7 +120,7 @@ impl Kind {
 }
 
 /// The command-line name of each kind.
-const NAMES: [(&str, Kind); 14] = [
+const NAMES: [(&str, Kind); 15] = [
     ("whole", Kind::Whole),
     ("moves", Kind::Moves),
     ("restarts", Kind::Restarts),
@@ -131,6 +134,7 @@ const NAMES: [(&str, Kind); 14] = [
     ("commands", Kind::Commands),
     ("api", Kind::Api),
     ("releases", Kind::Releases),
+    ("timers", Kind::Timers),
     ("disasters", Kind::Disasters),
 ];
 
@@ -171,7 +175,7 @@ impl SimulationSpec {
     pub const fn of(kind: Kind) -> Self {
         let (nodes, groups, seconds) = match kind {
             Kind::Whole => (5, 8, 60),
-            Kind::Api | Kind::Releases => (3, 2, 20),
+            Kind::Api | Kind::Releases | Kind::Timers => (3, 2, 20),
             // With three nodes, a single voter can decide the quorum.
             _ => (3, 4, 30),
         };

@@ -129,6 +129,24 @@ const fn faults(kind: Kind) -> (&'static [Weighted], &'static [Weighted]) {
                 (2, G::leaders),
             ],
         ),
+        Kind::Timers => (
+            &[
+                (6, G::clock_jump),
+                (3, G::crash_in_snapshot),
+                (3, G::stop_and_start),
+            ],
+            &[
+                (3, G::power_cut),
+                (2, G::restart_of_a_leader),
+                (2, G::partition),
+                (2, G::impairment),
+                (2, G::members),
+                (2, G::rebuild_replica),
+                (2, G::lose_states),
+                (3, G::leaders),
+                (1, G::online_backup),
+            ],
+        ),
         Kind::Commands => (
             &[(12, G::upgrade_for_good), (3, G::add_node_late)],
             &[(3, G::leaders), (3, G::stop_and_start), (3, G::partition)],

@@ -55,6 +55,8 @@ struct Generator {
     is_taken_over: bool,
     /// The node that keeps the oldest protocol version for the whole run.
     never_upgraded: Option<u64>,
+    /// The one node whose clock may be years wrong, and which may lose its durable states.
+    unreliable: u64,
 }
 
 impl Schedule {
@@ -74,12 +76,13 @@ impl Schedule {
             removed: BTreeSet::new(),
             slow: (1..=spec.nodes).collect(),
             is_taken_over: spec.kind.starts_unmanaged(seed),
+            unreliable: 1 + seed % spec.nodes,
             never_upgraded: spec.kind.keeps_an_old_node(seed).then_some(1),
         };
         match spec.kind {
             Kind::Takeovers => {}
             _ if generator.is_taken_over => generator.take_over_all(),
-            Kind::Losses | Kind::Restores | Kind::Api => {}
+            Kind::Losses | Kind::Restores | Kind::Api | Kind::Timers => {}
             Kind::Releases => generator.hold_release(),
             Kind::Disasters => generator.disaster(spec.lasts()),
             _ => generator.growth(),
@@ -222,6 +225,8 @@ mod tests {
             Step::SlowDisk(1, 1),
             Step::Stall(1, 1),
             Step::Skew(1, 1),
+            Step::SetClock(1, 1),
+            Step::LoseStates(1),
             Step::Renew(1),
             Step::Expire(1, 1),
             Step::Revoke(1),

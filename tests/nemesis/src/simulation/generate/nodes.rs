@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use super::Generator;
-use crate::cluster::Tail;
+use crate::cluster::{Tail, WallClocks};
 use crate::simulation::schedule::Step;
 
 impl Generator {
@@ -46,6 +46,23 @@ impl Generator {
         // The node may not have crashed by then. Crash it, so that the fault always ends.
         self.step(down + lasts, Step::Crash(node, Tail::Torn));
         self.step(down + lasts, Step::Start(node));
+    }
+
+    /// Makes a clock jump. It stays nearly correct, unless it belongs to the unreliable node.
+    pub(super) fn clock_jump(&mut self) {
+        let (node, largest) = match self.rng.random() {
+            true => (self.unreliable, 10_i64.pow(self.rng.random_range(3..=12))),
+            false => (self.node(), WallClocks::SKEW_MAX_MS),
+        };
+        let error = self.rng.random_range(-largest..=largest);
+        self.step(Duration::ZERO, Step::SetClock(node, error));
+    }
+
+    pub(super) fn lose_states(&mut self) {
+        let (node, lasts) = (self.unreliable, self.milliseconds(0, 2_000));
+        if self.take_run(node, lasts) {
+            self.both(lasts, Step::LoseStates(node), Step::Start(node));
+        }
     }
 
     pub(super) fn certificate(&mut self) {

@@ -54,6 +54,8 @@ pub(super) struct Injector {
     moves: u8,
     pub(super) repairs: Repairs,
     releases: Releases,
+    /// The node that has lost its durable states, and may not have rebuilt them yet.
+    stateless: Option<u64>,
 }
 
 impl Injector {
@@ -64,6 +66,7 @@ impl Injector {
             groups: cluster.plan().groups.clone(),
             repairs: Repairs::new(cluster.plan().seed),
             releases: Releases::default(),
+            stateless: None,
             cluster,
             cuts: BTreeMap::new(),
             impairment: Vec::new(),
@@ -106,6 +109,12 @@ impl Injector {
                 self.disk(step);
             }
             Step::Skew(node, seconds) => self.cluster.clocks.skew(node, seconds),
+            Step::SetClock(node, error) => self.cluster.wall.set(node, error),
+            Step::LoseStates(node) => {
+                self.cluster.crash(node, Tail::Kept);
+                self.cluster.host(node).disk.lose_states();
+                self.stateless = Some(node);
+            }
             Step::Renew(node) => self.cluster.renew(node, None),
             Step::Expire(node, seconds) => {
                 let valid = Duration::from_secs(u64::from(seconds));
@@ -294,6 +303,7 @@ impl Injector {
         }
         for node in (1..=self.nodes).filter(|&node| heals(node)) {
             self.cluster.clocks.skew(node, 0);
+            self.cluster.wall.set(node, 0);
             self.cluster.end_duplicate(node);
             self.cluster.manage(node);
             self.start(node);

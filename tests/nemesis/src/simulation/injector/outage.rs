@@ -138,8 +138,10 @@ impl Injector {
         first_out: u64,
         groups: &BTreeMap<u64, GroupSample>,
     ) -> Option<BTreeSet<u64>> {
-        let is_intact =
-            |&id: &u64| self.cluster.current(id) == id && Some(id) != self.repairs.damaged();
+        let is_intact = |&id: &u64| {
+            self.cluster.current(id) == id
+                && ![self.repairs.damaged(), self.stateless].contains(&Some(id))
+        };
         let mut nodes: BTreeSet<_> = (1..=self.nodes).filter(is_intact).collect();
         let permanent = self.cluster.plan().permanent_ids();
         let is_known = permanent.iter().all(|id| groups.contains_key(id));

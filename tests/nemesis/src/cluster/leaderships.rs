@@ -1,0 +1,52 @@
+//! The work that only the leader of a shard does, and the check of its fencing tokens.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::sync::{Arc, Mutex, Weak};
+
+use quicraft::Shard;
+use quicraft_manager::{GroupName, RaftManager};
+use quicraft_tests::lock;
+
+/// The work of all nodes. Clones share the same record.
+#[derive(Debug, Clone, Default)]
+pub struct Leaderships(Arc<Mutex<BTreeMap<GroupName, Record>>>);
+
+#[derive(Debug, Default)]
+struct Record {
+    /// The term and the token with which each piece of work has started.
+    tokens: BTreeSet<(u64, u64)>,
+    /// The node of each piece of work. The work is running while it holds the reference.
+    nodes: Vec<Weak<u64>>,
+}
+
+impl Leaderships {
+    /// Does the work of `shard` whenever the node of `manager` leads it, until that node stops.
+    pub(super) async fn work<S>(self, shard: Shard<S>, manager: RaftManager) {
+        let work = |token| {
+            let group = manager.operations(shard.name()).ok();
+            let term = group.and_then(|group| group.status().term.parse().ok());
+            let node = Arc::new(manager.transport().node_id().get());
+            let mut records = lock(&self.0);
+            let record = records.entry(shard.name().clone()).or_default();
+            record.tokens.extend(term.map(|term| (term, token)));
+            record.nodes.push(Arc::downgrade(&node));
+            async move {
+                let _running = node;
+                pending::<()>().await;
+            }
+        };
+        drop(shard.while_leading(work).await);
+    }
+
+    /// Describes what is wrong with the work of `group`, whose current leaders are `leaders`.
+    pub fn problem(&self, group: &GroupName, leaders: &[u64]) -> Option<String> {
+        let mut records = lock(&self.0);
+        let Record { tokens, nodes } = records.entry(group.clone()).or_default();
+        if !tokens.iter().is_sorted_by(|a, b| a.1 < b.1) {
+            return Some(format!("the tokens do not rise with the terms: {tokens:?}"));
+        }
+        let working: Vec<_> = nodes.iter().filter_map(|it| Some(*it.upgrade()?)).collect();
+        (working != leaders).then(|| format!("nodes {working:?} work, but nodes {leaders:?} lead"))
+    }
+}
