@@ -154,3 +154,18 @@ impl Waiters {
         next
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiters_are_limited_until_one_leaves() {
+        let waiters = Waiters::default();
+        let add = || waiters.add(Box::new(|_| false));
+        let mut waiting: Vec<_> = (0..WAITERS_MAX).map(|_| add().unwrap()).collect();
+        assert!(add().is_none());
+        waiting.pop();
+        assert!(add().is_some());
+    }
+}

@@ -271,3 +271,24 @@ async fn streaming_state_becomes_durable_and_survives_a_restore_and_a_recovery()
     assert_eq!(shard(cluster.node(1)).propose(1).await.unwrap(), 7);
     cluster.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_that_are_ahead_of_the_log_are_rebuilt() {
+    let mut cluster = start(1).await;
+    add(cluster.node(1), 5).await;
+    cluster.stop(1).await.unwrap();
+    let log = fs::read_dir(cluster.directory(1).join("raft/log")).unwrap();
+    let paths = log.map(|entry| entry.unwrap().path());
+    let older: Vec<_> = paths.map(|it| (fs::read(&it).unwrap(), it)).collect();
+    cluster.restart(1).await.unwrap();
+    add(cluster.node(1), 20).await;
+    cluster.stop(1).await.unwrap();
+    fs::remove_dir_all(cluster.directory(1).join("raft/log")).unwrap();
+    fs::create_dir(cluster.directory(1).join("raft/log")).unwrap();
+    for (bytes, path) in older {
+        fs::write(path, bytes).unwrap();
+    }
+    cluster.restart(1).await.unwrap();
+    assert_eq!(progress(cluster.node(1)).await, (5, 5, 0));
+    cluster.shutdown().await.unwrap();
+}
