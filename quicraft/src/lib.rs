@@ -93,3 +93,8 @@ pub use state_machine::{StateMachine, StreamingStateMachine};
 pub use {
     quicraft_identity as certs, quicraft_manager as manager, quicraft_transport as transport,
 };
+
+/// Compiles the example in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
