@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use quicraft_manager::GroupName;
 
-use crate::shard::time_of;
+use crate::micros::time_of;
 
 /// The circumstances in which a command is applied or a timer fires, from
 /// [`StateMachine::observe`](crate::StateMachine::observe). They are the same on every node, and

@@ -75,6 +75,7 @@
 mod context;
 mod durable;
 mod error;
+mod micros;
 mod node;
 mod shard;
 mod state_machine;

@@ -42,7 +42,6 @@ pub use self::proposal::Proposal;
 pub(crate) use self::slot::Local;
 pub(crate) use self::snapshots::take_final_snapshots;
 pub(crate) use self::state::Settings;
-pub(crate) use self::time::time_of;
 use crate::error::Problem;
 use crate::{Error, Node, StreamingStateMachine};
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::entry::{Request, Response};
-use super::time::MICROS_PER_SECOND;
+use crate::micros::MICROS_PER_SECOND;
 
 /// The bytes that an ID counts for, apart from its response. This is about its size in memory.
 const ID_BYTES: u64 = 128;

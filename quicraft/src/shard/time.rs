@@ -1,34 +1,18 @@
-//! The time of a shard, which its leader writes into each command. Times are counted in
-//! microseconds since 1970.
+//! The time of a shard, which its leader writes into each command.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use quicraft_manager::{Meta, MetaState, Stamper};
 use tokio::time::Instant;
 
 use super::entry::{Command, Parts, Stamp};
 use super::state::Published;
-
-pub(super) const MICROS_PER_SECOND: u64 = 1_000_000;
-
-/// The end of the year 9999, which `SystemTime` can represent on every system.
-const TIME_MAX: u64 = 253_402_300_799 * MICROS_PER_SECOND;
+use crate::micros::{TIME_MAX, micros_of};
 
 /// A shard that is ahead of the cluster's clock loses one part in this many, until the two agree.
 const SLOWDOWN: u64 = 100;
-
-pub(crate) fn time_of(micros: u64) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_micros(micros.min(TIME_MAX))
-}
-
-/// Rounds up, so that a timer is never early.
-pub(super) fn micros_of(time: SystemTime) -> u64 {
-    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH);
-    let micros = since_epoch.unwrap_or_default().as_nanos().div_ceil(1_000);
-    u64::try_from(micros).unwrap_or(u64::MAX)
-}
 
 /// Returns whether every node of `cluster` can read times and request IDs. A release is recorded
 /// only once all nodes use protocol version 6.
@@ -121,7 +105,10 @@ impl Stamper<Command> for ShardStamper {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::micros::{MICROS_PER_SECOND, time_of};
 
     #[tokio::test(start_paused = true)]
     async fn time_keeps_running_after_the_clocks_of_a_majority_were_set_back() {

@@ -219,16 +219,15 @@ fn certificates_in_their_crate(source: &Source) -> Vec<String> {
     }
     let words = [
         ("rcgen", "certs"),
-        ("SystemTime", "identity"),
-        ("UNIX_EPOCH", "identity"),
+        ("SystemTime::now", "identity"),
+        ("UNIX_EPOCH.elapsed", "identity"),
     ];
     let of_others = words
         .into_iter()
         .filter(|(_, owner)| !source.path.starts_with(&format!("{owner}/")));
     let found = of_others.flat_map(|(word, owner)| {
-        source
-            .naming(word)
-            .map(move |(line, _)| at(source, line, &format!("only {owner} may use `{word}`")))
+        let uses = source.code().filter(move |(_, line)| line.contains(word));
+        uses.map(move |(line, _)| at(source, line, &format!("only {owner} may use `{word}`")))
     });
     found.collect()
 }
@@ -244,9 +243,10 @@ fn only_certs_makes_certificates_and_only_identity_reads_the_wall_clock() {
     );
     assert_rejects(rule, "tests/src/lib.rs", "use rcgen::KeyPair;");
     assert_rejects(rule, "identity/src/store.rs", "use rcgen::KeyPair;");
-    assert_rejects(rule, "certs/src/facts.rs", "use std::time::SystemTime;");
+    assert_rejects(rule, "certs/src/facts.rs", "UNIX_EPOCH.elapsed()");
     assert_accepts(rule, "certs/src/authority/own.rs", "use rcgen::KeyPair;");
-    assert_accepts(rule, "identity/src/clock.rs", "use std::time::SystemTime;");
+    assert_accepts(rule, "identity/src/clock.rs", "SystemTime::now()");
+    assert_accepts(rule, "quicraft/src/context.rs", "time: SystemTime,");
 }
 
 /// Checks that only the admission code can create an `AuthenticatedNode`. The compiler already

@@ -16,7 +16,7 @@ use super::entry::{Command, Origin, Parts, Response, Stamp};
 use super::files::Files;
 use super::journal::{Journal, replay};
 use super::tables::Tables;
-use super::time::micros_of;
+use crate::micros::micros_of;
 use crate::{Context, Digest, StreamingStateMachine};
 
 /// The size of snapshot data that is considered as expensive as a log entry without its command. It

@@ -8,8 +8,8 @@ use quicraft_manager::CommandId;
 use serde::{Deserialize, Serialize};
 
 use super::super::entry::{decode, encode_response};
-use super::super::time::time_of;
 use super::*;
+use crate::micros::time_of;
 
 /// A sum, to which each upgrade adds 100 for every release that it covers.
 #[derive(Default, Serialize, Deserialize)]
