@@ -128,7 +128,6 @@ mod credential_files;
 mod endpoint;
 mod error;
 mod event;
-mod event_text;
 #[doc(hidden)]
 pub mod folder_lock;
 #[doc(hidden)]

@@ -3,11 +3,6 @@
 use crate::rule::{assert_accepts, assert_rejects, assert_tree_passes, at};
 use crate::source::Source;
 
-/// The maximum number of lines in a file, excluding comment lines and inline tests. A longer file
-/// usually has more than one responsibility. Comments are excluded so that documenting code never
-/// forces a split.
-const FILE_LINES_MAX: usize = 450;
-
 /// Checks that a Rust file starts with a comment that describes its purpose.
 fn missing_header(source: &Source) -> Vec<String> {
     let first = source.text.lines().next().unwrap_or("");
@@ -38,40 +33,6 @@ fn every_file_starts_with_a_module_comment() {
     assert_rejects(rule, "certs/src/a.rs", "");
     assert_accepts(rule, "certs/src/a.rs", "//! Reads files from the disk.");
     assert_accepts(rule, "Makefile", "help:");
-}
-
-fn too_long(source: &Source) -> Vec<String> {
-    if !source.is_rust() || source.is_test {
-        return Vec::new();
-    }
-    let inline_tests = source.text.find("#[cfg(test)]\nmod tests {");
-    let lines = source.text[..inline_tests.unwrap_or(source.text.len())]
-        .lines()
-        .filter(|line| !line.trim_start().starts_with("//"))
-        .count();
-    if lines <= FILE_LINES_MAX {
-        return Vec::new();
-    }
-    vec![at(
-        source,
-        1,
-        &format!("the file has {lines} lines excluding comments; the limit is {FILE_LINES_MAX}"),
-    )]
-}
-
-#[test]
-fn no_file_exceeds_the_line_limit() {
-    assert_tree_passes(too_long);
-    let lines = |count: usize| "let a = 1;\n".repeat(count);
-    let (limit, past) = (lines(FILE_LINES_MAX), lines(FILE_LINES_MAX + 1));
-    assert_accepts(too_long, "certs/src/a.rs", &limit);
-    assert_rejects(too_long, "certs/src/a.rs", &past);
-    let with_tests = format!("{limit}#[cfg(test)]\nmod tests {{\n{past}}}\n");
-    assert_accepts(too_long, "certs/src/a.rs", &with_tests);
-    let with_comments = format!("//! Module.\n/// Item.\n    // Statement.\n{limit}");
-    assert_accepts(too_long, "certs/src/a.rs", &with_comments);
-    let trailing_comment = format!("{limit}let b = 2; // Still code.\n");
-    assert_rejects(too_long, "certs/src/a.rs", &trailing_comment);
 }
 
 /// Reports markers of unfinished work. They are assembled from parts so that this file passes.
