@@ -803,6 +803,13 @@ fn states_have_golden_bytes() {
 }
 
 #[test]
+fn request_for_a_local_snapshot_has_golden_bytes() {
+    let (token, group, id) = (9, name("a/1"), 4);
+    let request = crate::backup::Request::OpenLocal { token, group, id };
+    assert_eq!(*encoded(&request), *b"\x02\x09\x03a/1\x04");
+}
+
+#[test]
 fn session_tables_have_golden_bytes() {
     let mut sessions = SessionTable::new(SessionLimits::default());
     let id = CommandId {

@@ -134,6 +134,8 @@ mod sessions;
 mod shard_family;
 mod shard_hash;
 #[cfg(feature = "log-store")]
+mod state_copy;
+#[cfg(feature = "log-store")]
 mod stored_group;
 mod timing;
 mod watch;
@@ -176,6 +178,8 @@ pub use sessions::{
 };
 pub use shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
 pub use shard_hash::shard_hash;
+#[cfg(feature = "log-store")]
+pub use state_copy::StateNotCopied;
 #[cfg(feature = "log-store")]
 pub use stored_group::{MetaTypes, StoredGroup};
 pub use timing::Timing;

@@ -57,7 +57,7 @@ pub enum StorageError {
     /// to rebuild them. The files have not been changed.
     #[error(
         "the state files of group {group} {reason}, and the log no longer has the entries up to \
-         {purged}; put the right files back, copy the state from another node, or restore a backup"
+         {purged}; start another replica to copy it from, put the right files back, or restore a backup"
     )]
     StateLost {
         /// The group's ID.

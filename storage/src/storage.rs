@@ -1,16 +1,23 @@
 //! Combines the log store and the snapshots of a node, and keeps them consistent with each other.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use openraft::storage::{RaftLogStorage as _, RaftStateMachine};
+use futures_util::{Stream, TryStreamExt as _};
+use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftStateMachine};
+use openraft::type_config::alias::{SnapshotMetaOf, VoteOf};
+use openraft::vote::{RaftLeaderId, RaftVote as _};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use quicraft_transport::folder_lock::FolderLock;
+use quicraft_transport::openraft_010::{SnapshotIo as _, SnapshotSink as _};
 
 use crate::disk::{Disk, create_directory};
 use crate::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
+use crate::machine::encode;
 use crate::runner::Runner;
 use crate::snapshot::SnapshotDirectory;
 use crate::{Machine, State, StorageError};
@@ -118,6 +125,62 @@ impl Storage {
             }
             _ => Ok((log, machine)),
         }
+    }
+
+    /// Stores another replica's snapshot for a group whose [durable](crate::Durable) state is
+    /// [lost](StorageError::StateLost). The snapshot has `length` bytes, and must not end before
+    /// the start of the log. [`Storage::group`] then rebuilds the state from it, and keeps the log
+    /// and the vote.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`StorageError`] if the group is open, if `chunks` fails or has another length, or
+    /// if the disk fails or lacks the space.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, either the whole snapshot is stored or none of it.
+    pub async fn store_snapshot<C>(
+        &self,
+        id: GroupId,
+        position: &SnapshotMetaOf<C>,
+        length: u64,
+        mut chunks: impl Stream<Item = io::Result<Bytes>> + Unpin,
+    ) -> Result<(), StorageError>
+    where
+        C: RaftTypeConfig,
+        C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
+    {
+        let (mut log, snapshots) = (self.log.group::<C>(id)?, self.snapshots.group(id));
+        let store = async {
+            let (mut sink, mut left) = (snapshots.receive(length).await?, length);
+            while left > 0 {
+                let chunk = chunks.try_next().await?.filter(|it| !it.is_empty());
+                let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
+                left = left
+                    .checked_sub(chunk.len() as u64)
+                    .ok_or(io::ErrorKind::InvalidData)?;
+                sink.write(&chunk).await?;
+            }
+            // A vote must never be behind the log. This one is for a leader that has already won.
+            let voted = log.get_log_reader().await.read_vote().await?;
+            let leader = position.last_log_id.as_ref().map(|it| &it.leader_id);
+            if let Some(leader) =
+                leader.filter(|_| voted.as_ref().map(|it| it.leader_id()) < leader)
+            {
+                log.save_vote(&VoteOf::<C>::from_leader_id(leader.clone(), false))
+                    .await?;
+            }
+            let (draft, metadata) = (
+                sink.finish().await?.into_draft(&snapshots).await?,
+                encode::<C>(position)?,
+            );
+            let commit = move || draft.commit(&metadata, |_| Ok(())).map(drop);
+            snapshots.runner().run(commit).await
+        };
+        store
+            .await
+            .map_err(StorageError::io("write", snapshots.path()))
     }
 
     /// Creates a state machine on which a copy of the group `id` can be tried out, without changing

@@ -64,4 +64,6 @@ pub use reader::{BackupFile, verify};
 pub(crate) use remote::Exports;
 #[cfg(test)]
 pub(crate) use remote::Request;
+#[cfg(feature = "log-store")]
+pub(crate) use remote::open_local;
 pub(crate) use writer::Writer;

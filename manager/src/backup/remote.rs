@@ -21,7 +21,7 @@ use super::{GroupHead, GroupSnapshot, decode, encode};
 use crate::control::wire::method;
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
-use crate::{GroupName, control};
+use crate::{GroupName, GroupOperations, control};
 
 /// A request of the `SNAPSHOT` control method.
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,6 +35,12 @@ pub(crate) enum Request {
     },
     /// Reads the next bytes of an open snapshot. The snapshot is closed after its last byte.
     Read { token: u64 },
+    /// Like `Open`, but for whatever the node has applied. Since protocol version 6.
+    OpenLocal {
+        token: u64,
+        group: GroupName,
+        id: u64,
+    },
 }
 
 /// The response to a [`Request`], or an error message.
@@ -47,11 +53,18 @@ pub(super) async fn open_here(
     id: u64,
     deadline: Instant,
 ) -> Result<GroupSnapshot, String> {
+    let snapshot = running(local, name, id)?.snapshot(deadline).await;
+    snapshot.map_err(|error| error.to_string())
+}
+
+fn running(
+    local: &LocalGroups,
+    name: &GroupName,
+    id: u64,
+) -> Result<Arc<dyn GroupOperations>, &'static str> {
     let group = local.operations(name).ok();
     let group = group.filter(|group| group.id().get() == id);
-    let group = group.ok_or("the group is not running there")?;
-    let snapshot = group.snapshot(deadline).await;
-    snapshot.map_err(|error| error.to_string())
+    group.ok_or("the group is not running there")
 }
 
 /// Opens an up-to-date snapshot of a group on another node.
@@ -62,8 +75,32 @@ pub(super) async fn open(
     id: u64,
     deadline: Instant,
 ) -> Result<GroupSnapshot, String> {
-    let (token, group) = (chance::random(), name.clone());
-    let head = ask(handle, node, Request::Open { token, group, id }, deadline).await?;
+    let request = |token, group| Request::Open { token, group, id };
+    open_with(request, handle, node, (name, id), deadline).await
+}
+
+/// Opens a snapshot of what another node has applied, even if the group has no majority.
+#[cfg(feature = "log-store")]
+pub(crate) async fn open_local(
+    handle: &TransportHandle,
+    node: u64,
+    name: &GroupName,
+    id: u64,
+    deadline: Instant,
+) -> Result<GroupSnapshot, String> {
+    let request = |token, group| Request::OpenLocal { token, group, id };
+    open_with(request, handle, node, (name, id), deadline).await
+}
+
+async fn open_with(
+    request: impl FnOnce(u64, GroupName) -> Request,
+    handle: &TransportHandle,
+    node: u64,
+    (name, id): (&GroupName, u64),
+    deadline: Instant,
+) -> Result<GroupSnapshot, String> {
+    let token = chance::random();
+    let head = ask(handle, node, request(token, name.clone()), deadline).await?;
     let head: GroupHead = decode(&head).map_err(|error| error.to_string())?;
     if (&head.group.name, head.group.id) != (name, id) {
         return Err(format!("it sent group {}", head.group.name));
@@ -108,6 +145,11 @@ impl Exports {
         match request {
             Request::Open { token, group, id } => {
                 let snapshot = open_here(local, &group, id, deadline).await?;
+                self.keep(local.transport.runtime(), (from, token), snapshot)
+            }
+            Request::OpenLocal { token, group, id } => {
+                let snapshot = running(local, &group, id)?.local_snapshot(deadline).await;
+                let snapshot = snapshot.map_err(|error| error.to_string())?;
                 self.keep(local.transport.runtime(), (from, token), snapshot)
             }
             Request::Read { token } => self.read((from, token)).await,

@@ -13,6 +13,7 @@ use quicraft_transport::GroupId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::snapshot::Covers;
 use super::{ActionOutcome, Group, GroupAction, GroupInner, action, bootstrap};
 use crate::backup::GroupSnapshot;
 use crate::forward::{Changed, GroupGoal, GroupProgress, MemberError, Transferred};
@@ -214,6 +215,23 @@ pub trait GroupOperations: Any + Send + Sync {
             reason: "it does not provide snapshots".to_owned(),
         })))
     }
+
+    /// Opens a snapshot of everything that the local replica has applied. Unlike
+    /// [`snapshot`](Self::snapshot), which is the default implementation, this needs no majority.
+    ///
+    /// # Errors
+    ///
+    /// See [`GroupOperations::snapshot`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`GroupOperations::snapshot`].
+    fn local_snapshot(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<GroupSnapshot, OperationError>> {
+        self.snapshot(deadline)
+    }
 }
 
 impl<C, SM> GroupOperations for Group<C, SM>
@@ -309,7 +327,14 @@ where
     }
 
     fn snapshot(&self, deadline: Instant) -> BoxFuture<'_, Result<GroupSnapshot, OperationError>> {
-        (self.inner.open_snapshot)(self.clone(), deadline)
+        (self.inner.open_snapshot)(self.clone(), Covers::Acknowledged, deadline)
+    }
+
+    fn local_snapshot(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<GroupSnapshot, OperationError>> {
+        (self.inner.open_snapshot)(self.clone(), Covers::Applied, deadline)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Opens an up-to-date snapshot of a running group, for a backup.
+//! Opens an up-to-date snapshot of a running group, for a backup or for a replica that has lost
+//! its state.
 //!
 //! The snapshot is built through openraft rather than directly on the state machine, because a
 //! state machine may assume that only one snapshot is built at a time.
@@ -20,8 +21,18 @@ use crate::{FactoryError, OperationError};
 
 type Opening = BoxFuture<'static, Result<GroupSnapshot, OperationError>>;
 
+/// The writes that a snapshot must contain.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Covers {
+    /// All that have been acknowledged. This needs a majority.
+    Acknowledged,
+    /// All that this replica has applied.
+    Applied,
+}
+
 /// A function that opens a snapshot of a group. It hides the type of the group's [`SnapshotIo`].
-pub(super) type OpenSnapshot<C, SM> = Box<dyn Fn(Group<C, SM>, Instant) -> Opening + Send + Sync>;
+pub(super) type OpenSnapshot<C, SM> =
+    Box<dyn Fn(Group<C, SM>, Covers, Instant) -> Opening + Send + Sync>;
 
 /// Returns a function that opens a group's snapshots with `snapshots`.
 pub(super) fn opener<C, SM, S>(snapshots: S) -> OpenSnapshot<C, SM>
@@ -31,10 +42,10 @@ where
     SM: RaftStateMachine<C>,
     S: SnapshotIo<Data = SM::SnapshotData> + Clone,
 {
-    Box::new(move |group, deadline| {
+    Box::new(move |group, covers, deadline| {
         let (snapshots, started) = (snapshots.clone(), Instant::now());
         async move {
-            match timeout_at(deadline, open(&group, &snapshots)).await {
+            match timeout_at(deadline, open(&group, &snapshots, covers)).await {
                 Ok(opened) => opened.map_err(|error| group.inner.client.origin.failed(error)),
                 Err(_) => Err(group.inner.client.origin.timed_out(started.elapsed())),
             }
@@ -43,7 +54,11 @@ where
     })
 }
 
-async fn open<C, SM, S>(group: &Group<C, SM>, snapshots: &S) -> Result<GroupSnapshot, FactoryError>
+async fn open<C, SM, S>(
+    group: &Group<C, SM>,
+    snapshots: &S,
+    covers: Covers,
+) -> Result<GroupSnapshot, FactoryError>
 where
     C: RaftTypeConfig,
     C::D: Clone,
@@ -54,8 +69,17 @@ where
     // A read would wait for a leader first, although this replica can never catch up with it.
     let running = raft.now.borrow_watched().running_state.clone();
     running.map_err(|error| error.to_string())?;
-    let read = group.read(ReadPolicy::ReadIndex, Instant::now() + LEADER_WAIT);
-    let needed = Some(read.await?);
+    let needed = match covers {
+        Covers::Acknowledged => Some(
+            group
+                .read(ReadPolicy::ReadIndex, Instant::now() + LEADER_WAIT)
+                .await?,
+        ),
+        Covers::Applied => {
+            group.check_serving()?;
+            raft.now.borrow_watched().last_applied.index()
+        }
+    };
     let is_built = move |metrics: &RaftMetrics<C>| metrics.snapshot.index() >= needed;
     let build = async {
         while !is_built(&raft.now.borrow_watched()) {

@@ -5,7 +5,6 @@ mod builder;
 mod credentials;
 mod directory;
 mod lifecycle;
-mod repair;
 mod replicas;
 mod shard_sets;
 mod socket;
@@ -90,10 +89,6 @@ impl Node {
         let host = || Arc::clone(self.host());
         let fatal = fatal_error(self.manager().clone(), host(), meta_failure);
         self.0.lifecycle.stop_on(host(), fatal);
-        let manager = || self.manager().clone();
-        self.0
-            .lifecycle
-            .spawn(repair::rebuild_lost_states(manager(), host()));
         self.0
             .lifecycle
             .spawn(shard_sets::warn_of_undeclared(host()));

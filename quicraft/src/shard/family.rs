@@ -130,7 +130,7 @@ impl Families {
     }
 
     /// Returns whether any state has files.
-    pub(crate) fn has_files(&self) -> bool {
+    pub(super) fn has_files(&self) -> bool {
         let mut families = self.0.values();
         families.any(|family| family.constructor.kind != Kind::InMemory)
     }

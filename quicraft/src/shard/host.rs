@@ -1,6 +1,5 @@
 //! Opens and deletes this node's replicas of shards, when the manager asks for it.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager,
 use quicraft_storage::{Durable as _, Storage, StorageError};
 use quicraft_transport::GroupId;
 use quicraft_transport::task::spawn_blocking;
-use tokio::sync::{Semaphore, SetOnce, watch};
+use tokio::sync::{Semaphore, SetOnce};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::application::Kind;
@@ -42,8 +41,6 @@ pub(crate) struct Host {
     pub(crate) failure: SetOnce<Error>,
     /// The reason why the whole node has stopped.
     pub(crate) stopped: SetOnce<Error>,
-    /// The durable states that have lost their files, and must be copied from another node.
-    pub(crate) lost: watch::Sender<BTreeSet<GroupName>>,
     pub(super) active_release: ActiveRelease,
     /// The permit to measure the size of a state.
     pub(super) measuring: Semaphore,
@@ -73,7 +70,6 @@ impl Host {
             settings,
             failure: SetOnce::new(),
             stopped: SetOnce::new(),
-            lost: watch::Sender::default(),
             active_release: ActiveRelease::default(),
             measuring: Semaphore::new(1),
             raft,
@@ -168,12 +164,7 @@ impl Host {
             Local::Running(_) | Local::Absent => slot.close().await,
         }
         count.map_err(|error| self.fail(slot, error))?;
-        let (spec, published) = match self.load(&name, id).await {
-            Ok(loaded) => loaded,
-            Err(error) if is_transient(&error) => return Err(error.into()),
-            Err(error) if self.request_rebuild(&manager, &name, &error) => return Err(error.into()),
-            Err(error) => return Err(self.fail(slot, error).into()),
-        };
+        let (spec, published) = self.load_or_copy(&manager, slot, id).await?;
         let (log, machine) = (spec.log.sizes(), spec.machine.clone());
         let clock = Arc::new(ShardClock::new(Arc::clone(&published), self.meta.clone()));
         let stamper = ShardStamper(Arc::clone(&clock));
@@ -213,19 +204,42 @@ impl Host {
         Ok(())
     }
 
-    /// Returns whether `error` means that a durable state is lost, and another node can provide it.
-    fn request_rebuild(&self, manager: &RaftManager, name: &GroupName, error: &Error) -> bool {
-        let (cluster, me) = (self.meta.state(), manager.transport().node_id().get());
-        let mut voters = cluster
-            .groups
-            .get(name)
-            .into_iter()
-            .flat_map(|it| &it.voters);
-        let is_lost = matches!(error.downcast_ref(), Some(StorageError::StateLost { .. }));
-        let can_rebuild = is_lost && voters.any(|&voter| voter != me);
-        self.lost
-            .send_if_modified(|lost| can_rebuild && lost.insert(name.clone()));
-        can_rebuild
+    /// Loads a shard, after copying its state from another node if that is necessary.
+    async fn load_or_copy(
+        &self,
+        manager: &RaftManager,
+        slot: &Slot,
+        id: GroupId,
+    ) -> Result<(StoredGroup<Types, ShardState>, Arc<Published>), FactoryError> {
+        let (name, me) = (&slot.name, manager.transport().node_id().get());
+        let mut loaded = self.load(name, id).await;
+        if let Err(error) = &loaded
+            && let Some(&StorageError::StateLost { purged, .. }) = error.downcast_ref()
+        {
+            // This node's record of the shard's members may be outdated.
+            let cluster = self.meta.state();
+            let nodes = cluster.admitted().map(|it| it.record.node);
+            let others: Vec<_> = nodes.filter(|&node| node != me).collect();
+            drop(cluster);
+            if !others.is_empty() {
+                let copy = manager.copy_state::<Types>(&self.storage, (name, id), purged, &others);
+                tokio::select! {
+                    biased;
+                    stopped = self.stopped.wait() => return Err(stopped.clone().into()),
+                    copied = copy.boxed() => copied.map_err(|it| format!("{error}; {it}"))?,
+                }
+                tracing::warn!(
+                    target: "quicraft::node",
+                    node = me, shard = %name,
+                    "the state's files could not be used, and are replaced with another node's copy"
+                );
+                loaded = self.load(name, id).await;
+            }
+        }
+        loaded.map_err(|error| match is_transient(&error) {
+            true => error.into(),
+            false => self.fail(slot, error).into(),
+        })
     }
 
     async fn delete(self: Arc<Self>, name: GroupName, id: GroupId) -> Result<(), FactoryError> {

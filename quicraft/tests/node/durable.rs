@@ -5,15 +5,16 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use quicraft::testing::TestCluster;
 use quicraft::{
     Bookmark, Digest, DurableStateMachine, ErrorKind, Node, Shard, StreamingStateMachine,
 };
 use tokio::time::timeout;
 
-use crate::{PATIENCE, assert_error, eventually, purge_logs};
+use crate::{PATIENCE, assert_error, leader_of, purge_logs};
 
 /// A sum in a file that each commit replaces.
 #[derive(Default)]
@@ -191,14 +192,44 @@ async fn files_that_do_not_match_the_log_are_rebuilt() {
         fs::write(&path, contents).unwrap();
         cluster.restart(3).await.unwrap();
         assert_eq!(progress(cluster.node(3)).await, (10, 0, 1));
-        let intent = cluster.directory(3).join("incarnation/rebuilding");
-        eventually(|| fs::read(&intent).unwrap().is_empty()).await;
-        assert!(
-            cluster.node(3).cluster().groups[shard(&first).name()]
-                .voters
-                .contains(&3)
-        );
     }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn majority_that_has_lost_its_files_copies_them_from_the_last_replica() {
+    let mut cluster = start(3).await;
+    add(cluster.node(1), 5).await;
+    purge_logs(&cluster, shard, 0).await;
+    for id in [2, 3] {
+        cluster.kill(id).await.unwrap();
+        fs::remove_dir_all(cluster.directory(id).join("state")).unwrap();
+    }
+    cluster.restart(2).await.unwrap();
+    assert_eq!(shard(cluster.node(2)).propose(1).await.unwrap(), 6);
+    // This copy is ahead of the node's log.
+    cluster.restart(3).await.unwrap();
+    assert_eq!(progress(cluster.node(3)).await, (6, 0, 1));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copied_state_replaces_log_entries_that_were_never_committed() {
+    let mut cluster = start(3).await;
+    let old = leader_of(cluster.node(1), &shard(cluster.node(1))).await;
+    add(cluster.node(old), 5).await;
+    purge_logs(&cluster, shard, 0).await;
+    cluster.partition([old]);
+    let cut_off = shard(cluster.node(old)).with_timeout(Duration::from_millis(300));
+    let results = join_all((0..50).map(|_| cut_off.propose(100))).await;
+    assert!(results.iter().all(Result::is_err));
+    cluster.kill(old).await.unwrap();
+    cluster.heal();
+    add(cluster.node(old % 3 + 1), 1).await;
+    fs::remove_dir_all(cluster.directory(old).join("state")).unwrap();
+    cluster.restart(old).await.unwrap();
+    assert_eq!(shard(cluster.node(old)).propose(1).await.unwrap(), 7);
+    assert_eq!(progress(cluster.node(old)).await.0, 7);
     cluster.shutdown().await.unwrap();
 }
 

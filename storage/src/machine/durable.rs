@@ -70,24 +70,48 @@ impl<C: RaftTypeConfig> Stored<C> {
 
     /// Returns the reason why `log` cannot continue this state, if there is one.
     async fn mismatch(&self, log: &mut GroupLog<C>) -> io::Result<Option<&'static str>> {
-        let (bounds, mut reader) = (log.get_log_state().await?, log.get_log_reader().await);
-        let applied = &self.position.last_log_id;
-        let logged: Option<LogIdOf<C>> = match applied.index() {
-            index if index < bounds.last_purged_log_id.index() => {
-                return Ok(Some("are older than the start of the log"));
-            }
-            index if index > bounds.last_log_id.index() => {
-                let is_valid = self.is_installed && reader.read_vote().await?.is_some();
-                return Ok((!is_valid).then_some("are ahead of the log"));
-            }
-            Some(index) if Some(index) > bounds.last_purged_log_id.index() => {
-                let entries = reader.try_get_log_entries(index..=index).await?;
-                entries.first().map(|entry| entry.log_id())
-            }
-            _ => bounds.last_purged_log_id,
-        };
-        Ok((logged != *applied).then_some("have another history than the log"))
+        let (bounds, applied) = (log.get_log_state().await?, &self.position.last_log_id);
+        Ok(if applied.index() < bounds.last_purged_log_id.index() {
+            Some("are older than the start of the log")
+        } else if applied.index() > bounds.last_log_id.index() {
+            let has_voted = log.get_log_reader().await.read_vote().await?.is_some();
+            (!(self.is_installed && has_voted)).then_some("are ahead of the log")
+        } else {
+            let logged = log_id_at(log, applied.index()).await?;
+            (logged != *applied).then_some("have another history than the log")
+        })
     }
+}
+
+/// Returns the ID of the entry at `index`, or of the last purged entry if `index` is not after it.
+async fn log_id_at<C: RaftTypeConfig>(
+    log: &mut GroupLog<C>,
+    index: Option<u64>,
+) -> io::Result<Option<LogIdOf<C>>> {
+    let purged = log.get_log_state().await?.last_purged_log_id;
+    let Some(index) = index.filter(|_| index > purged.index()) else {
+        return Ok(purged);
+    };
+    let mut reader = log.get_log_reader().await;
+    let entries = reader.try_get_log_entries(index..=index).await?;
+    Ok(entries.first().map(|entry| entry.log_id()))
+}
+
+/// Removes the uncommitted entries from `log` if it contradicts the snapshot that ends at `end`, as
+/// Raft does when it installs a snapshot. None of those entries can be committed after `end`.
+async fn remove_conflicts<C: RaftTypeConfig>(
+    log: &mut GroupLog<C>,
+    end: &Option<LogIdOf<C>>,
+) -> io::Result<()> {
+    let bounds = log.get_log_state().await?;
+    // openraft purges a log that ends before the snapshot.
+    let is_before = bounds.last_log_id < *end && bounds.last_log_id.index() < end.index();
+    if is_before || log_id_at(log, end.index()).await? == *end {
+        return Ok(());
+    }
+    let committed = log.read_committed().await?;
+    log.truncate_after(committed.max(bounds.last_purged_log_id))
+        .await
 }
 
 impl<C: RaftTypeConfig, S: State> Machine<C, S> {
@@ -138,6 +162,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             }
             _ => match file.ok().flatten() {
                 Some((position, contents)) => {
+                    let removed = remove_conflicts(log, &position.last_log_id).await;
+                    removed.map_err(StorageError::io("shorten the log that belongs to", &path))?;
                     let load = machine.restore(position, move |load| load(&contents));
                     load.await?;
                 }

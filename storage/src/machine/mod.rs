@@ -233,7 +233,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     }
 }
 
-fn encode<C: RaftTypeConfig>(position: &SnapshotMetaOf<C>) -> io::Result<BytesMut> {
+pub(crate) fn encode<C: RaftTypeConfig>(position: &SnapshotMetaOf<C>) -> io::Result<BytesMut> {
     let mut bytes = BytesMut::new();
     encode_value(position, ValueForm::Named, usize::MAX, &mut bytes).map_err(io::Error::other)?;
     Ok(bytes)
