@@ -27,12 +27,12 @@ fn runs_through_the_node_api_have_no_violations() {
     holds("--seeds 1-6 --kind api --seconds 10 --jobs 2 --shrink 0");
 }
 
-/// These seeds select the kinds `whole`, `losses`, `timers`, `disasters` and `api`, which between
+/// These seeds select the kinds `whole`, `timers`, `losses`, `disasters` and `api`, which between
 /// them use every source of randomness and every kind of blocking work.
 #[test]
 #[cfg(target_os = "linux")]
 fn same_seed_gives_the_same_trace() {
-    holds("--seeds 60,62,64,76,78 --twice --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
+    holds("--seeds 60,61,62,76,78 --twice --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
 }
 
 /// Rolling upgrades and rollbacks of an application whose `apply` changes keep its replicas equal.

@@ -51,13 +51,13 @@ impl Kind {
     /// Returns the kind of run for `seed`.
     pub const fn of(seed: u64) -> Self {
         match seed % 20 {
+            1 if seed % 40 == 21 => Self::Timers,
             1 | 7 | 11 => Self::Moves,
             2 | 12 => Self::Losses,
             3 | 13 => Self::Restarts,
             5 => Self::Upgrades,
             6 | 14 => Self::Restores,
             8 if seed % 40 == 28 => Self::Releases,
-            4 if seed % 40 == 24 => Self::Timers,
             9 => Self::Protocols,
             10 => Self::Presets,
             15 => Self::Takeovers,
