@@ -62,7 +62,7 @@ pub enum StorageError {
     StateLost {
         /// The group's ID.
         group: GroupId,
-        /// What is wrong with the files.
+        /// The reason why the files cannot be used.
         reason: &'static str,
         /// The index of the last entry that was purged from the log.
         purged: u64,

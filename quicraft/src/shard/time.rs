@@ -65,8 +65,8 @@ impl ShardClock {
         self.state.time.load(Ordering::Relaxed)
     }
 
-    /// Returns the shard's time, given the cluster's. If the clocks of a majority were set back,
-    /// the shard's time can neither follow them nor stand still, so it continues more slowly.
+    /// Returns the shard's time, given the cluster's. The shard's time must keep rising even if
+    /// the clocks of a majority are set back, so it then advances more slowly until they catch up.
     pub(super) fn at(&self, cluster: SystemTime) -> u64 {
         let (cluster, applied) = (micros_of(cluster).min(TIME_MAX), self.applied());
         if cluster >= applied && self.origin.load(Ordering::Relaxed) == 0 {
