@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-stable readme release pods fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-stable platforms readme release pods fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -68,6 +68,9 @@ latest-deps: ## Build and run the README's example with the newest dependencies 
 
 openraft-stable: ## Test the libraries with openraft 0.10.2, and a cluster of both versions.
 	tests/openraft-stable/run
+
+platforms: ## Type-check the libraries with the minimum Rust version, and for macOS and Windows.
+	tests/platforms/run
 
 release: ## Package the crates, run the failover demo from them, and list the remaining steps.
 	tests/packages/run
