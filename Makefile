@@ -87,12 +87,14 @@ fire: ## Kill and stop a node, fill and break its disk, and drop its packets, un
 
 BENCH := cargo run --quiet --release --locked -p quicraft-bench --
 
-# Takes about 11 minutes on two idle cores. To run a single benchmark, use for example
-# `cargo run --release -p quicraft-bench -- rpc --json`.
-bench: ## Benchmark against gRPC, TLS over TCP and quinn; write target/bench/figures.json.
-	$(BENCH) all --out target/bench
+# Takes about 7 minutes on two idle cores. If a benchmark fails, the tables of the others are still
+# written. ONLY selects benchmarks, as in `make bench ONLY=etcd,rpc`.
+bench: ## Run the benchmarks, and write their figures into docs/performance.md and the README.
+	cargo build --release --locked -p quicraft-bench
+	$(BENCH) all --out target/bench $(if $(ONLY),--only $(ONLY)); status=$$?; \
+		$(BENCH) plot target/bench && exit $$status
 
-plots: ## Update the plots and tables in docs/performance.md from the `make bench` results.
+plots: ## Rewrite the figures in the documentation from the last results of `make bench`.
 	$(BENCH) plot target/bench
 
 # CASES selects cases, as in `make wan CASES="'values-*' zone"`.
@@ -193,7 +195,7 @@ deny: ## Check the dependencies' licences, bans, sources and advisories (part of
 # Builds our own crates with release optimisations, on top of the dependencies of the test build, so
 # that those are compiled only once. Each crate uses a single codegen unit, because the way the
 # compiler partitions the code changes the counts by up to 8%.
-GUARD := CARGO_INCREMENTAL=0 cargo build --quiet --workspace --bin quicraft-guard --locked \
+GUARD := CARGO_INCREMENTAL=0 cargo build --quiet --bin quicraft-guard --locked \
 	$(foreach crate,quicraft-transport quicraft-guard,\
 		--config 'profile.dev.package.$(crate).opt-level=3' \
 		--config 'profile.dev.package.$(crate).codegen-units=1' \

@@ -1,21 +1,16 @@
 //! Compares the example key-value store `kv` with etcd, as seen by closed-loop clients.
 //!
 //! Each store runs as three processes on loopback, with mutual TLS between nodes and plaintext to
-//! the clients, which run in this process. The order alternates between rounds so that background
-//! load does not favour either store.
+//! the clients, which run in this process. All clusters run at the same time and take turns under
+//! load, so that every `kv` cluster is compared with the same measurements of etcd.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use serde_json::{Map, Value, json};
-
-use crate::pair::Failure;
-use crate::peers::PeerFailure;
-use crate::report::{Spread, Table, ratio};
-use crate::stores::etcd::{EtcdCluster, is_installed};
-use crate::stores::footprint::Footprint;
+use crate::Failure;
+use crate::load::{Measured, Timing};
+use crate::report::{Ratio, Report, Samples, Table, rotated};
+use crate::resources::{disk_mib, memory_mib};
+use crate::stores::etcd::{self, EtcdCluster};
 use crate::stores::kv::KvCluster;
-use crate::stores::load::{Asked, Plan, STORING, Window, store_first, window};
+use crate::stores::{self, Operation, PRELOADING_CLIENTS};
 
 /// Options of the `etcd` benchmark.
 #[derive(Debug, clap::Args)]
@@ -26,9 +21,10 @@ pub(crate) struct Options {
     /// Size of each value in bytes.
     #[arg(long, default_value_t = 128)]
     value_bytes: usize,
-    /// Number of groups that `kv` shards its keys across. etcd always has one.
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
-    groups: u64,
+    /// Numbers of groups that `kv` shards its keys across. etcd always has one.
+    #[arg(long, value_delimiter = ',', default_values_t = [16],
+        value_parser = clap::value_parser!(u64).range(1..))]
+    groups: Vec<u64>,
     /// Number of keys to store before measuring.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     stored: u64,
@@ -41,188 +37,160 @@ pub(crate) struct Options {
     /// Name or path of the etcd executable.
     #[arg(long, default_value = "etcd")]
     etcd: String,
-    /// Print the results as one JSON object on the last line.
-    #[arg(long)]
-    json: bool,
 }
 
-/// The store under test.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Who {
-    Kv,
-    Etcd,
+/// A store under test, with its name in the tables and its key in the JSON report.
+struct Store {
+    name: String,
+    key: String,
+    cluster: Cluster,
 }
 
-impl Who {
-    const fn name(self) -> &'static str {
+enum Cluster {
+    Kv(Box<KvCluster>),
+    Etcd(EtcdCluster),
+}
+
+impl Cluster {
+    async fn preload(&self, keys: u64) -> Result<(), Failure> {
         match self {
-            Self::Kv => "kv",
-            Self::Etcd => "etcd",
+            Self::Kv(kv) => stores::preload(kv.client(PRELOADING_CLIENTS).await?, keys).await,
+            Self::Etcd(etcd) => stores::preload(etcd.client(PRELOADING_CLIENTS).await?, keys).await,
         }
     }
-}
 
-/// The results of one store with one number of clients, over all rounds.
-#[derive(Debug, Default)]
-struct Figures {
-    per_second: Spread,
-    p50_us: Spread,
-    p99_us: Spread,
-}
-
-impl Figures {
-    fn add(&mut self, window: &Window) -> Result<(), Failure> {
-        self.per_second.add(window.per_second)?;
-        self.p50_us.add(window.latencies.micros_at(0.5))?;
-        self.p99_us.add(window.latencies.micros_at(0.99))
+    async fn measure(&self, load: stores::Load) -> Result<Measured, Failure> {
+        match self {
+            Self::Kv(kv) => load.measure(kv.client(load.clients).await?).await,
+            Self::Etcd(etcd) => load.measure(etcd.client(load.clients).await?).await,
+        }
     }
-}
 
-type All = BTreeMap<(Asked, usize, Who), Figures>;
-
-pub(crate) async fn run(options: Options) -> Result<(), Failure> {
-    if !is_installed(&options.etcd).await {
-        println!(
-            "{} is not installed, skipping the comparison; on Debian, install etcd-server",
-            options.etcd
-        );
-        return Ok(());
-    }
-    let plan = Plan::new(
-        Duration::try_from_secs_f64(options.seconds)?,
-        options.stored,
-    );
-    let mut kv = KvCluster::start(options.groups, options.value_bytes).await?;
-    let mut etcd = EtcdCluster::start(&options.etcd, options.value_bytes).await?;
-    let connected = |error: PeerFailure| -> Failure { error };
-    let clients = kv.client(STORING).await.map_err(connected)?;
-    store_first(&clients, options.stored).await?;
-    let clients = etcd.client(STORING).await.map_err(connected)?;
-    store_first(&clients, options.stored).await?;
-    let mut all = All::new();
-    for round in 0..options.rounds {
-        for asked in [Asked::Writes, Asked::Reads] {
-            for &clients in &options.clients {
-                let mut order = [Who::Kv, Who::Etcd];
-                if round % 2 == 1 {
-                    order.reverse();
-                }
-                for who in order {
-                    let window = match who {
-                        Who::Kv => {
-                            let client = kv.client(clients).await.map_err(connected)?;
-                            window(client, asked, clients, &plan).await
-                        }
-                        Who::Etcd => {
-                            let client = etcd.client(clients).await.map_err(connected)?;
-                            window(client, asked, clients, &plan).await
-                        }
-                    };
-                    let window = window.map_err(|error| format!("{}: {error}", who.name()))?;
-                    all.entry((asked, clients, who)).or_default().add(&window)?;
-                }
+    /// Measures memory and disk usage, and the time from killing all nodes to the next write.
+    async fn footprint(&mut self) -> Result<[(&'static str, f64); 3], Failure> {
+        let (memory, disk) = match self {
+            Self::Kv(kv) => (memory_mib(&kv.pids())?, disk_mib(kv.directory())?),
+            Self::Etcd(etcd) => (memory_mib(&etcd.pids())?, disk_mib(etcd.directory())?),
+        };
+        let killed = match self {
+            Self::Kv(kv) => {
+                let killed = kv.restart().await?;
+                kv.write_anywhere(0).await?;
+                killed
             }
-        }
+            Self::Etcd(etcd) => etcd.restart().await?,
+        };
+        let restart = killed.elapsed().as_secs_f64();
+        Ok([
+            ("memory_mib", memory),
+            ("disk_mib", disk),
+            ("restart_s", restart),
+        ])
     }
-    let footprints = [
-        (Who::Kv, kv.footprint().await?),
-        (Who::Etcd, etcd.footprint().await?),
-    ];
-    println!(
-        "{} B values, {} preloaded keys, {} kv groups; {} rounds of {} s; median (lowest..highest)",
-        options.value_bytes, options.stored, options.groups, options.rounds, options.seconds
-    );
-    println!("{}", table(&all));
-    println!("{}", footprint_table(&footprints));
-    let report = report(&all, &footprints)?;
-    if options.json {
-        println!("{report}");
-    }
-    kv.stop().await
 }
 
-fn table(all: &All) -> Table {
-    let mut table = Table::new(["clients", "operation", "store", "ops/s", "p50 us", "p99 us"]);
-    for ((asked, clients, who), figures) in all {
-        table.row([
-            clients.to_string(),
-            asked.name().to_owned(),
-            who.name().to_owned(),
-            format!("{:.0}", figures.per_second),
-            format!("{:.0}", figures.p50_us),
-            format!("{:.0}", figures.p99_us),
-        ]);
-    }
-    table
-}
-
-fn footprint_table(footprints: &[(Who, Footprint)]) -> Table {
-    let mut table = Table::new([
-        "store",
-        "memory MiB",
-        "disk MiB",
-        "first write after killing all nodes, s",
-    ]);
-    for (who, footprint) in footprints {
-        table.row([
-            who.name().to_owned(),
-            format!("{:.0}", footprint.memory_mib),
-            format!("{:.0}", footprint.disk_mib),
-            format!("{:.1}", footprint.restart_s),
-        ]);
-    }
-    table
-}
-
-/// Builds the JSON report: all medians, and ratios such as `writes_64_vs_etcd` (`kv`'s rate divided
-/// by etcd's).
-fn report(all: &All, footprints: &[(Who, Footprint)]) -> Result<Value, Failure> {
-    let mut report = Map::new();
-    let mut medians: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
-    for ((asked, clients, who), figures) in all {
-        let key = format!("{}_{clients}", asked.name());
-        if *who == Who::Kv
-            && let Some(theirs) = all.get(&(*asked, *clients, Who::Etcd))
-        {
-            let ratio = ratio(&figures.per_second, &theirs.per_second)?;
-            report.insert(format!("{key}_vs_etcd"), json!(ratio));
-        }
-        let figures = json!({
-            "per_second": figures.per_second.median(),
-            "p50_us": figures.p50_us.median(),
-            "p99_us": figures.p99_us.median(),
+pub(crate) async fn run(options: Options) -> Result<Report, Failure> {
+    let timing = Timing::new(options.seconds)?;
+    let Some(version) = etcd::version(&options.etcd).await else {
+        let mut report = Report::default();
+        let program = options.etcd;
+        report.push(format!(
+            "skipped: {program} is not installed; on Debian, install etcd-server"
+        ));
+        report.set("skipped", true);
+        return Ok(report);
+    };
+    let mut stores = Vec::new();
+    for &groups in &options.groups {
+        stores.push(Store {
+            name: format!("`kv`, {groups} group{}", if groups == 1 { "" } else { "s" }),
+            key: if options.groups.len() == 1 {
+                "kv".to_owned()
+            } else {
+                format!("kv_{groups}")
+            },
+            cluster: Cluster::Kv(Box::new(
+                KvCluster::start(groups, options.value_bytes).await?,
+            )),
         });
-        medians.entry(who.name()).or_default().insert(key, figures);
     }
-    for (who, footprint) in footprints {
-        let of_store = medians.entry(who.name()).or_default();
-        of_store.insert("memory_mib".to_owned(), json!(footprint.memory_mib));
-        of_store.insert("disk_mib".to_owned(), json!(footprint.disk_mib));
-        of_store.insert("restart_s".to_owned(), json!(footprint.restart_s));
+    stores.push(Store {
+        name: format!("etcd {version}"),
+        key: "etcd".to_owned(),
+        cluster: Cluster::Etcd(EtcdCluster::start(&options.etcd, options.value_bytes).await?),
+    });
+    for store in &stores {
+        store.cluster.preload(options.stored).await?;
     }
-    report.insert("medians".to_owned(), json!(medians));
-    Ok(Value::Object(report))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn report_gives_the_write_rate_relative_to_etcd() {
-        let mut all = All::new();
-        for (who, per_second) in [(Who::Kv, 900.0), (Who::Etcd, 600.0)] {
-            let figures = all.entry((Asked::Writes, 64, who)).or_default();
-            for spread in [
-                &mut figures.per_second,
-                &mut figures.p50_us,
-                &mut figures.p99_us,
-            ] {
-                spread.add(per_second).unwrap();
+    let mut samples = Samples::default();
+    for round in 0..options.rounds {
+        for (operation, clients) in loads(&options) {
+            for store in rotated(&stores, round) {
+                let case = format!("{}/{}_{clients}", store.key, operation.key());
+                let load = stores::Load {
+                    operation,
+                    clients,
+                    keys: options.stored,
+                    timing,
+                };
+                let measured = store.cluster.measure(load).await;
+                let measured = measured.map_err(|error| format!("{case}: {error}"))?;
+                let figures = [
+                    ("per_second", measured.per_second),
+                    ("p50_us", measured.latencies.micros(0.5)),
+                    ("p99_us", measured.latencies.micros(0.99)),
+                ];
+                samples.add(&case, &figures)?;
             }
         }
-        let report = report(&all, &[]).unwrap();
-        assert_eq!(report["writes_64_vs_etcd"], 1.5);
-        assert_eq!(report["medians"]["etcd"]["writes_64"]["per_second"], 600.0);
     }
+    for store in &mut stores {
+        samples.add(&store.key, &store.cluster.footprint().await?)?;
+    }
+    Ok(report(&options, &stores, &samples))
+}
+
+/// Returns each combination of an operation and a number of clients.
+fn loads(options: &Options) -> impl Iterator<Item = (Operation, usize)> {
+    let operations = [Operation::Write, Operation::Read].into_iter();
+    operations.flat_map(|operation| options.clients.iter().map(move |&it| (operation, it)))
+}
+
+fn report(options: &Options, stores: &[Store], samples: &Samples) -> Report {
+    let mut report = Report::new(samples);
+    let mut table =
+        Table::new("Store | Operation | Clients | Per second | p50 µs | p99 µs | Relative to etcd");
+    for (operation, clients) in loads(options) {
+        let load = format!("{}_{clients}", operation.key());
+        for Store { name, key, .. } in stores {
+            let case = format!("{key}/{load}");
+            let mut ratio = Ratio::default();
+            if let Some(groups) = key.strip_prefix("kv") {
+                ratio = samples.ratio(&case, &format!("etcd/{load}"), "per_second");
+                report.set(format!("{load}{groups}_vs_etcd"), ratio.median());
+            }
+            table.row([
+                name.clone(),
+                operation.key().to_owned(),
+                clients.to_string(),
+                samples.cell(&case, "per_second", 0),
+                samples.cell(&case, "p50_us", 0),
+                samples.cell(&case, "p99_us", 0),
+                ratio.to_string(),
+            ]);
+        }
+    }
+    report.push(table);
+    let mut table =
+        Table::new("All three nodes | Memory, MiB | Disk, MiB | First write after `kill -9`, s");
+    for Store { name, key, .. } in stores {
+        table.row([
+            name.clone(),
+            samples.cell(key, "memory_mib", 0),
+            samples.cell(key, "disk_mib", 0),
+            samples.cell(key, "restart_s", 1),
+        ]);
+    }
+    report.push(table);
+    report
 }

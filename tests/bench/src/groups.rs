@@ -3,21 +3,20 @@
 //! Each round starts a new cluster with default settings, leaves it idle, writes to a few of its
 //! groups, kills one node, and finally restarts all nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
-use crate::pair::Failure;
-use crate::peers::PeerFailure;
-use crate::report::{Spread, Table};
+use crate::Failure;
+use crate::load::Timing;
+use crate::report::{Report, Samples, Table, median};
+use crate::resources::{cpu_time, loopback_bytes, memory_mib};
 use crate::stores::etcd::{self, EtcdCluster};
-use crate::stores::footprint::{Idle, memory_mib};
 use crate::stores::kv::{KvClient, KvCluster};
-use crate::stores::load::{Asked, Plan, Store, window};
+use crate::stores::{Client, Load, Operation};
 
 /// Options of the `groups` benchmark.
 #[derive(Debug, clap::Args)]
@@ -35,9 +34,6 @@ pub(crate) struct Options {
     /// Name or path of the etcd executable, whose idle cost is measured for comparison.
     #[arg(long, default_value = "etcd")]
     etcd: String,
-    /// Print the results as one JSON object on the last line.
-    #[arg(long)]
-    json: bool,
 }
 
 const VALUE_BYTES: usize = 128;
@@ -54,116 +50,127 @@ const USED_GROUPS: u64 = 30;
 
 /// The name of each figure in the JSON report, its heading, and its number of decimals.
 const FIGURES: [(&str, &str, usize); 10] = [
-    ("ready_s", "ready after the first start, s", 1),
-    ("restart_s", "ready after a restart, s", 1),
-    ("idle_cores", "idle CPU of all nodes, cores", 3),
-    ("idle_kb_per_s", "idle traffic, KB/s", 1),
-    ("memory_mib", "idle memory per node, MiB", 0),
-    ("metrics_kib", "largest idle /metrics, KiB", 0),
-    ("first_write_ms", "write to a sleeping group, ms", 1),
-    ("next_write_ms", "the next write, ms", 1),
-    ("writes_per_second", "writes/s to 16 of the groups", 0),
-    ("failover_s", "failover of 30 used groups, s", 2),
+    ("ready_s", "Ready after the first start, s", 1),
+    ("restart_s", "Ready after all nodes restart, s", 1),
+    ("idle_cores", "Idle CPU of all three nodes, cores", 2),
+    ("idle_kb_per_s", "Idle traffic, KB/s", 0),
+    ("memory_mib", "Idle memory per node, MiB", 0),
+    ("metrics_kib", "Largest idle `/metrics` page, KiB", 0),
+    ("first_write_ms", "Write to a sleeping group, ms", 1),
+    ("next_write_ms", "The next write, ms", 1),
+    (
+        "writes_per_second",
+        "Writes/s to 16 of the groups, 64 clients",
+        0,
+    ),
+    ("failover_s", "Failover of up to 30 groups in use, s", 2),
 ];
 
-/// The figures of one cluster over all rounds, by name.
-#[derive(Default)]
-struct Figures(BTreeMap<&'static str, Spread>);
-
-impl Figures {
-    fn add(&mut self, name: &'static str, figure: f64) -> Result<(), Failure> {
-        let added = self.0.entry(name).or_default().add(figure);
-        added.map_err(|error| format!("{name}: {error}").into())
-    }
-
-    /// Adds the cost of the processes `pids`, which have no clients.
-    async fn add_idle(&mut self, pids: &[u32], time: Duration) -> Result<(), Failure> {
-        // Groups need a moment to fall asleep.
-        sleep(time.min(Duration::from_secs(2))).await;
-        let idle = Idle::measure(pids, time).await?;
-        self.add("idle_cores", idle.cores)?;
-        self.add("idle_kb_per_s", idle.loopback_bytes_per_second / 1e3)?;
-        self.add("memory_mib", memory_mib(pids)? / pids.len() as f64)
-    }
-}
-
-pub(crate) async fn run(options: Options) -> Result<(), Failure> {
-    let time = Duration::try_from_secs_f64(options.seconds)?;
-    let has_etcd = etcd::is_installed(&options.etcd).await;
-    let mut all: Vec<_> = options.groups.iter().map(|_| Figures::default()).collect();
-    let mut of_etcd = Figures::default();
+pub(crate) async fn run(options: Options) -> Result<Report, Failure> {
+    let timing = Timing::new(options.seconds)?;
+    let has_etcd = etcd::version(&options.etcd).await.is_some();
+    let mut samples = Samples::default();
     for _ in 0..options.rounds {
-        for (&groups, figures) in options.groups.iter().zip(&mut all) {
-            let measured = measure(groups, time, figures).await;
-            measured.map_err(|error| format!("{groups} groups: {error}"))?;
+        for &groups in &options.groups {
+            let figures = measure(groups, timing).await;
+            let figures = figures.map_err(|error| format!("{groups} groups: {error}"))?;
+            samples.add(&groups.to_string(), &figures)?;
         }
         if has_etcd {
             let cluster = EtcdCluster::start(&options.etcd, VALUE_BYTES).await?;
-            of_etcd.add_idle(&cluster.pids(), time).await?;
+            samples.add("etcd", &idle(&cluster.pids(), timing.measured).await?)?;
         }
     }
-    let names = options.groups.iter().map(u64::to_string);
-    let all = names
-        .zip(all)
-        .chain(has_etcd.then(|| ("etcd".to_owned(), of_etcd)));
-    let all: Vec<_> = all.collect();
-    println!("{} rounds; median (lowest..highest)", options.rounds);
-    println!("{}", table(&all));
-    if options.json {
-        println!("{}", report(&all));
+    let mut cases: Vec<_> = options.groups.iter().map(u64::to_string).collect();
+    cases.extend(has_etcd.then(|| "etcd".to_owned()));
+    let mut table = Table::new(&format!("Groups | {}", cases.join(" | ")));
+    for (name, heading, decimals) in FIGURES {
+        let cells = cases.iter().map(|case| samples.cell(case, name, decimals));
+        table.row([heading.to_owned()].into_iter().chain(cells));
     }
-    Ok(())
+    let mut report = Report::new(&samples);
+    report.push(table);
+    let memory = |groups: &u64| samples.median(&groups.to_string(), "memory_mib");
+    if let [few, .., many] = &options.groups[..]
+        && few < many
+        && let Some((low, high)) = memory(few).zip(memory(many))
+    {
+        let kib = (high - low) * 1024.0 / (many - few) as f64;
+        report.push(format!(
+            "Each additional idle group needs {kib:.0} KiB per node."
+        ));
+    }
+    Ok(report)
+}
+
+type Figures = Vec<(&'static str, f64)>;
+
+/// Measures the cost of the processes `pids`, which have no clients.
+async fn idle(pids: &[u32], time: Duration) -> Result<Figures, Failure> {
+    // Groups need a moment to fall asleep.
+    sleep(time.min(Duration::from_secs(2))).await;
+    let (cpu, bytes, started) = (cpu_time(pids)?, loopback_bytes()?, Instant::now());
+    sleep(time).await;
+    let seconds = started.elapsed().as_secs_f64();
+    Ok(vec![
+        (
+            "idle_cores",
+            (cpu_time(pids)? - cpu).as_secs_f64() / seconds,
+        ),
+        (
+            "idle_kb_per_s",
+            (loopback_bytes()? - bytes) as f64 / 1e3 / seconds,
+        ),
+        ("memory_mib", memory_mib(pids)? / pids.len() as f64),
+    ])
 }
 
 /// Runs one round on a new cluster with `groups` groups.
-async fn measure(groups: u64, time: Duration, figures: &mut Figures) -> Result<(), Failure> {
-    let connected = |error: PeerFailure| -> Failure { error };
+async fn measure(groups: u64, timing: Timing) -> Result<Figures, Failure> {
     let started = Instant::now();
     let mut kv = KvCluster::start(groups, VALUE_BYTES).await?;
-    figures.add("ready_s", started.elapsed().as_secs_f64())?;
-    figures.add_idle(&kv.pids(), time).await?;
-    figures.add("metrics_kib", kv.metrics_bytes().await? as f64 / 1024.0)?;
+    let mut figures = vec![("ready_s", started.elapsed().as_secs_f64())];
+    figures.extend(idle(&kv.pids(), timing.measured).await?);
+    figures.push(("metrics_kib", kv.metrics_bytes().await? as f64 / 1024.0));
 
-    let client = kv.client(CLIENTS).await.map_err(connected)?;
+    let client = kv.client(CLIENTS).await?;
     let mut seen = BTreeSet::new();
     let used = (0..).filter(|&number| seen.insert(client.group_of(number)));
     let used: Vec<_> = used
         .take(usize::try_from(groups.min(USED_GROUPS))?)
         .collect();
-    let mut latencies = [Spread::default(), Spread::default()];
+    let mut writes = [
+        ("first_write_ms", Vec::new()),
+        ("next_write_ms", Vec::new()),
+    ];
     for &number in &used {
-        for latency in &mut latencies {
+        for (_, latencies) in &mut writes {
             let started = Instant::now();
-            client.write(number).await.map_err(connected)?;
-            latency.add(started.elapsed().as_secs_f64() * 1e3)?;
+            client.write(number).await?;
+            latencies.push(started.elapsed().as_secs_f64() * 1e3);
         }
     }
-    for (name, latency) in ["first_write_ms", "next_write_ms"]
-        .into_iter()
-        .zip(latencies)
-    {
-        figures.add(name, latency.median().ok_or("no group was written to")?)?;
-    }
+    figures.extend(writes.map(|(name, latencies)| (name, median(&latencies).unwrap_or(0.0))));
 
-    let plan = Plan::new(time, BUSY_KEYS);
-    let busy = window(
-        FewGroups::of(client.clone())?,
-        Asked::Writes,
-        CLIENTS,
-        &plan,
-    )
-    .await?;
-    figures.add("writes_per_second", busy.per_second)?;
+    let load = Load {
+        operation: Operation::Write,
+        clients: CLIENTS,
+        keys: BUSY_KEYS,
+        timing,
+    };
+    let busy = load.measure(FewGroups::of(client)?).await?;
+    figures.push(("writes_per_second", busy.per_second));
 
     try_join_all(used.iter().map(|&number| kv.write_anywhere(number))).await?;
     let killed = kv.kill_leader_of(used[0]).await?;
     try_join_all(used.iter().map(|&number| kv.write_anywhere(number))).await?;
-    figures.add("failover_s", killed.elapsed().as_secs_f64())?;
+    figures.push(("failover_s", killed.elapsed().as_secs_f64()));
 
     let restarted = kv.restart().await?;
     kv.ready().await?;
-    figures.add("restart_s", restarted.elapsed().as_secs_f64())?;
-    kv.stop().await
+    figures.push(("restart_s", restarted.elapsed().as_secs_f64()));
+    kv.stop().await?;
+    Ok(figures)
 }
 
 /// A client whose keys all belong to the first [`BUSY_GROUPS`] groups.
@@ -182,40 +189,12 @@ impl FewGroups {
     }
 }
 
-impl Store for FewGroups {
-    async fn write(&self, key: u64) -> Result<(), PeerFailure> {
+impl Client for FewGroups {
+    async fn write(&self, key: u64) -> Result<(), Failure> {
         self.client.write(self.numbers[usize::try_from(key)?]).await
     }
 
-    async fn read(&self, key: u64) -> Result<(), PeerFailure> {
+    async fn read(&self, key: u64) -> Result<(), Failure> {
         self.client.read(self.numbers[usize::try_from(key)?]).await
     }
-}
-
-fn table(all: &[(String, Figures)]) -> Table {
-    let mut table = Table::new(["figure", "groups", "value"]);
-    for (name, heading, decimals) in FIGURES {
-        for (cluster, figures) in all {
-            if let Some(spread) = figures.0.get(name) {
-                table.row([
-                    heading.to_owned(),
-                    cluster.clone(),
-                    format!("{spread:.decimals$}"),
-                ]);
-            }
-        }
-    }
-    table
-}
-
-/// Builds the JSON report, which has the medians by number of groups and by figure.
-fn report(all: &[(String, Figures)]) -> Value {
-    let medians = all.iter().map(|(cluster, figures)| {
-        let medians = figures
-            .0
-            .iter()
-            .map(|(&name, spread)| (name, spread.median()));
-        (cluster.clone(), json!(medians.collect::<BTreeMap<_, _>>()))
-    });
-    json!({ "medians": medians.collect::<Map<_, _>>() })
 }

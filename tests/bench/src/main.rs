@@ -1,29 +1,32 @@
-//! Benchmarks for Quicraft. Every figure in the documentation names the subcommand that reproduces
-//! it.
+//! Benchmarks for Quicraft.
+//!
+//! Each benchmark prints Markdown tables. `all` runs the benchmarks and saves their output, and
+//! `plot` copies that output into the documentation, so that no figure is typed by hand.
 
-mod add_node;
-mod all;
 mod bulk;
+mod child;
 mod cluster;
 mod etcd;
-mod eviction;
-mod file_machine;
 mod groups;
 mod handshake_flood;
 mod heartbeats;
-mod memory;
+mod large_state;
+mod load;
 mod mixed;
 mod pages;
-mod pair;
 mod peers;
 mod report;
+mod resources;
 mod rpc;
 mod scale;
+mod simulated;
 mod snapshot_memory;
-mod snapshot_resume;
 mod stores;
+mod suite;
+mod throughput;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use quicraft_examples::kv::process::{self, NodeArgs};
@@ -33,33 +36,41 @@ use quicraft_examples::kv::process::{self, NodeArgs};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// The number of worker threads, which is the same on every machine.
+const WORKERS: usize = 2;
+/// The timeout for one step of a benchmark. It is reached only if something hangs.
+const LIMIT: Duration = Duration::from_secs(300);
+const MIB: u64 = 1024 * 1024;
+
 /// Benchmarks for Quicraft.
 #[derive(Debug, Parser)]
 #[command(name = "quicraft-bench", version, about)]
 struct Arguments {
     #[command(subcommand)]
-    measurement: Measurement,
+    command: Command,
+    /// Print a benchmark's results as one JSON object on the last line.
+    #[arg(long, global = true)]
+    json: bool,
 }
 
 #[derive(Debug, Subcommand)]
-enum Measurement {
-    /// Run all comparisons in sequence and save their results in one file.
-    All(all::Options),
-    /// Generate the plots and tables of docs/performance.md from the results of `all`.
+enum Command {
+    /// Run all benchmarks in sequence and save their results in one file.
+    All(suite::Options),
+    /// Write the results of `all` into docs/performance.md and the README.
     Plot(pages::Options),
-    /// Measure adding a node to 1,000 idle groups, compared with a single group.
-    AddNode(add_node::Options),
-    /// Compare three-node write throughput over function calls, Quicraft and gRPC.
-    Cluster(cluster::Options),
     /// Compare `kv` with etcd, if installed: throughput, memory, disk usage and restart time.
     Etcd(etcd::Options),
     /// Measure `kv` with 1 to 4,096 groups: start-up, idle cost, throughput and failover.
     Groups(groups::Options),
-    /// Run one `kv` node. Used internally by `etcd` and `groups`.
-    #[command(hide = true)]
-    Node(Box<NodeArgs>),
-    /// Measure how long a link survives its peer's removal, suspension, revocation or expiry.
-    Eviction(eviction::Options),
+    /// Compare the write throughput of a `Node` with the same state machine on the manager.
+    Throughput(throughput::Options),
+    /// Measure the memory that a `Node` needs to snapshot a large state and send it to a new node.
+    LargeState(large_state::Options),
+    /// Compare three-node write throughput over Quicraft, gRPC and function calls.
+    Cluster(cluster::Options),
     /// Compare small calls with gRPC, TLS over TCP and bare quinn: throughput, latency and CPU.
     Rpc(rpc::Options),
     /// Compare a snapshot transfer with gRPC, TLS over TCP and bare quinn: throughput and CPU.
@@ -70,109 +81,86 @@ enum Measurement {
     Heartbeats(heartbeats::Options),
     /// Measure full meshes of 3 to 33 nodes: links, tasks, memory per link and time to connect.
     Scale(scale::Options),
-    /// Run one mesh. Used internally by `scale`.
-    #[command(hide = true)]
-    ScaleMesh(scale::MeshOptions),
     /// Measure sender and receiver memory while a snapshot is sent between two processes.
     SnapshotMemory(snapshot_memory::Options),
-    /// Run the sender or receiver. Used internally by `snapshot-memory`.
-    #[command(hide = true)]
-    SnapshotMemoryNode(snapshot_memory::NodeOptions),
-    /// Measure the bytes resent when a snapshot is interrupted by disconnects or a receiver crash.
-    SnapshotResume(snapshot_resume::Options),
-    /// Run the sender or receiver. Used internally by `snapshot-resume`.
-    #[command(hide = true)]
-    SnapshotResumeNode(snapshot_resume::NodeOptions),
     /// Measure the cost of 5,000 unfinished handshakes, and whether a real peer can still connect.
     HandshakeFlood(handshake_flood::Options),
-    /// Run the flooded node. Used internally by `handshake-flood`.
+    #[command(flatten)]
+    Simulated(simulated::Check),
+
+    // The child processes of the benchmarks.
+    #[command(hide = true)]
+    Node(Box<NodeArgs>),
+    #[command(hide = true)]
+    ScaleMesh(scale::MeshOptions),
+    #[command(hide = true)]
+    SnapshotMemoryNode(snapshot_memory::NodeOptions),
     #[command(hide = true)]
     HandshakeFloodNode(handshake_flood::NodeOptions),
 }
 
-/// Number of worker threads for comparisons. It is the same on every machine.
-const WORKERS: usize = 2;
+fn main() -> ExitCode {
+    let Arguments { command, json } = Arguments::parse();
+    if let Command::Node(options) = command {
+        return process::run(*options);
+    }
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(WORKERS).enable_all().build();
+    let result = runtime.map_err(Failure::from);
+    match result.and_then(|runtime| runtime.block_on(run(command, json))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
 
-fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
-    let comparing = || {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(WORKERS)
-            .enable_all()
-            .build()
+async fn run(command: Command, json: bool) -> Result<(), Failure> {
+    let report = match command {
+        Command::Etcd(options) => etcd::run(options).await,
+        Command::Groups(options) => groups::run(options).await,
+        Command::Throughput(options) => throughput::run(options).await,
+        Command::LargeState(options) => large_state::run(options).await,
+        Command::Cluster(options) => cluster::run(options).await,
+        Command::Rpc(options) => rpc::run(options).await,
+        Command::Bulk(options) => bulk::run(options).await,
+        Command::Mixed(options) => mixed::run(options).await,
+        Command::Heartbeats(options) => heartbeats::run(options).await,
+        Command::Scale(options) => scale::run(options).await,
+        Command::SnapshotMemory(options) => snapshot_memory::run(options).await,
+        Command::HandshakeFlood(options) => handshake_flood::run(options).await,
+        Command::Simulated(check) => check.run(),
+        Command::All(options) => return suite::run(options).await,
+        Command::Plot(options) => return pages::run(&options),
+        Command::ScaleMesh(options) => return scale::run_mesh(options).await,
+        Command::SnapshotMemoryNode(options) => return snapshot_memory::run_node(options).await,
+        Command::HandshakeFloodNode(options) => return handshake_flood::run_node(options).await,
+        Command::Node(_) => unreachable!("a `kv` node starts its own runtime"),
     };
-    match Arguments::parse().measurement {
-        Measurement::All(options) => runtime.block_on(all::run(options)),
-        Measurement::Plot(options) => pages::run(&options),
-        Measurement::AddNode(options) => runtime.block_on(add_node::run(options)),
-        Measurement::Cluster(options) => comparing()?.block_on(cluster::run(options)),
-        Measurement::Etcd(options) => comparing()?.block_on(etcd::run(options)),
-        Measurement::Groups(options) => comparing()?.block_on(groups::run(options)),
-        Measurement::Node(options) => {
-            drop(runtime);
-            return Ok(process::run(*options));
-        }
-        Measurement::Eviction(options) => runtime.block_on(eviction::run(options)),
-        Measurement::Rpc(options) => comparing()?.block_on(rpc::run(options)),
-        Measurement::Bulk(options) => comparing()?.block_on(bulk::run(options)),
-        Measurement::Mixed(options) => comparing()?.block_on(mixed::run(options)),
-        Measurement::Heartbeats(options) => comparing()?.block_on(heartbeats::run(options)),
-        Measurement::Scale(options) => comparing()?.block_on(scale::run(options)),
-        Measurement::ScaleMesh(options) => comparing()?.block_on(scale::run_mesh(options)),
-        Measurement::SnapshotMemory(options) => runtime.block_on(snapshot_memory::run(options)),
-        Measurement::SnapshotMemoryNode(options) => {
-            runtime.block_on(snapshot_memory::run_node(options))
-        }
-        Measurement::SnapshotResume(options) => runtime.block_on(snapshot_resume::run(options)),
-        Measurement::SnapshotResumeNode(options) => {
-            runtime.block_on(snapshot_resume::run_node(options))
-        }
-        Measurement::HandshakeFlood(options) => runtime.block_on(handshake_flood::run(options)),
-        Measurement::HandshakeFloodNode(options) => {
-            runtime.block_on(handshake_flood::run_node(options))
-        }
-    }?;
-    Ok(ExitCode::SUCCESS)
+    report?.print(json)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-    use std::path::{Path, PathBuf};
-
-    use clap::Parser as _;
-
-    use super::Arguments;
-
-    fn documents() -> Vec<PathBuf> {
-        let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let pages = fs::read_dir(top.join("docs")).unwrap();
-        let pages = pages.map(|page| page.unwrap().path());
-        let written = |page: &PathBuf| page.extension().is_some_and(|kind| kind == "md");
-        let mut documents: Vec<_> = pages.filter(written).collect();
-        documents.extend(["README.md", "CONTRIBUTING.md"].map(|page| top.join(page)));
-        documents
-    }
+    use super::*;
 
     #[test]
     fn documented_commands_parse() {
-        let mut understood = 0;
-        for document in documents() {
-            let text = fs::read_to_string(&document).unwrap();
-            // Match both the `cargo run` form and the command lines in the generated tables.
-            let text = text.replace("-p quicraft-bench -- ", "`quicraft-bench ");
-            for rest in text.split("`quicraft-bench ").skip(1) {
-                let options = rest.split(['`', '\n']).next().unwrap();
-                let words = ["quicraft-bench"]
-                    .into_iter()
-                    .chain(options.split_whitespace());
-                let parsed = Arguments::try_parse_from(words);
-                assert!(parsed.is_ok(), "{}: {options}", document.display());
-                understood += 1;
-            }
+        let pages = [
+            include_str!("../../../docs/performance.md"),
+            include_str!("../../../README.md"),
+            include_str!("../../../CONTRIBUTING.md"),
+        ];
+        // Match both the `cargo run` form and the commands above the generated tables.
+        let text = pages.concat();
+        let text = text.replace("-p quicraft-bench -- ", "`quicraft-bench ");
+        let commands: Vec<_> = text.split("`quicraft-bench ").skip(1).collect();
+        assert!(commands.len() > 10, "{} commands", commands.len());
+        for command in commands {
+            let command = command.split(['`', '\n']).next().unwrap();
+            let words = std::iter::once("quicraft-bench").chain(command.split_whitespace());
+            assert!(Arguments::try_parse_from(words).is_ok(), "{command}");
         }
-        assert!(understood > 10, "{understood} commands");
     }
 }

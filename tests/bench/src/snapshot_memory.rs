@@ -1,17 +1,33 @@
-//! Measures the memory used to send a snapshot from file to file between two processes.
+//! Measures the memory used to send a snapshot from file to file with `FileSnapshots`.
 //!
-//! Each process resets the kernel's peak memory counter before the transfer and reads it
-//! afterwards.
+//! This process is the sender, and a child process is the receiver. File contents are in the page
+//! cache, which does not count towards either process.
 
-use std::path::{Path, PathBuf};
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
 
-use openraft::network::RaftNetworkV2;
-use quicraft_transport::Transport;
-use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use futures_util::Stream;
+use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::{
+    BasicNode, OptionalSend, Raft, RaftNetworkFactory, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
+};
+use quicraft_tests::raft::{MemLog, TypeConfig};
+use quicraft_transport::openraft_010::{FileSnapshots, RaftFactory, serve};
+use quicraft_transport::{GroupId, TransportConfig};
+use tokio::fs::File;
 
-use crate::memory;
-use crate::pair::{self, Failure, Home, MIB, Node, Parent, RECEIVER, Receiver, SENDER};
+use crate::child::{self, Child};
+use crate::peers::nodes::{self, CLIENT, Nodes, SERVER};
+use crate::report::{Report, Table, number};
+use crate::resources::Growth;
+use crate::{Failure, LIMIT, MIB};
+
+const GROUP: GroupId = GroupId::new(1);
 
 /// Options of the `snapshot-memory` benchmark.
 #[derive(Debug, clap::Args)]
@@ -22,134 +38,133 @@ pub(crate) struct Options {
     /// Fail if either process grows by more than this many MiB.
     #[arg(long, default_value_t = 64)]
     growth_mib: u64,
-    /// Print the results as one JSON object on the last line.
-    #[arg(long)]
-    json: bool,
 }
 
-/// Options of the sender or receiver process.
+/// Options of the receiver process.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeOptions {
-    #[arg(long)]
-    id: u64,
-    #[arg(long)]
-    folder: PathBuf,
-    /// The snapshot to send. Omitted for the receiver.
-    #[arg(long)]
-    snapshot: Option<PathBuf>,
+    directory: PathBuf,
+    sender: SocketAddr,
 }
 
-/// The measurements reported by one process.
-#[derive(Debug, Serialize, Deserialize)]
-struct Report {
-    before: u64,
-    peak: u64,
-    bytes: u64,
-    seconds: f64,
-}
+/// Sends the snapshot, and checks the peak memory of both processes against the limit.
+pub(crate) async fn run(options: Options) -> Result<Report, Failure> {
+    let (directory, nodes) = (tempfile::tempdir()?, Nodes::issue()?);
+    nodes.server.write(directory.path())?;
+    let path = directory.path().join("snapshot");
+    let (mut file, chunk) = (std::fs::File::create(&path)?, [7; 4_096]);
+    for _ in 0..options.mib * MIB / chunk.len() as u64 {
+        file.write_all(&chunk)?;
+    }
+    file.sync_all()?;
 
-/// Starts both processes, runs the transfer, and checks their peak memory against the limit.
-pub(crate) async fn run(options: Options) -> Result<(), Failure> {
-    let home = Home::new(options.mib).await?;
-    let folder = home.path().to_string_lossy();
-    let snapshot = home.snapshot.to_string_lossy();
-    let start = |id: u64, more: &[&str]| {
-        let id = id.to_string();
-        let options = [&["--id", &id, "--folder", &*folder], more].concat();
-        Node::start("snapshot-memory-node", &options)
+    let transport = nodes::start(nodes.store(&nodes.client)?, TransportConfig::default())?;
+    let (home, address) = (
+        directory.path().to_string_lossy(),
+        nodes::address(&transport)?,
+    );
+    let mut receiver = Child::start(&["snapshot-memory-node", &home, &address.to_string()])?;
+    nodes::connect(&transport, SERVER, receiver.receive().await?).await?;
+    let snapshots = FileSnapshots::new(path.with_extension("sent"));
+    let mut factory = RaftFactory::<TypeConfig, _>::new(&transport, GROUP, snapshots);
+    let mut network = factory
+        .new_snapshot_client(SERVER, &BasicNode::default())
+        .await;
+    let meta = SnapshotMeta {
+        last_log_id: Some(openraft::testing::log_id::<TypeConfig>(1, CLIENT, 1_000)),
+        ..SnapshotMeta::default()
     };
-    let mut receiver = start(RECEIVER, &[])?;
-    let mut sender = start(SENDER, &["--snapshot", &snapshot])?;
-    let addresses = (sender.hear().await?, receiver.hear().await?);
-    sender.say(&addresses.1).await?;
-    receiver.say(&addresses.0).await?;
-    receiver.say("measure").await?;
-    receiver.expect("measuring").await?;
-    sender.say("measure").await?;
-    let sent: Report = sender.report().await?;
-    receiver.say("report").await?;
-    let received: Report = receiver.report().await?;
-    if received.bytes != options.mib * MIB {
-        return Err(format!(
-            "wrong snapshot size: {} bytes were installed",
-            received.bytes
-        )
-        .into());
-    }
-    let growth = |report: &Report| report.peak.saturating_sub(report.before) as f64 / MIB as f64;
-    println!("snapshot of {} MiB in {:.2} s", options.mib, sent.seconds);
-    for (name, report) in [("sender", &sent), ("receiver", &received)] {
-        let before = report.before as f64 / MIB as f64;
-        println!(
-            "{name:>9}: {before:.1} MiB before, peak {:.1} MiB more",
-            growth(report)
-        );
-    }
-    if options.json {
-        let json = serde_json::json!({
-            "snapshot_mib": options.mib,
-            "seconds": sent.seconds,
-            "sender_growth_mib": growth(&sent),
-            "receiver_growth_mib": growth(&received),
-        });
-        println!("{json}");
-    }
-    let most = growth(&sent).max(growth(&received));
-    if most > options.growth_mib as f64 {
-        return Err(format!("grew by {most:.1} MiB, limit {} MiB", options.growth_mib).into());
-    }
-    Ok(())
-}
+    let snapshot = Snapshot {
+        meta,
+        snapshot: File::open(&path).await?,
+    };
 
-/// Runs one node, which exchanges addresses through the parent and then sends or receives.
-pub(crate) async fn run_node(options: NodeOptions) -> Result<(), Failure> {
-    let NodeOptions {
-        id,
-        folder,
-        snapshot,
-    } = options;
-    let mut parent = Parent::new();
-    let bind = "127.0.0.1:0".parse()?;
-    let transport = pair::meet(id, &folder, bind, &mut parent).await?;
-    match snapshot {
-        Some(snapshot) => send(&transport, &mut parent, &snapshot).await,
-        None => receive(&transport, &mut parent, &folder.join("received")).await,
-    }
-}
-
-async fn send(transport: &Transport, parent: &mut Parent, snapshot: &Path) -> Result<(), Failure> {
-    parent.hear().await?;
-    let mut network = pair::network(transport, &snapshot.with_extension("sent")).await;
-    let data = pair::open(snapshot).await?;
-    let bytes = data.snapshot.metadata().await?.len();
-    let vote = openraft::Vote::new_committed(1, SENDER);
-    memory::reset_peak()?;
-    let (before, started) = (memory::resident()?, Instant::now());
+    let growth = [
+        Growth::start(std::process::id())?,
+        Growth::start(receiver.pid()?)?,
+    ];
+    let (vote, started) = (openraft::Vote::new_committed(1, CLIENT), Instant::now());
     let never = std::future::pending();
-    let sent = network.full_snapshot(vote, data, never, pair::option());
-    sent.await?;
-    pair::report(&Report {
-        before,
-        peak: memory::peak()?,
-        bytes,
-        seconds: started.elapsed().as_secs_f64(),
-    })
+    network
+        .full_snapshot(vote, snapshot, never, RPCOption::new(LIMIT))
+        .await?;
+    let seconds = started.elapsed().as_secs_f64();
+    let installed: u64 = receiver.receive().await?;
+    if installed != options.mib * MIB {
+        return Err(format!("wrong snapshot size: {installed} bytes were installed").into());
+    }
+
+    let mut report = Report::default();
+    report.set("snapshot_mib", options.mib);
+    report.set("seconds", seconds);
+    let mut table = Table::new("Process | Extra memory at the peak, MiB");
+    for (end, growth) in ["sender", "receiver"].into_iter().zip(growth) {
+        let (key, mib) = (format!("{end}_growth_mib"), growth.peak_mib()?);
+        report.require_below(&key, mib, options.growth_mib as f64);
+        report.set(key, mib);
+        table.row([format!("Snapshot {end}"), number(mib, 1)]);
+    }
+    report.push(table);
+    Ok(report)
 }
 
-async fn receive(transport: &Transport, parent: &mut Parent, folder: &Path) -> Result<(), Failure> {
-    let receiver = Receiver::start(transport, folder).await?;
-    parent.hear().await?;
-    memory::reset_peak()?;
-    let (before, started) = (memory::resident()?, Instant::now());
-    println!("measuring");
-    parent.hear().await?;
-    let seconds = started.elapsed().as_secs_f64();
-    let peak = memory::peak()?;
-    let bytes = receiver.stop().await?;
-    pair::report(&Report {
-        before,
-        peak,
-        bytes,
-        seconds,
-    })
+/// Runs the receiver, which sends its address to the parent once it is serving the group.
+pub(crate) async fn run_node(options: NodeOptions) -> Result<(), Failure> {
+    let credentials = child::credentials(&options.directory, SERVER)?;
+    let transport = nodes::start(credentials, TransportConfig::default())?;
+    let received = options.directory.join("received");
+    std::fs::create_dir_all(&received)?;
+    let network = RaftFactory::new(&transport, GROUP, FileSnapshots::new(&received));
+    let raft = Raft::new(SERVER, Arc::default(), network, MemLog::new(), SizeReporter).await?;
+    let _serving = serve(&transport, GROUP, raft, FileSnapshots::new(&received))?;
+    child::send(nodes::address(&transport)?);
+    nodes::connect(&transport, CLIENT, options.sender).await?;
+    child::parent_exited().await
+}
+
+/// A state machine that only sends the size of each installed snapshot to the parent process, so
+/// that the benchmark measures the transport rather than a store.
+struct SizeReporter;
+
+impl RaftStateMachine<TypeConfig> for SizeReporter {
+    type SnapshotData = File;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(
+        &mut self,
+    ) -> io::Result<(Option<LogIdOf<TypeConfig>>, StoredMembershipOf<TypeConfig>)> {
+        Ok(Default::default())
+    }
+
+    async fn apply<S>(&mut self, _: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
+    {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        Self
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _: &SnapshotMetaOf<TypeConfig>,
+        snapshot: File,
+    ) -> io::Result<()> {
+        child::send(snapshot.metadata().await?.len());
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, File>>> {
+        Ok(None)
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SizeReporter {
+    type SnapshotData = File;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, File>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }

@@ -14,20 +14,16 @@ use quicraft_transport::openraft_010::MemorySnapshots;
 use quicraft_transport::{GroupId, Transport};
 use tokio::time::Instant;
 
-use super::load::{LIMIT, Leader};
+use super::Leader;
 use super::network::{GroupRaft, NODES, lead, raft_config};
-use super::quicraft::{introduce, meshed, start};
-use crate::pair::Failure;
-use crate::peers::PeerFailure;
-
-/// The name of this variant in tables and JSON.
-pub(crate) const NAME: &str = "propose";
+use super::quicraft::{connect_all, start};
+use crate::{Failure, LIMIT};
 
 /// A group's handle on the node that leads it.
-pub(crate) type Led = Group<TypeConfig, Machine<InMemory>>;
+pub(crate) type LeaderGroup = Group<TypeConfig, Machine<InMemory>>;
 
-impl Leader for Led {
-    async fn write(&self, command: Command) -> Result<(), PeerFailure> {
+impl Leader for LeaderGroup {
+    async fn write(&self, command: Command) -> Result<(), Failure> {
         let options = RequestOptions::until(Instant::now() + LIMIT);
         self.propose(command, options).await?;
         Ok(())
@@ -43,14 +39,13 @@ impl Leader for Led {
 pub(crate) struct Managed {
     transports: BTreeMap<u64, Transport>,
     managers: Vec<RaftManager>,
-    pub(crate) leaders: Vec<Led>,
+    pub(crate) leaders: Vec<LeaderGroup>,
 }
 
 impl Managed {
     /// Starts the cluster and waits until each group has a leader that accepts writes.
     pub(crate) async fn start(groups: u64) -> Result<Self, Failure> {
         let transports = start(&NODES, |_| Ipv4Addr::LOCALHOST)?;
-        introduce(&transports)?;
         let mut config = RaftManagerConfig::default();
         // All nodes stop, so there is no point in waiting to transfer leadership.
         config.drain_timeout = Duration::ZERO;
@@ -58,7 +53,7 @@ impl Managed {
             .values()
             .map(|node| RaftManager::new(node.handle(), config.clone()))
             .collect::<Result<Vec<_>, _>>()?;
-        meshed(&transports).await?;
+        connect_all(&transports).await?;
         let mut leaders = Vec::new();
         for group in 1..=groups {
             let mut members = Vec::new();
@@ -88,7 +83,7 @@ impl Managed {
 }
 
 /// Starts a group on one node.
-async fn open(manager: &RaftManager, group: u64) -> Result<Led, Failure> {
+async fn open(manager: &RaftManager, group: u64) -> Result<LeaderGroup, Failure> {
     let spec = GroupSpec::new(
         GroupName::parse(&format!("bench/{group}"))?,
         GroupId::new(group),

@@ -5,26 +5,36 @@
 //! uses Quicraft's manager, and its clients propose to the group rather than to its Raft. Each
 //! round starts a new cluster for each network in turn.
 
-mod channel;
-mod figures;
 mod grpc;
-mod load;
 mod managed;
-pub(crate) mod network;
+mod network;
 pub(crate) mod quicraft;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use openraft::async_runtime::WatchReceiver as _;
+use quicraft_tests::raft::Command;
 
-use self::channel::Channels;
-use self::figures::{Figures, Scenario};
 use self::grpc::Grpc;
-use self::load::Leader;
 use self::managed::Managed;
-use self::network::{Cluster, Network};
+use self::network::{Cluster, GroupRaft, Network};
 use self::quicraft::Quicraft;
-use crate::pair::Failure;
+use crate::Failure;
+use crate::load::{self, Timing};
+use crate::report::{Ratio, Report, Samples, Table, number, rotated};
+
+/// The unmeasured time in which all clients start and the windows grow.
+const WARM_UP: Duration = Duration::from_millis(300);
+
+/// Commands are 64 to 256 bytes long.
+const SIZE_MIN: usize = 64;
+const SIZES: usize = 193;
+/// The buffer that commands are sliced from.
+static COMMAND: [u8; SIZE_MIN + SIZES - 1] = [7; SIZE_MIN + SIZES - 1];
+
+const RATE: &str = "writes_per_second";
 
 /// Options of the `cluster` benchmark.
 #[derive(Debug, Args)]
@@ -33,7 +43,8 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 1_024, 4_096])]
     clients: Vec<usize>,
     /// Numbers of groups to spread the clients across.
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 64],
+        value_parser = clap::value_parser!(u64).range(1..))]
     groups: Vec<u64>,
     /// Networks to measure.
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = Kind::ALL)]
@@ -44,9 +55,6 @@ pub(crate) struct Options {
     /// Seconds to measure each scenario.
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Print the results as one JSON object on the last line.
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -62,73 +70,173 @@ enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 4] = [Self::Channel, Self::Quicraft, Self::Propose, Self::Tonic];
+    const ALL: [Self; 4] = [Self::Propose, Self::Quicraft, Self::Tonic, Self::Channel];
+
+    /// Returns the key in the JSON report and the name in the table.
+    const fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Propose => ("propose", "Quicraft, `propose`"),
+            Self::Quicraft => ("quicraft", "Quicraft, transport only"),
+            Self::Tonic => ("tonic", "gRPC"),
+            Self::Channel => ("channel", "Function calls"),
+        }
+    }
 }
 
-pub(crate) async fn run(options: Options) -> Result<(), Failure> {
-    let none = options.clients.contains(&0) || options.groups.contains(&0);
-    if none || !(0.05..=60.0).contains(&options.seconds) {
-        return Err(
-            "--clients and --groups must be at least 1, and --seconds from 0.05 to 60".into(),
-        );
+/// A client's handle to the leader of a group.
+trait Leader: Clone + Send + Sync + 'static {
+    /// Writes a command and waits until it is committed and applied.
+    fn write(&self, command: Command) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Returns the leader's Raft.
+    fn raft(&self) -> &GroupRaft;
+}
+
+impl Leader for GroupRaft {
+    async fn write(&self, command: Command) -> Result<(), Failure> {
+        self.client_write(command).await?;
+        Ok(())
     }
-    let mut figures = Figures::default();
+
+    fn raft(&self) -> &GroupRaft {
+        self
+    }
+}
+
+pub(crate) async fn run(options: Options) -> Result<Report, Failure> {
+    let mut run = Run {
+        clients: &options.clients,
+        timing: Timing {
+            warm_up: WARM_UP,
+            ..Timing::new(options.seconds)?
+        },
+        samples: Samples::default(),
+    };
     for round in 0..options.rounds {
         for &groups in &options.groups {
-            let mut networks = options.networks.clone();
-            // Rotate the order so that no network always runs first.
-            let first = round as usize % networks.len().max(1);
-            networks.rotate_left(first);
-            for network in networks {
-                match network {
-                    Kind::Channel => raw::<Channels>(groups, &options, &mut figures).await?,
-                    Kind::Quicraft => raw::<Quicraft>(groups, &options, &mut figures).await?,
-                    Kind::Tonic => raw::<Grpc>(groups, &options, &mut figures).await?,
+            for &kind in rotated(&options.networks, round) {
+                match kind {
+                    Kind::Channel => run.unmanaged(kind, Grpc::direct(), groups).await?,
+                    Kind::Tonic => run.unmanaged(kind, Grpc::start().await?, groups).await?,
+                    Kind::Quicraft => {
+                        run.unmanaged(kind, Quicraft::start().await?, groups)
+                            .await?
+                    }
                     Kind::Propose => {
                         let cluster = Managed::start(groups).await?;
-                        let leaders = &cluster.leaders;
-                        measure(managed::NAME, leaders, &options, &mut figures).await?;
+                        run.measure(kind, &cluster.leaders).await?;
                         cluster.stop().await?;
                     }
                 }
             }
         }
     }
-    println!("{}", figures.table()?);
-    if options.json {
-        println!("{}", figures.json()?);
-    }
-    Ok(())
+    Ok(report(&options, &run.samples))
 }
 
-/// Measures a cluster of plain Raft instances, without the manager.
-async fn raw<N: Network>(
-    groups: u64,
-    options: &Options,
-    figures: &mut Figures,
-) -> Result<(), Failure> {
-    let cluster = Cluster::<N>::start(groups).await?;
-    measure(N::NAME, &cluster.leaders, options, figures).await?;
-    cluster.stop().await
+/// The settings and results that all clusters share.
+struct Run<'a> {
+    clients: &'a [usize],
+    timing: Timing,
+    samples: Samples,
 }
 
-/// Measures one cluster with each number of clients.
-async fn measure(
-    network: &'static str,
-    leaders: &[impl Leader],
-    options: &Options,
-    figures: &mut Figures,
-) -> Result<(), Failure> {
-    for &clients in &options.clients {
-        let time = Duration::from_secs_f64(options.seconds);
-        let taken = load::write(leaders, clients, time).await;
-        let taken = taken.map_err(|error| format!("{network}, {clients} clients: {error}"))?;
-        let scenario = Scenario {
-            groups: leaders.len() as u64,
-            clients,
-            network,
-        };
-        figures.add(scenario, &taken)?;
+impl Run<'_> {
+    /// Measures a cluster of plain Raft instances, without the manager.
+    async fn unmanaged(
+        &mut self,
+        kind: Kind,
+        network: impl Network,
+        groups: u64,
+    ) -> Result<(), Failure> {
+        let cluster = Cluster::start(network, groups).await?;
+        self.measure(kind, &cluster.leaders).await?;
+        cluster.stop().await
     }
-    Ok(())
+
+    /// Measures one cluster with each number of clients, which are spread across its groups.
+    async fn measure(&mut self, kind: Kind, leaders: &[impl Leader]) -> Result<(), Failure> {
+        for &clients in self.clients {
+            let case = format!("{}/{clients}/{}", kind.names().0, leaders.len());
+            let writes = load::measure(clients, self.timing, |client, mut requests| {
+                let leader = leaders[client % leaders.len()].clone();
+                async move {
+                    for (number, _) in (&mut requests).enumerate() {
+                        leader.write(Command::new(command(client, number))).await?;
+                    }
+                    Ok(requests)
+                }
+            });
+            let writes = writes.await.map_err(|error| format!("{case}: {error}"))?;
+            for raft in leaders.iter().map(Leader::raft) {
+                if raft.metrics().borrow_watched().current_leader != Some(*raft.node_id()) {
+                    return Err(
+                        format!("{case}: a leader changed, which invalidates the result").into(),
+                    );
+                }
+            }
+            let figures = [
+                (RATE, writes.per_second),
+                ("p50_ms", writes.latencies.millis(0.5)),
+                ("p99_ms", writes.latencies.millis(0.99)),
+                ("cpu_us_per_write", writes.cpu_us),
+            ];
+            self.samples.add(&case, &figures)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns a command whose size varies by write and by client.
+fn command(client: usize, number: usize) -> Bytes {
+    // 37 is coprime with the number of sizes, so every size occurs.
+    let size = SIZE_MIN + (client + number * 37) % SIZES;
+    Bytes::from_static(&COMMAND[..size])
+}
+
+fn report(options: &Options, samples: &Samples) -> Report {
+    let (mut report, mut under_load) = (Report::new(samples), Vec::new());
+    let mut table = Table::new(
+        "Network | Groups | Clients | Writes/s | p50 ms | p99 ms | CPU µs/write | Relative to gRPC",
+    );
+    for &groups in &options.groups {
+        for &clients in &options.clients {
+            let case = |network: &str| format!("{network}/{clients}/{groups}");
+            let ratio = |ours, theirs| samples.ratio(&case(ours), &case(theirs), RATE);
+            for (prefix, ours, theirs) in [
+                ("writes", "quicraft", "tonic"),
+                ("writes", "quicraft", "channel"),
+                ("propose", "propose", "tonic"),
+            ] {
+                let key = format!("{prefix}_{clients}_{groups}_vs_{theirs}");
+                report.set(key, ratio(ours, theirs).median());
+            }
+            // Fewer clients measure only latency.
+            under_load.extend(
+                ratio("quicraft", "tonic")
+                    .median()
+                    .filter(|_| clients >= 64),
+            );
+            for (key, name) in options.networks.iter().map(|kind| kind.names()) {
+                let relative = if key == "tonic" {
+                    Ratio::default()
+                } else {
+                    ratio(key, "tonic")
+                };
+                table.row([
+                    name.to_owned(),
+                    groups.to_string(),
+                    number(clients as f64, 0),
+                    samples.cell(&case(key), RATE, 0),
+                    samples.cell(&case(key), "p50_ms", 2),
+                    samples.cell(&case(key), "p99_ms", 2),
+                    samples.cell(&case(key), "cpu_us_per_write", 1),
+                    relative.to_string(),
+                ]);
+            }
+        }
+    }
+    report.set("least_vs_tonic", under_load.into_iter().reduce(f64::min));
+    report.push(table);
+    report
 }

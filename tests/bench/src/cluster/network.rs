@@ -1,14 +1,12 @@
 //! The interface of a network under test, and an in-process cluster that runs on it.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use openraft::{BasicNode, Config, Raft, RaftNetworkFactory};
 use quicraft_tests::raft::{InMemory, Machine, MemLog, RaftNode, TypeConfig};
 
-use crate::pair::Failure;
+use crate::{Failure, LIMIT};
 
 /// The snapshot data type. These benchmarks never send a snapshot.
 pub(crate) type Data = std::io::Cursor<Vec<u8>>;
@@ -19,9 +17,6 @@ pub(crate) type GroupRaft = Raft<TypeConfig, Machine<InMemory>>;
 /// The node IDs of a cluster.
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 
-/// Timeout for starting or stopping a cluster.
-const LIMIT: Duration = Duration::from_secs(30);
-
 /// A network that carries the messages of all groups between the nodes in this process.
 pub(crate) trait Network: Sized + Send {
     /// Creates the network clients of one group on one node.
@@ -30,20 +25,11 @@ pub(crate) trait Network: Sized + Send {
             Network: openraft::network::NetSnapshot<TypeConfig, SnapshotData = Data>,
         >;
 
-    /// The network's name in tables and JSON.
-    const NAME: &'static str;
-
-    /// Starts an endpoint for each node.
-    fn start(nodes: &[u64]) -> impl Future<Output = Result<Self, Failure>>;
-
     /// Returns the network factory for `group` on `node`.
     fn factory(&mut self, node: u64, group: u64) -> Result<Self::Factory, Failure>;
 
     /// Makes the Raft of `group` on `node` reachable from the other nodes.
     fn serve(&mut self, node: u64, group: u64, raft: GroupRaft) -> Result<(), Failure>;
-
-    /// Waits until every node can reach every other node.
-    fn ready(&self) -> impl Future<Output = Result<(), Failure>>;
 
     /// Stops the network. All Raft instances have already been shut down.
     fn stop(self) -> impl Future<Output = Result<(), Failure>>;
@@ -70,24 +56,20 @@ pub(crate) struct Cluster<N> {
 
 impl<N: Network> Cluster<N> {
     /// Starts the cluster and waits until each group has a leader that accepts writes.
-    pub(crate) async fn start(groups: u64) -> Result<Self, Failure> {
-        let mut network = N::start(&NODES).await?;
+    pub(crate) async fn start(mut network: N, groups: u64) -> Result<Self, Failure> {
         let mut nodes = Vec::new();
         for group in 1..=groups {
             for node in NODES {
                 let factory = network.factory(node, group)?;
                 let (log, machine) = (MemLog::new(), Machine::new(InMemory));
-                let raft = RaftNode::build(node, raft_config(), factory, log, machine).await;
-                let raft = raft.map_err(|error| error.to_string())?;
+                let raft = RaftNode::build(node, raft_config(), factory, log, machine).await?;
                 network.serve(node, group, raft.raft.clone())?;
                 raft.raft.run();
                 nodes.push(raft);
             }
         }
-        tokio::time::timeout(LIMIT, network.ready()).await??;
         let leaders = nodes.chunks(NODES.len()).enumerate();
-        let leaders =
-            leaders.map(|(group, of_group)| of_group[group % of_group.len()].raft.clone());
+        let leaders = leaders.map(|(group, members)| members[group % members.len()].raft.clone());
         let leaders: Vec<_> = leaders.collect();
         try_join_all(leaders.iter().map(lead)).await?;
         Ok(Self {

@@ -5,13 +5,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_tests::raft::TypeConfig;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftTiming, serve};
-use quicraft_transport::{GroupId, Registration, Roster, RosterEntry, Transport, TransportConfig};
+use quicraft_transport::{GroupId, Registration, Roster, Transport, TransportConfig};
 
-use super::network::{GroupRaft, Network, raft_config};
-use crate::pair::{Failure, linked};
+use super::network::{GroupRaft, NODES, Network, raft_config};
+use crate::Failure;
+use crate::peers::nodes::{address, connect};
 
 /// Timeout for shutting down a transport.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -25,7 +27,7 @@ pub(crate) struct Quicraft {
 /// Starts a transport with an empty roster for each node, on a free port of the node's address.
 pub(crate) fn start(
     nodes: &[u64],
-    address: impl Fn(u64) -> Ipv4Addr,
+    host: impl Fn(u64) -> Ipv4Addr,
 ) -> Result<BTreeMap<u64, Transport>, Failure> {
     let authority = Authority::new(ClusterName::new("bench.example")?)?;
     let config = TransportConfig::default().with_timing(RaftTiming::derive(&raft_config()));
@@ -34,7 +36,7 @@ pub(crate) fn start(
         let issued = authority.issue(NodeId::new(id)?)?;
         let credentials = CredentialStore::new(issued.credentials(&authority)?);
         let transport = Transport::builder(Arc::clone(&credentials))
-            .bind(SocketAddr::from((address(id), 0)))
+            .bind(SocketAddr::from((host(id), 0)))
             .config(config.clone())
             .roster(Roster::closed())
             .start()?;
@@ -43,41 +45,30 @@ pub(crate) fn start(
     Ok(transports)
 }
 
-/// Adds every node to the roster of every other node.
-pub(crate) fn introduce(transports: &BTreeMap<u64, Transport>) -> Result<(), Failure> {
+/// Adds every node to the roster of every other node, and waits until all links are up.
+pub(crate) async fn connect_all(transports: &BTreeMap<u64, Transport>) -> Result<(), Failure> {
+    let mut links = Vec::new();
     for (own, transport) in transports {
         for (&other, peer) in transports.iter().filter(|(other, _)| *other != own) {
-            let address = peer.local_addr().ok_or("no address")?;
-            let entry = RosterEntry::new(NodeId::new(other)?, vec![address.into()]);
-            transport.roster().insert(entry)?;
+            links.push(connect(transport, other, address(peer)?));
         }
     }
-    Ok(())
+    try_join_all(links).await.map(drop)
 }
 
-/// Waits until every node has a link to every other node.
-pub(crate) async fn meshed(transports: &BTreeMap<u64, Transport>) -> Result<(), Failure> {
-    for (own, transport) in transports {
-        for &other in transports.keys().filter(|other| *other != own) {
-            linked(transport, NodeId::new(other)?).await?;
-        }
-    }
-    Ok(())
-}
-
-impl Network for Quicraft {
-    type Factory = RaftFactory<TypeConfig, MemorySnapshots>;
-
-    const NAME: &'static str = "quicraft";
-
-    async fn start(nodes: &[u64]) -> Result<Self, Failure> {
-        let transports = start(nodes, |_| Ipv4Addr::LOCALHOST)?;
-        introduce(&transports)?;
+impl Quicraft {
+    pub(super) async fn start() -> Result<Self, Failure> {
+        let transports = start(&NODES, |_| Ipv4Addr::LOCALHOST)?;
+        connect_all(&transports).await?;
         Ok(Self {
             transports,
             serving: Vec::new(),
         })
     }
+}
+
+impl Network for Quicraft {
+    type Factory = RaftFactory<TypeConfig, MemorySnapshots>;
 
     fn factory(&mut self, node: u64, group: u64) -> Result<Self::Factory, Failure> {
         let transport = self.transports.get(&node).ok_or("no such node")?;
@@ -91,10 +82,6 @@ impl Network for Quicraft {
         let serving = serve(transport, GroupId::new(group), raft, snapshots)?;
         self.serving.push(serving);
         Ok(())
-    }
-
-    async fn ready(&self) -> Result<(), Failure> {
-        meshed(&self.transports).await
     }
 
     async fn stop(self) -> Result<(), Failure> {

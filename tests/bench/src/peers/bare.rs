@@ -19,11 +19,10 @@ use quinn::{
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 
-use super::credentials::Nodes;
-use super::framed::{FramedCaller, Pending, Queue, queue, replies};
-use super::frames::Incoming;
-use super::{PeerFailure, REPLY, arrived};
-use crate::pair::Failure;
+use super::framed::{FramedCaller, Incoming, Pending, Queue, queue, replies};
+use super::nodes::Nodes;
+use super::{REPLY, arrived};
+use crate::Failure;
 
 /// The frame header size, which matches Quicraft's.
 const HEADER: usize = 32;
@@ -49,17 +48,18 @@ pub(crate) struct Bare {
 impl Bare {
     /// Connects with datagrams of at most `datagram_bytes_max` where the path allows it.
     pub(crate) async fn start(nodes: &Nodes, datagram_bytes_max: u16) -> Result<Self, Failure> {
-        let (asks, answers) = (nodes.store(&nodes.asks)?, nodes.store(&nodes.answers)?);
+        let (client_store, server_store) =
+            (nodes.store(&nodes.client)?, nodes.store(&nodes.server)?);
         let transport = Arc::new(settings(datagram_bytes_max));
-        let tls = QuicServerConfig::try_from(server_config(&answers)?)?;
+        let tls = QuicServerConfig::try_from(server_config(&server_store)?)?;
         let mut server = quinn::ServerConfig::with_crypto(Arc::new(tls));
         server.transport_config(Arc::clone(&transport));
         let accepting = endpoint(Some(server), datagram_bytes_max)?;
-        let tls = QuicClientConfig::try_from(client_config(&asks)?)?;
+        let tls = QuicClientConfig::try_from(client_config(&client_store)?)?;
         let mut client = quinn::ClientConfig::new(Arc::new(tls));
         client.transport_config(transport);
         let dialling = endpoint(None, datagram_bytes_max)?;
-        let identity = answers.identity();
+        let identity = server_store.identity();
         let name = server_name(identity.cluster(), identity.node());
         let (name, address) = (name.to_str(), accepting.local_addr()?);
         let dialled = dialling.connect_with(client, address, &name)?;
@@ -148,13 +148,13 @@ fn endpoint(
     Ok(endpoint)
 }
 
-fn report(who: &str, ended: Result<(), PeerFailure>) {
+fn report(who: &str, ended: Result<(), Failure>) {
     if let Err(error) = ended {
         eprintln!("bare quinn: {who}: {error}");
     }
 }
 
-async fn write(mut queue: Queue, mut stream: SendStream) -> Result<(), PeerFailure> {
+async fn write(mut queue: Queue, mut stream: SendStream) -> Result<(), Failure> {
     while let Some(batch) = queue.gather::<HEADER>().await {
         stream.write_chunk(batch.joined.freeze()).await?;
         if let Some(bulk) = batch.bulk {
@@ -164,7 +164,7 @@ async fn write(mut queue: Queue, mut stream: SendStream) -> Result<(), PeerFailu
     Ok(())
 }
 
-async fn read(pending: &Pending, mut stream: RecvStream) -> Result<(), PeerFailure> {
+async fn read(pending: &Pending, mut stream: RecvStream) -> Result<(), Failure> {
     let mut incoming = Incoming::<HEADER>::default();
     loop {
         incoming.buffer.reserve(READ_BYTES);
@@ -176,7 +176,7 @@ async fn read(pending: &Pending, mut stream: RecvStream) -> Result<(), PeerFailu
 }
 
 /// Serves a connection. The first stream carries calls, and each later stream a bulk transfer.
-async fn serve(connection: quinn::Connection) -> Result<(), PeerFailure> {
+async fn serve(connection: quinn::Connection) -> Result<(), Failure> {
     let (send, recv) = connection.accept_bi().await?;
     let mut tasks = JoinSet::new();
     tasks.spawn(serve_calls(send, recv));
@@ -192,17 +192,17 @@ async fn serve(connection: quinn::Connection) -> Result<(), PeerFailure> {
 }
 
 /// Serves calls, responding directly from the reading task.
-async fn serve_calls(mut send: SendStream, mut recv: RecvStream) -> Result<(), PeerFailure> {
+async fn serve_calls(mut send: SendStream, mut recv: RecvStream) -> Result<(), Failure> {
     let mut incoming = Incoming::<HEADER>::default();
-    let mut answers = BytesMut::new();
+    let mut responses = BytesMut::new();
     loop {
         incoming.buffer.reserve(READ_BYTES);
         if recv.read_buf(&mut incoming.buffer).await? == 0 {
             return Ok(());
         }
-        replies(&mut incoming, &REPLY, &mut answers)?;
-        if !answers.is_empty() {
-            send.write_chunk(answers.split().freeze()).await?;
+        replies(&mut incoming, &REPLY, &mut responses)?;
+        if !responses.is_empty() {
+            send.write_chunk(responses.split().freeze()).await?;
         }
     }
 }
@@ -214,7 +214,7 @@ const READ_CHUNKS: usize = 64;
 
 impl Bare {
     /// Sends `count` chunks on a new stream, and waits until the other end has received them all.
-    pub(crate) async fn bulk(&self, chunk: Bytes, count: u64) -> Result<(), PeerFailure> {
+    pub(crate) async fn bulk(&self, chunk: Bytes, count: u64) -> Result<(), Failure> {
         let (mut send, mut recv) = self.connection.open_bi().await?;
         for _ in 0..count {
             send.write_chunk(chunk.clone()).await?;
@@ -230,7 +230,7 @@ impl Bare {
     }
 }
 
-async fn discard(mut send: SendStream, mut recv: RecvStream) -> Result<(), PeerFailure> {
+async fn discard(mut send: SendStream, mut recv: RecvStream) -> Result<(), Failure> {
     let mut chunks = [const { Bytes::new() }; READ_CHUNKS];
     let mut taken = 0_u64;
     while let Some(count) = recv.read_chunks(&mut chunks).await? {

@@ -1,13 +1,16 @@
-//! The client side of a framed connection over any transport: many callers, one writer and one
-//! reader.
+//! A framed connection for the transports that have no calls of their own: many callers, one writer
+//! and one reader.
+//!
+//! A frame holds a length, a kind, an ID and a body. The format deliberately shares no code with
+//! Quicraft, so that the baseline cannot share Quicraft's flaws.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::{mpsc, oneshot};
 
-use super::frames::{Incoming, Kind, put_frame, put_header};
-use super::{Caller, PeerFailure, REQUEST};
+use super::{Caller, REQUEST};
+use crate::Failure;
 
 /// Capacity of the writer's queue. It exceeds the number of concurrent callers.
 const QUEUE_FRAMES_MAX: usize = 4_096;
@@ -39,7 +42,7 @@ impl Pending {
         look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn enter(&self) -> Result<(u64, oneshot::Receiver<Bytes>), PeerFailure> {
+    fn enter(&self) -> Result<(u64, oneshot::Receiver<Bytes>), Failure> {
         let (answer, answered) = oneshot::channel();
         let id = self.with(|waiting| {
             if waiting.closed {
@@ -60,7 +63,7 @@ impl Pending {
     pub(crate) fn answer<const HEADER: usize>(
         &self,
         incoming: &mut Incoming<HEADER>,
-    ) -> Result<(), PeerFailure> {
+    ) -> Result<(), Failure> {
         self.with(|waiting| {
             let mut stray = false;
             incoming.each(|kind, id, body| {
@@ -99,7 +102,7 @@ pub(crate) struct FramedCaller {
 }
 
 impl Caller for FramedCaller {
-    async fn call(&mut self, request: Bytes) -> Result<Bytes, PeerFailure> {
+    async fn call(&mut self, request: Bytes) -> Result<Bytes, Failure> {
         let (id, answered) = self.pending.enter()?;
         let body = request;
         self.queue.send(Outgoing::Call { id, body }).await?;
@@ -110,7 +113,7 @@ impl Caller for FramedCaller {
 impl FramedCaller {
     /// Sends `count` chunks, each copied into a new buffer, and waits until the other end has
     /// received them all.
-    pub(crate) async fn bulk(&mut self, chunk: &[u8], count: u64) -> Result<(), PeerFailure> {
+    pub(crate) async fn bulk(&mut self, chunk: &[u8], count: u64) -> Result<(), Failure> {
         for _ in 0..count {
             let read = Bytes::copy_from_slice(chunk);
             self.queue.send(Outgoing::Bulk(read)).await?;
@@ -186,7 +189,7 @@ pub(crate) fn replies<const HEADER: usize>(
     incoming: &mut Incoming<HEADER>,
     reply: &[u8],
     into: &mut BytesMut,
-) -> Result<(), PeerFailure> {
+) -> Result<(), Failure> {
     let mut stray = false;
     incoming.each(|kind, id, _| match kind {
         Kind::Call => put_frame::<HEADER>(Kind::Reply, id, reply, into),
@@ -196,4 +199,102 @@ pub(crate) fn replies<const HEADER: usize>(
         return Err("received a frame that is not a call".into());
     }
     Ok(())
+}
+
+// --- The frames ----------------------------------------------------------------------------------
+
+/// The size of the header fields: length, kind with three bytes of padding, and ID.
+const FIELDS_BYTES: usize = 16;
+
+/// The maximum body size, in bytes. A longer body indicates a bug in this program.
+const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The type of a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Call,
+    Reply,
+    /// Bytes that are counted and discarded.
+    Bulk,
+}
+
+impl Kind {
+    const fn to_wire(self) -> u8 {
+        match self {
+            Self::Call => 1,
+            Self::Reply => 2,
+            Self::Bulk => 3,
+        }
+    }
+
+    fn from_wire(byte: u8) -> Result<Self, Failure> {
+        match byte {
+            1 => Ok(Self::Call),
+            2 => Ok(Self::Reply),
+            3 => Ok(Self::Bulk),
+            _ => Err(format!("unknown frame kind {byte}").into()),
+        }
+    }
+}
+
+/// Appends a header, padded to `HEADER` bytes.
+fn put_header<const HEADER: usize>(kind: Kind, id: u64, body_bytes: usize, into: &mut BytesMut) {
+    const { assert!(HEADER >= FIELDS_BYTES) };
+    let body_bytes = u32::try_from(body_bytes).unwrap_or(u32::MAX);
+    into.reserve(HEADER);
+    into.put_u32(body_bytes);
+    into.put_u32(u32::from(kind.to_wire()));
+    into.put_u64(id);
+    into.put_bytes(0, HEADER - FIELDS_BYTES);
+}
+
+/// Appends a complete frame.
+fn put_frame<const HEADER: usize>(kind: Kind, id: u64, body: &[u8], into: &mut BytesMut) {
+    into.reserve(HEADER + body.len());
+    put_header::<HEADER>(kind, id, body.len(), into);
+    into.extend_from_slice(body);
+}
+
+/// A receive buffer that is parsed into frames.
+#[derive(Debug, Default)]
+pub(crate) struct Incoming<const HEADER: usize> {
+    /// The buffered bytes. Callers read into its spare capacity.
+    pub(crate) buffer: BytesMut,
+    /// Number of bytes of the current bulk frame that have not arrived yet.
+    discarding: usize,
+}
+
+impl<const HEADER: usize> Incoming<HEADER> {
+    /// Passes each complete call or reply to `take` without copying. Bulk data is discarded as it
+    /// arrives.
+    fn each(&mut self, mut take: impl FnMut(Kind, u64, &[u8])) -> Result<(), Failure> {
+        let mut at = 0;
+        loop {
+            let discarded = self.discarding.min(self.buffer.len() - at);
+            self.discarding -= discarded;
+            at += discarded;
+            let bytes = &self.buffer[at..];
+            let Some(mut header) = bytes.get(..HEADER) else {
+                break;
+            };
+            let size = header.get_u32() as usize;
+            let kind = Kind::from_wire(u8::try_from(header.get_u32())?)?;
+            let id = header.get_u64();
+            if size > BODY_BYTES_MAX {
+                return Err(format!("frame too large: {size} bytes").into());
+            }
+            if kind == Kind::Bulk {
+                self.discarding = size;
+                at += HEADER;
+                continue;
+            }
+            let Some(body) = bytes.get(HEADER..HEADER + size) else {
+                break;
+            };
+            take(kind, id, body);
+            at += HEADER + size;
+        }
+        self.buffer.advance(at);
+        Ok(())
+    }
 }

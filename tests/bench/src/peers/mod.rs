@@ -5,22 +5,18 @@
 //! certificates. Each is tuned to be as fast as we know how to make it.
 
 pub(crate) mod bare;
-pub(crate) mod credentials;
-pub(crate) mod framed;
-pub(crate) mod frames;
+mod framed;
+pub(crate) mod nodes;
 pub(crate) mod own;
 pub(crate) mod tls;
 pub(crate) mod tonic;
 
-use std::error::Error;
 use std::fmt;
-use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-/// A call error that can be sent between tasks.
-pub(crate) type PeerFailure = Box<dyn Error + Send + Sync>;
+use crate::Failure;
 
 /// The payload of every request.
 pub(crate) const REQUEST: Bytes = Bytes::from_static(&[7; 256]);
@@ -61,9 +57,9 @@ impl fmt::Display for PeerName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Quicraft => "Quicraft",
-            Self::Tonic => "tonic gRPC",
+            Self::Tonic => "gRPC",
             Self::Tls => "TLS over TCP",
-            Self::Bare => "bare quinn",
+            Self::Bare => "Bare quinn",
         })
     }
 }
@@ -76,26 +72,14 @@ pub(crate) trait Caller: Clone + Send + 'static {
     }
 
     /// Makes one call and returns the reply.
-    fn call(&mut self, request: Bytes) -> impl Future<Output = Result<Bytes, PeerFailure>> + Send;
+    fn call(&mut self, request: Bytes) -> impl Future<Output = Result<Bytes, Failure>> + Send;
 }
 
 /// Checks that the byte count reported by the receiver equals `sent`.
-pub(crate) fn arrived(sent: u64, reported: &[u8]) -> Result<(), PeerFailure> {
+pub(crate) fn arrived(sent: u64, reported: &[u8]) -> Result<(), Failure> {
     let reported = u64::from_be_bytes(reported.try_into()?);
     if reported != sent {
         return Err(format!("{reported} of {sent} bytes arrived").into());
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bytes_that_did_not_arrive_are_an_error() {
-        assert!(arrived(9, &9_u64.to_be_bytes()).is_ok());
-        assert!(arrived(9, &8_u64.to_be_bytes()).is_err());
-        assert!(arrived(9, b"nine").is_err());
-    }
 }

@@ -6,20 +6,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use quicraft_certs::{IssuedNode, NodeId};
+use quicraft_certs::NodeId;
 use quicraft_transport::link::{CallLane, Peer, Request, SnapshotStreamBody};
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };
-use quicraft_transport::{
-    GroupId, Refusal, RefusalCode, Registration, Roster, RosterEntry, Transport, TransportConfig,
-};
+use quicraft_transport::{GroupId, Refusal, RefusalCode, Registration, Transport, TransportConfig};
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
-use super::credentials::{ANSWERS, ASKS, Nodes};
-use super::{CALL_LIMIT, Caller, PeerFailure, REPLY, arrived};
-use crate::pair::{self, Failure};
+use super::nodes::{Nodes, SERVER};
+use super::{CALL_LIMIT, Caller, REPLY, arrived};
+use crate::Failure;
 
 const GROUP: GroupId = GroupId::new(1);
 /// The group used by every second caller, because one group may not use a link's entire call limit.
@@ -29,9 +27,9 @@ const OTHER_GROUP: GroupId = GroupId::new(2);
 const READ_BYTES: usize = 256 * 1024;
 
 /// A service that responds immediately and discards the data it receives.
-struct Answers;
+struct Responder;
 
-impl Service for Answers {
+impl Service for Responder {
     fn call(&self, _: CallContext, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         Box::pin(std::future::ready(Ok(REPLY)))
     }
@@ -51,11 +49,11 @@ impl Service for Answers {
         mut body: SnapshotStreamBody,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         Box::pin(async move {
-            let (mut taken, mut buffer) = (0_u64, vec![0; READ_BYTES]);
+            let (mut received, mut buffer) = (0_u64, vec![0; READ_BYTES]);
             loop {
                 match body.read(&mut buffer).await {
-                    Ok(0) => return Ok(Bytes::copy_from_slice(&taken.to_be_bytes())),
-                    Ok(read) => taken += read as u64,
+                    Ok(0) => return Ok(Bytes::copy_from_slice(&received.to_be_bytes())),
+                    Ok(read) => received += read as u64,
                     Err(error) => {
                         return Err(Refusal::new(RefusalCode::Corrupt, error.to_string()));
                     }
@@ -67,40 +65,28 @@ impl Service for Answers {
 
 /// A link between the two nodes. Dropping this closes it.
 pub(crate) struct Quicraft {
-    asks: Transport,
-    _answers: Transport,
+    client: Transport,
+    _server: Transport,
     _serving: [Registration; 2],
 }
 
 impl Quicraft {
     pub(crate) async fn start(nodes: &Nodes, config: TransportConfig) -> Result<Self, Failure> {
-        let start = |node: &IssuedNode| {
-            let builder = Transport::builder(nodes.store(node)?).config(config.clone());
-            let bind = "127.0.0.1:0".parse()?;
-            Ok::<_, Failure>(builder.bind(bind).roster(Roster::closed()).start()?)
-        };
-        let (asks, answers) = (start(&nodes.asks)?, start(&nodes.answers)?);
+        let [client, server] = nodes.link(config).await?;
         let serving = [
-            answers.register(GROUP, Arc::new(Answers))?,
-            answers.register(OTHER_GROUP, Arc::new(Answers))?,
+            server.register(GROUP, Arc::new(Responder))?,
+            server.register(OTHER_GROUP, Arc::new(Responder))?,
         ];
-        for (one, other) in [(&answers, &asks), (&asks, &answers)] {
-            let address = other.local_addr().ok_or("no address")?.into();
-            one.roster()
-                .insert(RosterEntry::new(other.node_id(), vec![address]))?;
-        }
-        pair::linked(&asks, NodeId::new(ANSWERS)?).await?;
-        pair::linked(&answers, NodeId::new(ASKS)?).await?;
         Ok(Self {
-            asks,
-            _answers: answers,
+            client,
+            _server: server,
             _serving: serving,
         })
     }
 
     /// Returns a caller that uses `lane`.
     pub(crate) fn caller(&self, lane: CallLane) -> Result<OwnCaller, Failure> {
-        let peer = self.asks.peer(NodeId::new(ANSWERS)?);
+        let peer = self.client.peer(NodeId::new(SERVER)?);
         let group = GROUP;
         Ok(OwnCaller { peer, lane, group })
     }
@@ -122,7 +108,7 @@ impl Caller for OwnCaller {
         }
     }
 
-    async fn call(&mut self, request: Bytes) -> Result<Bytes, PeerFailure> {
+    async fn call(&mut self, request: Bytes) -> Result<Bytes, Failure> {
         let request = Request::new(self.group, 0, request);
         let deadline = Instant::now() + CALL_LIMIT;
         Ok(self.peer.call(self.lane, request, deadline).await?)
@@ -131,23 +117,19 @@ impl Caller for OwnCaller {
 
 impl OwnCaller {
     /// Sends `count` chunks as a raw snapshot, and waits until the other end has received them all.
-    pub(crate) async fn bulk(&self, chunk: Bytes, count: u64) -> Result<(), PeerFailure> {
+    pub(crate) async fn bulk(&self, chunk: Bytes, count: u64) -> Result<(), Failure> {
         let request = Request::new(GROUP, 0, Bytes::new());
         let bytes = chunk.len() as u64 * count;
         let chunks = stream::iter((0..count).map(|_| Ok(chunk.clone())));
-        let told = self
+        let reported = self
             .peer
             .snapshot_chunks(request, bytes, chunks, CALL_LIMIT);
-        arrived(bytes, &told.await?)
+        arrived(bytes, &reported.await?)
     }
 
     /// Sends batches on one append stream until `stop` is set, then waits for all responses.
     /// Returns the number of bytes acknowledged.
-    pub(crate) async fn append(
-        &self,
-        batch: Bytes,
-        stop: Arc<AtomicBool>,
-    ) -> Result<u64, PeerFailure> {
+    pub(crate) async fn append(&self, batch: Bytes, stop: Arc<AtomicBool>) -> Result<u64, Failure> {
         let (mut sender, mut receiver) = self.peer.append_stream(GROUP, 0, CALL_LIMIT);
         let size = batch.len() as u64;
         let sending = async move {
@@ -157,17 +139,17 @@ impl OwnCaller {
                 sender.send(batch.clone()).await?;
             }
             // Dropping the sender ends the stream after the batches in flight.
-            Ok::<_, PeerFailure>(())
+            Ok::<_, Failure>(())
         };
         let receiving = async {
-            let mut taken = 0;
-            while let Some(answer) = receiver.next().await {
-                answer?;
-                taken += size;
+            let mut received = 0;
+            while let Some(response) = receiver.next().await {
+                response?;
+                received += size;
             }
-            Ok(taken)
+            Ok(received)
         };
-        let ((), taken) = tokio::try_join!(sending, receiving)?;
-        Ok(taken)
+        let ((), received) = tokio::try_join!(sending, receiving)?;
+        Ok(received)
     }
 }

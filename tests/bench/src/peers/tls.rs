@@ -9,11 +9,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::credentials::Nodes;
-use super::framed::{FramedCaller, Pending, Queue, queue, replies};
-use super::frames::Incoming;
-use super::{PeerFailure, REPLY};
-use crate::pair::Failure;
+use super::REPLY;
+use super::framed::{FramedCaller, Incoming, Pending, Queue, queue, replies};
+use super::nodes::Nodes;
+use crate::Failure;
 
 /// The header holds only the length, kind and ID.
 const HEADER: usize = 16;
@@ -33,12 +32,16 @@ pub(crate) struct Tls {
 
 impl Tls {
     pub(crate) async fn start(nodes: &Nodes) -> Result<Self, Failure> {
-        let (asks, answers) = (nodes.store(&nodes.asks)?, nodes.store(&nodes.answers)?);
-        let connector = TlsConnector::from(Arc::new(client_config(&asks)?));
-        let acceptor = TlsAcceptor::from(Arc::new(server_config(&answers)?));
+        let (client_store, server_store) =
+            (nodes.store(&nodes.client)?, nodes.store(&nodes.server)?);
+        let connector = TlsConnector::from(Arc::new(client_config(&client_store)?));
+        let acceptor = TlsAcceptor::from(Arc::new(server_config(&server_store)?));
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
-        let name = server_name(answers.identity().cluster(), answers.identity().node());
+        let name = server_name(
+            server_store.identity().cluster(),
+            server_store.identity().node(),
+        );
         let dialling = async {
             let tcp = buffered(TcpStream::connect(address).await?)?;
             Ok::<_, Failure>(connector.connect(name, tcp).await?)
@@ -78,13 +81,13 @@ fn buffered(tcp: TcpStream) -> Result<BufReader<TcpStream>, Failure> {
     Ok(BufReader::with_capacity(READ_BYTES, tcp))
 }
 
-fn report(who: &str, ended: Result<(), PeerFailure>) {
+fn report(who: &str, ended: Result<(), Failure>) {
     if let Err(error) = ended {
         eprintln!("TLS over TCP: {who}: {error}");
     }
 }
 
-async fn write(mut queue: Queue, mut stream: WriteHalf<Stream>) -> Result<(), PeerFailure> {
+async fn write(mut queue: Queue, mut stream: WriteHalf<Stream>) -> Result<(), Failure> {
     while let Some(batch) = queue.gather::<HEADER>().await {
         stream.write_all(&batch.joined).await?;
         if let Some(bulk) = batch.bulk {
@@ -95,7 +98,7 @@ async fn write(mut queue: Queue, mut stream: WriteHalf<Stream>) -> Result<(), Pe
     Ok(())
 }
 
-async fn read(pending: &Pending, mut stream: ReadHalf<Stream>) -> Result<(), PeerFailure> {
+async fn read(pending: &Pending, mut stream: ReadHalf<Stream>) -> Result<(), Failure> {
     let mut incoming = Incoming::<HEADER>::default();
     loop {
         incoming.buffer.reserve(READ_BYTES);
@@ -107,23 +110,20 @@ async fn read(pending: &Pending, mut stream: ReadHalf<Stream>) -> Result<(), Pee
 }
 
 /// Serves calls, responding directly from the reading task.
-async fn serve(mut stream: Stream) -> Result<(), PeerFailure> {
+async fn serve(mut stream: Stream) -> Result<(), Failure> {
     let mut incoming = Incoming::<HEADER>::default();
-    let mut answers = BytesMut::new();
+    let mut responses = BytesMut::new();
     loop {
         incoming.buffer.reserve(READ_BYTES);
         if stream.read_buf(&mut incoming.buffer).await? == 0 {
             return Ok(());
         }
-        replies(&mut incoming, &REPLY, &mut answers)?;
-        send(&mut stream, &mut answers).await?;
+        replies(&mut incoming, &REPLY, &mut responses)?;
+        send(&mut stream, &mut responses).await?;
     }
 }
 
-async fn send(
-    stream: &mut (impl AsyncWrite + Unpin),
-    bytes: &mut BytesMut,
-) -> Result<(), PeerFailure> {
+async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &mut BytesMut) -> Result<(), Failure> {
     if bytes.is_empty() {
         return Ok(());
     }

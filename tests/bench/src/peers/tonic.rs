@@ -24,9 +24,9 @@ use tonic::transport::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::credentials::Nodes;
-use super::{Caller, PeerFailure, REPLY, arrived};
-use crate::pair::Failure;
+use super::nodes::Nodes;
+use super::{Caller, REPLY, arrived};
+use crate::Failure;
 
 const CALL: &str = "/quicraft.Bench/Call";
 const TAKE: &str = "/quicraft.Bench/Take";
@@ -131,9 +131,9 @@ pub(crate) fn endpoint(
 // --- The server ----------------------------------------------------------------------------------
 
 #[derive(Clone, Copy, Debug)]
-struct Answers;
+struct Responder;
 
-impl UnaryService<Bytes> for Answers {
+impl UnaryService<Bytes> for Responder {
     type Response = Bytes;
     type Future = Ready<Result<Response<Bytes>, Status>>;
 
@@ -142,24 +142,24 @@ impl UnaryService<Bytes> for Answers {
     }
 }
 
-impl ClientStreamingService<Bytes> for Answers {
+impl ClientStreamingService<Bytes> for Responder {
     type Response = Bytes;
     type Future = BoxFuture<Response<Bytes>, Status>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
         Box::pin(async move {
-            let (mut messages, mut taken) = (request.into_inner(), 0_u64);
+            let (mut messages, mut received) = (request.into_inner(), 0_u64);
             while let Some(message) = messages.message().await? {
-                taken += message.len() as u64;
+                received += message.len() as u64;
             }
-            let taken = Bytes::copy_from_slice(&taken.to_be_bytes());
-            Ok(Response::new(taken))
+            let received = Bytes::copy_from_slice(&received.to_be_bytes());
+            Ok(Response::new(received))
         })
     }
 }
 
 /// Hand-written routing in place of generated code.
-impl Service<http::Request<Body>> for Answers {
+impl Service<http::Request<Body>> for Responder {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Self::Response, Infallible>;
@@ -169,15 +169,17 @@ impl Service<http::Request<Body>> for Answers {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let answers = *self;
+        let responder = *self;
         match request.uri().path() {
             CALL => {
-                Box::pin(async move { Ok(server::Grpc::new(SMALL).unary(answers, request).await) })
+                Box::pin(
+                    async move { Ok(server::Grpc::new(SMALL).unary(responder, request).await) },
+                )
             }
             TAKE => Box::pin(async move {
                 let mut grpc =
                     server::Grpc::new(SMALL).max_decoding_message_size(MESSAGE_BYTES_MAX);
-                Ok(grpc.client_streaming(answers, request).await)
+                Ok(grpc.client_streaming(responder, request).await)
             }),
             path => {
                 let status = Status::unimplemented(path.to_owned());
@@ -199,16 +201,21 @@ impl Tonic {
     pub(crate) async fn start(nodes: &Nodes) -> Result<Self, Failure> {
         let incoming = TcpIncoming::bind((Ipv4Addr::LOCALHOST, 0).into())?.with_nodelay(Some(true));
         let address = incoming.local_addr()?;
-        let server = server(&nodes.authority, &nodes.answers)?;
+        let server = server(&nodes.authority, &nodes.server)?;
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
-            if let Err(error) = server.serve_with_incoming(Answers, incoming).await {
+            if let Err(error) = server.serve_with_incoming(Responder, incoming).await {
                 eprintln!("tonic: server: {error}");
             }
         });
-        let channel = endpoint(&nodes.authority, &nodes.asks, address, Nodes::server_name())?
-            .connect()
-            .await?;
+        let channel = endpoint(
+            &nodes.authority,
+            &nodes.client,
+            address,
+            Nodes::server_name(),
+        )?
+        .connect()
+        .await?;
         Ok(Self {
             channel,
             _tasks: tasks,
@@ -224,7 +231,7 @@ impl Tonic {
 pub(crate) struct TonicCaller(client::Grpc<Channel>);
 
 impl Caller for TonicCaller {
-    async fn call(&mut self, request: Bytes) -> Result<Bytes, PeerFailure> {
+    async fn call(&mut self, request: Bytes) -> Result<Bytes, Failure> {
         self.0.ready().await?;
         let path = PathAndQuery::from_static(CALL);
         let reply = self.0.unary(Request::new(request), path, SMALL).await?;
@@ -235,7 +242,7 @@ impl Caller for TonicCaller {
 impl TonicCaller {
     /// Sends `count` messages in one call, each copied into a new buffer, and waits until the other
     /// end has received them all.
-    pub(crate) async fn bulk(&self, message: Bytes, count: u64) -> Result<(), PeerFailure> {
+    pub(crate) async fn bulk(&self, message: Bytes, count: u64) -> Result<(), Failure> {
         let (sent, size) = (message.len() as u64 * count, message.len());
         let read = move || Bytes::copy_from_slice(&message);
         let messages = stream::repeat_with(read).take(usize::try_from(count)?);
@@ -244,31 +251,27 @@ impl TonicCaller {
 
     /// Sends batches in one call until `stop` is set, and returns the number of bytes that the
     /// other end received.
-    pub(crate) async fn append(
-        &self,
-        batch: Bytes,
-        stop: Arc<AtomicBool>,
-    ) -> Result<u64, PeerFailure> {
+    pub(crate) async fn append(&self, batch: Bytes, stop: Arc<AtomicBool>) -> Result<u64, Failure> {
         let size = batch.len();
         let mut first = true;
         // Send at least one batch so that the rate is defined.
-        let goes_on =
+        let running =
             move |_: &Bytes| ready(std::mem::take(&mut first) || !stop.load(Ordering::Relaxed));
-        let told = self.stream(size, stream::repeat(batch).take_while(goes_on));
-        Ok(u64::from_be_bytes(told.await?.as_ref().try_into()?))
+        let reported = self.stream(size, stream::repeat(batch).take_while(running));
+        Ok(u64::from_be_bytes(reported.await?.as_ref().try_into()?))
     }
 
     async fn stream(
         &self,
         size: usize,
         messages: impl Stream<Item = Bytes> + Send + 'static,
-    ) -> Result<Bytes, PeerFailure> {
+    ) -> Result<Bytes, Failure> {
         // Reserve space for the message and gRPC's five-byte prefix.
         let codec = Raw { reserve: size + 5 };
         let mut grpc = self.0.clone();
         grpc.ready().await?;
         let path = PathAndQuery::from_static(TAKE);
-        let told = grpc.client_streaming(Request::new(messages), path, codec);
-        Ok(told.await?.into_inner())
+        let reported = grpc.client_streaming(Request::new(messages), path, codec);
+        Ok(reported.await?.into_inner())
     }
 }

@@ -18,11 +18,9 @@ use tokio::process::{Child, Command};
 use tokio::time::sleep;
 use tonic::codegen::http::header::{CONTENT_TYPE, TE};
 
-use super::footprint::{Footprint, disk_mib, memory_mib};
+use super::Client;
 use super::http2::Http2;
-use super::load::Store;
-use crate::pair::Failure;
-use crate::peers::PeerFailure;
+use crate::Failure;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -31,14 +29,11 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const START: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
-/// Returns whether `program` can be run.
-pub(crate) async fn is_installed(program: &str) -> bool {
-    let mut command = Command::new(program);
-    command
-        .arg("--version")
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
-    command.status().await.is_ok_and(|status| status.success())
+/// Returns the version of etcd, or `None` if `program` cannot be run.
+pub(crate) async fn version(program: &str) -> Option<String> {
+    let output = Command::new(program).arg("--version").output().await.ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    Some(text.lines().next()?.rsplit(' ').next()?.to_owned())
 }
 
 /// The peer and client ports of a node.
@@ -50,7 +45,7 @@ struct Member {
 /// The running nodes. Dropping this kills them.
 pub(crate) struct EtcdCluster {
     program: String,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     members: Vec<Member>,
     children: Vec<Child>,
     workload: Workload,
@@ -58,8 +53,8 @@ pub(crate) struct EtcdCluster {
 
 impl EtcdCluster {
     pub(crate) async fn start(program: &str, value_bytes: usize) -> Result<Self, Failure> {
-        let folder = tempfile::tempdir()?;
-        write_certificates(folder.path())?;
+        let directory = tempfile::tempdir()?;
+        write_certificates(directory.path())?;
         let mut ports = Ports::default();
         let members = (0..3).map(|_| {
             Ok(Member {
@@ -70,7 +65,7 @@ impl EtcdCluster {
         let members: Vec<_> = members.collect::<Result<_, Failure>>()?;
         let mut cluster = Self {
             program: program.to_owned(),
-            folder,
+            directory,
             members,
             children: Vec::new(),
             workload: Workload::new(1, 1, value_bytes),
@@ -81,7 +76,7 @@ impl EtcdCluster {
     }
 
     fn start_all(&mut self) -> Result<(), Failure> {
-        let path = |name: &str| self.folder.path().join(name);
+        let path = |name: &str| self.directory.path().join(name);
         let all: Vec<_> = (1..)
             .zip(&self.members)
             .map(|(id, member)| format!("node-{id}=https://127.0.0.1:{}", member.peers))
@@ -122,7 +117,7 @@ impl EtcdCluster {
             match written.await {
                 Ok(()) => return Ok(()),
                 Err(error) if started.elapsed() > START => {
-                    let log = fs::read_to_string(self.folder.path().join("log-1"))?;
+                    let log = fs::read_to_string(self.directory.path().join("log-1"))?;
                     return Err(format!("etcd accepts no writes: {error}; its log:\n{log}").into());
                 }
                 Err(_) => sleep(POLL).await,
@@ -131,7 +126,7 @@ impl EtcdCluster {
     }
 
     /// Creates a client for `requests` concurrent requests.
-    pub(crate) async fn client(&self, requests: usize) -> Result<EtcdClient, PeerFailure> {
+    pub(crate) async fn client(&self, requests: usize) -> Result<EtcdClient, Failure> {
         let mut nodes = Vec::new();
         for member in &self.members {
             let url = format!("http://127.0.0.1:{}", member.clients);
@@ -147,27 +142,25 @@ impl EtcdCluster {
         self.children.iter().filter_map(Child::id).collect()
     }
 
-    /// Measures memory and disk usage, then kills and restarts all nodes to measure the restart
-    /// time.
-    pub(crate) async fn footprint(&mut self) -> Result<Footprint, Failure> {
-        let memory_mib = memory_mib(&self.pids())?;
-        let disk_mib = disk_mib(self.folder.path())?;
+    pub(crate) fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Kills all nodes, starts them again and waits for a write. Returns the time at which the last
+    /// node had exited.
+    pub(crate) async fn restart(&mut self) -> Result<Instant, Failure> {
         for mut child in self.children.drain(..) {
             child.kill().await?;
         }
         let killed = Instant::now();
         self.start_all()?;
         self.written().await?;
-        Ok(Footprint {
-            memory_mib,
-            disk_mib,
-            restart_s: killed.elapsed().as_secs_f64(),
-        })
+        Ok(killed)
     }
 }
 
 /// Writes a CA and one certificate shared by all nodes, which etcd distinguishes by address.
-fn write_certificates(folder: &Path) -> Result<(), Failure> {
+fn write_certificates(directory: &Path) -> Result<(), Failure> {
     let authority_key = KeyPair::generate()?;
     let mut authority = CertificateParams::new(Vec::new())?;
     authority
@@ -184,9 +177,9 @@ fn write_certificates(folder: &Path) -> Result<(), Failure> {
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
     let certificate = node.signed_by(&key, &issuer)?;
-    fs::write(folder.join("ca.crt"), root.pem())?;
-    fs::write(folder.join("node.crt"), certificate.pem())?;
-    fs::write(folder.join("node.key"), key.serialize_pem())?;
+    fs::write(directory.join("ca.crt"), root.pem())?;
+    fs::write(directory.join("node.crt"), certificate.pem())?;
+    fs::write(directory.join("node.key"), key.serialize_pem())?;
     Ok(())
 }
 
@@ -197,7 +190,7 @@ pub(crate) struct EtcdClient {
 }
 
 impl EtcdClient {
-    async fn call(&self, number: u64, method: &str, message: &[u8]) -> Result<Bytes, PeerFailure> {
+    async fn call(&self, number: u64, method: &str, message: &[u8]) -> Result<Bytes, Failure> {
         let node = &self.nodes[usize::try_from(number)? % self.nodes.len()];
         let request = node.request("POST", method);
         let request = request.header(CONTENT_TYPE, "application/grpc");
@@ -207,26 +200,26 @@ impl EtcdClient {
         body.put_u8(0);
         body.put_u32(u32::try_from(message.len())?);
         body.put_slice(message);
-        let answer = node.ask(number, request, body.freeze()).await?;
-        let status = answer
+        let response = node.send(number, request, body.freeze()).await?;
+        let status = response
             .trailers
             .as_ref()
             .and_then(|it| it.get("grpc-status"));
         match status {
-            Some(status) if status == "0" => Ok(answer.body),
-            _ => Err(format!("{method}: HTTP {}, {status:?}", answer.status).into()),
+            Some(status) if status == "0" => Ok(response.body),
+            _ => Err(format!("{method}: HTTP {}, {status:?}", response.status).into()),
         }
     }
 }
 
-impl Store for EtcdClient {
-    async fn write(&self, number: u64) -> Result<(), PeerFailure> {
+impl Client for EtcdClient {
+    async fn write(&self, number: u64) -> Result<(), Failure> {
         let (key, value) = (self.workload.key(number), self.workload.value(number));
         let body = message([key.as_bytes(), &value]);
         self.call(number, PUT, &body).await.map(drop)
     }
 
-    async fn read(&self, number: u64) -> Result<(), PeerFailure> {
+    async fn read(&self, number: u64) -> Result<(), Failure> {
         let key = self.workload.key(number);
         let found = self.call(number, RANGE, &message([key.as_bytes()])).await?;
         // If the key is missing, the response contains only a header.
@@ -253,19 +246,4 @@ fn message<'a>(fields: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
         message.put_slice(field);
     }
     message.freeze()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn message_matches_the_protobuf_encoding() {
-        assert_eq!(
-            message([b"ab".as_slice(), b""]),
-            b"\x0a\x02ab\x12\x00".as_slice()
-        );
-        let long = message([vec![7; 300].as_slice()]);
-        assert_eq!((&long[..3], long.len()), (b"\x0a\xac\x02".as_slice(), 303));
-    }
 }

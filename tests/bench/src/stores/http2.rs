@@ -7,7 +7,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::codegen::http::{HeaderMap, Request, StatusCode, request};
 
-use crate::peers::{CALL_LIMIT, PeerFailure};
+use crate::Failure;
+use crate::peers::CALL_LIMIT;
 
 /// Maximum concurrent requests per connection. The servers allow at least 200.
 const STREAMS: usize = 128;
@@ -21,7 +22,7 @@ pub(super) struct Http2 {
 
 /// An HTTP response.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) status: StatusCode,
     pub(super) body: Bytes,
     pub(super) trailers: Option<HeaderMap>,
@@ -29,7 +30,7 @@ pub(super) struct Answer {
 
 impl Http2 {
     /// Connects to `http://host:port` with enough connections for `requests` concurrent requests.
-    pub(super) async fn connect(url: &str, requests: usize) -> Result<Self, PeerFailure> {
+    pub(super) async fn connect(url: &str, requests: usize) -> Result<Self, Failure> {
         let address = url.strip_prefix("http://").ok_or("not an http:// URL")?;
         let mut connections = Vec::new();
         for _ in 0..requests.div_ceil(STREAMS).max(1) {
@@ -53,38 +54,38 @@ impl Http2 {
     }
 
     /// Sends a request over the connection selected by `number`.
-    pub(super) async fn ask(
+    pub(super) async fn send(
         &self,
         number: u64,
         request: Request<()>,
         body: Bytes,
-    ) -> Result<Answer, PeerFailure> {
-        timeout(CALL_LIMIT, self.answer(number, request, body)).await?
+    ) -> Result<Response, Failure> {
+        timeout(CALL_LIMIT, self.exchange(number, request, body)).await?
     }
 
-    async fn answer(
+    async fn exchange(
         &self,
         number: u64,
         request: Request<()>,
         body: Bytes,
-    ) -> Result<Answer, PeerFailure> {
-        let place = usize::try_from(number)? % self.connections.len();
-        let mut sender = self.connections[place].clone().ready().await?;
-        let (answer, mut sent) = sender.send_request(request, body.is_empty())?;
+    ) -> Result<Response, Failure> {
+        let index = usize::try_from(number)? % self.connections.len();
+        let mut sender = self.connections[index].clone().ready().await?;
+        let (response, mut sent) = sender.send_request(request, body.is_empty())?;
         if !body.is_empty() {
             sent.send_data(body, true)?;
         }
-        let (head, mut coming) = answer.await?.into_parts();
+        let (head, mut incoming) = response.await?.into_parts();
         let mut body = BytesMut::new();
-        while let Some(part) = coming.data().await {
+        while let Some(part) = incoming.data().await {
             let part = part?;
-            coming.flow_control().release_capacity(part.len())?;
+            incoming.flow_control().release_capacity(part.len())?;
             body.extend_from_slice(&part);
         }
-        Ok(Answer {
+        Ok(Response {
             status: head.status,
             body: body.freeze(),
-            trailers: coming.trailers().await?,
+            trailers: incoming.trailers().await?,
         })
     }
 }

@@ -1,6 +1,7 @@
 //! A three-node `kv` cluster whose nodes are child processes of this executable.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,11 +13,9 @@ use quicraft_drills::workload::Workload;
 use tokio::time::sleep;
 use tonic::codegen::http::StatusCode;
 
-use super::footprint::{Footprint, disk_mib, memory_mib};
-use super::http2::{Answer, Http2};
-use super::load::Store;
-use crate::pair::Failure;
-use crate::peers::PeerFailure;
+use super::Client;
+use super::http2::{Http2, Response};
+use crate::Failure;
 
 /// How long the nodes may take to become ready.
 const READY_LIMIT: Duration = Duration::from_secs(120);
@@ -56,8 +55,8 @@ impl KvCluster {
             loop {
                 self.nodes.check()?;
                 let last = match get(&url, "/readyz").await {
-                    Ok(answer) if answer.status == StatusCode::OK => break,
-                    Ok(answer) => String::from_utf8_lossy(&answer.body).into_owned(),
+                    Ok(response) if response.status == StatusCode::OK => break,
+                    Ok(response) => String::from_utf8_lossy(&response.body).into_owned(),
                     Err(error) => error.to_string(),
                 };
                 if started.elapsed() > READY_LIMIT {
@@ -79,7 +78,7 @@ impl KvCluster {
         let mut largest = 0;
         for url in self.nodes.urls() {
             let page = get(&url, "/metrics").await;
-            largest = largest.max(page.map_err(|error| -> Failure { error })?.body.len());
+            largest = largest.max(page?.body.len());
         }
         Ok(largest)
     }
@@ -112,11 +111,11 @@ impl KvCluster {
 
     /// Creates a client for `requests` concurrent requests. Writes go to the leader, and reads
     /// rotate through the nodes.
-    pub(crate) async fn client(&self, requests: usize) -> Result<KvClient, PeerFailure> {
+    pub(crate) async fn client(&self, requests: usize) -> Result<KvClient, Failure> {
         let (mut nodes, mut leaders) = (Vec::new(), BTreeMap::new());
-        for (place, url) in self.nodes.urls().iter().enumerate() {
+        for (index, url) in self.nodes.urls().iter().enumerate() {
             let node = Http2::connect(url, requests).await?;
-            for group in self.clients.status(place).await?.led() {
+            for group in self.clients.status(index).await?.led() {
                 leaders.insert(group, node.clone());
             }
             nodes.push(node);
@@ -128,18 +127,8 @@ impl KvCluster {
         })
     }
 
-    /// Measures memory and disk usage, then kills and restarts all nodes to measure the restart
-    /// time.
-    pub(crate) async fn footprint(&mut self) -> Result<Footprint, Failure> {
-        let memory_mib = memory_mib(&self.pids())?;
-        let disk_mib = disk_mib(self.nodes.folder())?;
-        let killed = self.restart().await?;
-        self.write_anywhere(0).await?;
-        Ok(Footprint {
-            memory_mib,
-            disk_mib,
-            restart_s: killed.elapsed().as_secs_f64(),
-        })
+    pub(crate) fn directory(&self) -> &Path {
+        self.nodes.folder()
     }
 
     pub(crate) async fn stop(mut self) -> Result<(), Failure> {
@@ -150,10 +139,10 @@ impl KvCluster {
     }
 }
 
-async fn get(url: &str, path: &str) -> Result<Answer, PeerFailure> {
+async fn get(url: &str, path: &str) -> Result<Response, Failure> {
     let node = Http2::connect(url, 1).await?;
     let request = node.request("GET", path).body(())?;
-    node.ask(0, request, Bytes::new()).await
+    node.send(0, request, Bytes::new()).await
 }
 
 #[derive(Clone)]
@@ -170,36 +159,37 @@ impl KvClient {
         self.workload.group(&self.workload.key(number))
     }
 
-    async fn ask(
+    async fn send(
         &self,
         node: &Http2,
         method: &str,
         number: u64,
         key: &str,
         body: Bytes,
-    ) -> Result<(), PeerFailure> {
+    ) -> Result<(), Failure> {
         let request = node.request(method, &format!("/kv/{key}")).body(())?;
-        let answer = node.ask(number, request, body).await?;
-        if answer.status == StatusCode::OK {
+        let response = node.send(number, request, body).await?;
+        if response.status == StatusCode::OK {
             return Ok(());
         }
-        let said = String::from_utf8_lossy(&answer.body);
-        Err(format!("{} for {key}: {said}", answer.status).into())
+        let message = String::from_utf8_lossy(&response.body);
+        Err(format!("{} for {key}: {message}", response.status).into())
     }
 }
 
-impl Store for KvClient {
-    async fn write(&self, number: u64) -> Result<(), PeerFailure> {
+impl Client for KvClient {
+    async fn write(&self, number: u64) -> Result<(), Failure> {
         let key = self.workload.key(number);
         let leader = self.leaders.get(&self.workload.group(&key));
-        let leader = leader.ok_or("the key's group has no leader")?;
+        // If the group was between two leaders when the client connected, any node forwards the write.
+        let leader = leader.unwrap_or(&self.nodes[0]);
         let value = self.workload.value(number).into();
-        self.ask(leader, "PUT", number, &key, value).await
+        self.send(leader, "PUT", number, &key, value).await
     }
 
-    async fn read(&self, number: u64) -> Result<(), PeerFailure> {
+    async fn read(&self, number: u64) -> Result<(), Failure> {
         let key = self.workload.key(number);
         let node = &self.nodes[usize::try_from(number)? % self.nodes.len()];
-        self.ask(node, "GET", number, &key, Bytes::new()).await
+        self.send(node, "GET", number, &key, Bytes::new()).await
     }
 }

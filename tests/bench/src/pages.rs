@@ -1,0 +1,115 @@
+//! Writes saved results into the performance page and the README.
+//!
+//! Only the text between `<!-- figures: NAME -->` and `<!-- end -->` is replaced.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::Failure;
+use crate::report::number;
+use crate::suite::{PLAN, Results};
+
+/// Options of the `plot` subcommand.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Directory containing the `figures.json` written by `all`.
+    #[arg(default_value = "target/bench")]
+    figures: PathBuf,
+    /// Directory containing `performance.md`. The README is in its parent directory.
+    #[arg(long, default_value = "docs")]
+    docs: PathBuf,
+}
+
+/// The README's table. `{NAME/PATH}` stands for the number at `PATH` in the JSON of benchmark `NAME`.
+const HEADLINES: &str = "\
+| Benchmark | Quicraft | Compared with |
+| --- | ---: | --- |
+| Durable `kv` writes per second, 64 clients, 1 group | {etcd/medians/kv_1/writes_64/per_second} \
+| {etcd/medians/etcd/writes_64/per_second} with etcd |
+| The same with 16 groups | {etcd/medians/kv_16/writes_64/per_second} | |
+| The same with 256 groups | {etcd/medians/kv_256/writes_64/per_second} | |
+| `Group::propose` calls per second, 64 clients, 1 in-memory group \
+| {cluster/medians/propose/64/1/writes_per_second} \
+| {cluster/medians/tonic/64/1/writes_per_second} with openraft over gRPC |
+| Small calls per second, 64 in flight | {rpc/medians/quicraft/64/calls_per_second} \
+| {rpc/medians/tonic/64/calls_per_second} with gRPC, \
+{rpc/medians/tls/64/calls_per_second} with TLS over TCP |
+| Snapshot transfer without jumbo frames | {bulk/medians/quicraft_default/mb_per_second} MB/s \
+| {bulk/best_tonic_mb_per_second} MB/s with gRPC |";
+
+/// Regenerates every section that has results. Any other section keeps its text and is reported as
+/// an error, because its figures then come from another run.
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let results = Results::read(&options.figures)?;
+    let page = options.docs.join("performance.md");
+    let readme = options.docs.join("../README.md");
+    let mut sections = vec![
+        (&page, "machine", Some(machine(&results))),
+        (&readme, "headlines", headlines(&results)),
+    ];
+    sections.extend(PLAN.map(|(name, ..)| (&page, name, benchmark(&results, name))));
+    let mut missing = Vec::new();
+    for (file, name, text) in sections {
+        match text {
+            Some(text) => replace(file, name, &text)
+                .map_err(|error| format!("{}: {error}", file.display()))?,
+            None => missing.push(name),
+        }
+    }
+    if !missing.is_empty() {
+        let missing = missing.join(", ");
+        return Err(
+            format!("these sections have no results and were not updated: {missing}").into(),
+        );
+    }
+    Ok(())
+}
+
+fn replace(file: &Path, name: &str, text: &str) -> Result<(), Failure> {
+    let (begin, end) = (format!("<!-- figures: {name} -->"), "<!-- end -->");
+    let page = fs::read_to_string(file)?;
+    let (before, rest) = page
+        .split_once(&begin)
+        .ok_or(format!("{begin} is missing"))?;
+    let (old, after) = rest.split_once(end).unwrap_or(("<!--", ""));
+    if old.contains("<!--") {
+        return Err(format!("{begin} has no {end}").into());
+    }
+    Ok(fs::write(
+        file,
+        format!("{before}{begin}\n\n{text}\n\n{end}{after}"),
+    )?)
+}
+
+fn machine(results: &Results) -> String {
+    let it = &results.machine;
+    format!(
+        "{} cores ({}), {:.0} GiB, Linux {}, {}, commit {}; load average at start {}.",
+        it.cores, it.processor, it.memory_gib, it.kernel, it.rustc, it.commit, it.load
+    )
+}
+
+fn benchmark(results: &Results, name: &str) -> Option<String> {
+    let it = results
+        .get(name)
+        .filter(|it| it.figures.get("skipped").is_none())?;
+    Some(format!("`{}`\n\n{}", it.command, it.markdown.join("\n")))
+}
+
+fn headlines(results: &Results) -> Option<String> {
+    let mut parts = HEADLINES.split('{');
+    let mut table = parts.next()?.to_owned();
+    for part in parts {
+        let (figure, rest) = part.split_once('}')?;
+        let (name, path) = figure.split_at(figure.find('/')?);
+        let value = results
+            .get(name)?
+            .figures
+            .pointer(path)
+            .and_then(Value::as_f64)?;
+        table += &(number(value, 0) + rest);
+    }
+    Some(table)
+}
