@@ -2,14 +2,50 @@
 
 use std::time::Duration;
 
-use crate::timing::{PROBES, Timing};
-
+use quicraft_transport::GroupId;
 use quicraft_transport::limits::WAIT_MAX;
 
 /// The maximum value of any concurrency setting. At 10 ms per commit, a million concurrent requests
 /// would be 100 million per second, more than any group can serve. A semaphore can hold this many
 /// permits on every platform.
 const COUNT_MAX: usize = 1_000_000;
+
+/// How a node decides when to send heartbeats and when to replace a leader.
+///
+/// Nodes with different settings work together, so a cluster can change this setting one node at a
+/// time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Timing {
+    /// Each group uses the heartbeat interval and election timeouts of its openraft config. They
+    /// must suit the slowest path between the nodes, at all times.
+    #[default]
+    Fixed,
+    /// Timeouts follow the measured round-trip times, and idle groups send nothing.
+    ///
+    /// A leader is replaced when its node has been silent for
+    /// [`failure_timeout_min`](crate::RaftManagerConfig::failure_timeout_min), or for about six
+    /// round trips if that is longer. It is also replaced if a majority of the voters finds that it
+    /// repeatedly responds much later than usual. The timeouts in a group's openraft config apply
+    /// only towards nodes that use fixed timing.
+    ///
+    /// openraft's own timers are switched off, which has these consequences:
+    ///
+    /// - Leaders have no lease. [`Group::read`](crate::Group::read) confirms every read with a
+    ///   round trip, whatever its policy. **Never make a lease read directly on
+    ///   [`Group::raft`](crate::Group::raft)**, because it could return outdated data. Nodes of
+    ///   release `b5741c3` and older must not make lease reads in the same cluster either.
+    /// - A write or read made directly on [`Group::raft`](crate::Group::raft) waits while the
+    ///   leader has no quorum, so give it a timeout.
+    /// - openraft's `runtime_config()` must not be used to switch the timers back on.
+    ///
+    /// The probes use the group ID `0xffff_ffff_ffff_0000`, so no group can have that ID.
+    Adaptive,
+}
+
+/// The group ID to which probes are addressed. It is not next to the transport's reserved IDs,
+/// because applications already use those neighbours for services of their own.
+pub(crate) const PROBES: GroupId = GroupId::new(0xffff_ffff_ffff_0000);
 
 /// The settings of a [`RaftManager`](crate::RaftManager). Durations may be at most one day
 /// ([`WAIT_MAX`]), and concurrency limits at most one million.

@@ -20,11 +20,12 @@ use quicraft_transport::openraft_010::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::change::{Changed, GroupProgress, Transferred};
 use crate::cluster::GroupActed;
+use crate::cluster::broadcast::Act;
 use crate::compare::Step;
-use crate::control::wire::{Act, CONTROL, Close, Identity, Links, Neighbours, Seated};
+use crate::control::{CONTROL, Close, Identity, Links, Neighbours, Seated};
 use crate::forward::Answer;
-use crate::forward::{Changed, GroupProgress, Transferred};
 use crate::group::ActionOutcome;
 use crate::meta::{GroupRecord, NodeEntry};
 use crate::raft_config::{TimingWarning, UnsafeTiming};
@@ -342,7 +343,10 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
         (
             "SNAPSHOT",
             7,
-            (encoded(&crate::backup::Request::Read { token: 9 }), "01 09"),
+            (
+                encoded(&crate::cluster::exports::Request::Read { token: 9 }),
+                "01 09",
+            ),
             (
                 encoded(&Ok::<_, String>(bytes::Bytes::from_static(&[7]))),
                 "00 01 07",
@@ -371,7 +375,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             16,
             (encoded(&()), ""),
             (
-                encoded(&crate::health::PeerReport::default()),
+                encoded(&crate::monitor::PeerReport::default()),
                 "00 00 00 00",
             ),
         ),
@@ -424,7 +428,7 @@ fn every_method_of_a_group_has_golden_bytes() {
 fn every_method_of_a_node_has_golden_bytes() {
     let mut rows = rows_of_nodes();
     rows.extend(rows_of_nodes_since_version_5());
-    check(&rows, include_str!("control/wire.rs"));
+    check(&rows, include_str!("control.rs"));
     assert_eq!(CONTROL.get(), u64::MAX);
     all_variants(&[
         (
@@ -805,7 +809,7 @@ fn states_have_golden_bytes() {
 #[test]
 fn request_for_a_local_snapshot_has_golden_bytes() {
     let (token, group, id) = (9, name("a/1"), 4);
-    let request = crate::backup::Request::OpenLocal { token, group, id };
+    let request = crate::cluster::exports::Request::OpenLocal { token, group, id };
     assert_eq!(*encoded(&request), *b"\x02\x09\x03a/1\x04");
 }
 

@@ -111,12 +111,13 @@
 //! The features of `quicraft-transport` select the cryptography provider.
 
 pub mod backup;
-mod batch;
+mod change;
 mod clock;
 mod cluster;
 mod compare;
 mod config;
 mod control;
+mod directory;
 mod error;
 mod forward;
 mod group;
@@ -129,6 +130,7 @@ mod lock;
 mod manager;
 mod many;
 mod meta;
+mod monitor;
 pub mod recovery;
 mod sessions;
 mod shard_family;
@@ -145,25 +147,29 @@ pub mod zones;
 #[cfg(test)]
 mod golden;
 
+pub use change::{
+    ChangePoint, ChangeStep, Changed, GroupGoal, GroupProgress, GroupRefusal, GroupStep,
+    Transferred,
+};
 pub use clock::{ClusterClock, Stamper};
 pub use cluster::{
-    ChangeObserver, ChangeOptions, ChangePoint, ChangeReport, ChangeStep, ClusterError,
-    ClusterSpec, FactoryError, FormationReport, FormationState, GroupActed, GroupChange,
-    GroupFactory, NodeActed, group_factory,
+    ChangeObserver, ChangeOptions, ChangeReport, ClusterSpec, GroupActed, GroupChange, NodeActed,
 };
 pub use compare::{Comparison, ReplicaDigest};
-pub use config::{InvalidConfig, RaftManagerConfig};
-pub use error::{NodeAt, OperationError, RequestError, StartGroupError};
-pub use forward::{
-    Changed, GroupClient, GroupGoal, GroupProgress, GroupRefusal, GroupStep, Proposed, RemoteGroup,
-    RequestOptions, Transferred,
+pub use config::{InvalidConfig, RaftManagerConfig, Timing};
+pub use error::{
+    ClusterError, FactoryError, NodeAt, OperationError, RequestError, StartGroupError,
 };
-pub use group::{ActionOutcome, Group, GroupAction, GroupOperations, GroupSpec, GroupStatus};
+pub use forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
+pub use group::{
+    ActionOutcome, FollowerSample, Group, GroupAction, GroupOperations, GroupSample, GroupSpec,
+    GroupStatus,
+};
 pub use group_name::{GroupName, InvalidGroupName};
 pub use leaders::LeaderMove;
 #[expect(deprecated, reason = "this exports the deprecated name")]
 pub use manager::renamed::FarGroup;
-pub use manager::{GroupStopped, RaftManager};
+pub use manager::{GroupFactory, GroupStopped, RaftManager, group_factory};
 pub use many::GroupResult;
 pub use meta::{
     ClusterNode, DATA_BYTES_MAX, GroupRecord, GroupRole, GroupSelection, InvalidNode,
@@ -182,9 +188,8 @@ pub use shard_hash::shard_hash;
 pub use state_copy::StateNotCopied;
 #[cfg(feature = "log-store")]
 pub use stored_group::{MetaTypes, StoredGroup};
-pub use timing::Timing;
 pub use watch::{
-    ClusterStatus, EVENTS_KEPT_MAX, Event, FollowerReport, FollowerSample, FormationStage,
-    GroupHealth, GroupReport, GroupSample, GroupView, HostFacts, LinkReport, LinkStanding,
+    ClusterStatus, EVENTS_KEPT_MAX, Event, FollowerReport, FormationReport, FormationStage,
+    FormationState, GroupHealth, GroupReport, GroupView, HostFacts, LinkReport, LinkStanding,
     Liveness, MemberView, NodeReport, NodeView, Problem, Reach, assemble,
 };

@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 use quicraft_transport::{GroupId, Registration, TransportHandle};
 
 use crate::compare::Findings;
+use crate::config::{PROBES, Timing};
 use crate::forward::{Concerns, GroupClient, Origin};
 use crate::group_table::GroupTable;
 use crate::lock::lock;
-use crate::timing::{PROBES, Probes, Timing};
+use crate::timing::Probes;
 use crate::watch::{Event, Watcher};
 use crate::{GroupName, GroupOperations, InvalidConfig, OperationError, RaftManagerConfig};
 

@@ -12,7 +12,8 @@ use quicraft_storage::Storage;
 use quicraft_transport::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use crate::backup::{GroupSnapshot, RaftHead, decode, open_local};
+use crate::backup::{GroupSnapshot, RaftHead, decode};
+use crate::cluster::exports::open_local;
 use crate::{FactoryError, GroupName, RaftManager};
 
 /// The time that each replica first gets to write its snapshot, and the most that it gets. The time

@@ -1,10 +1,13 @@
-//! Tracks the free space of one disk, and the operations that are running on it.
+//! Tracks the free space of one disk, and the operations that are running on it. [`LogSizes`]
+//! adds the space that each group's log takes, because openraft counts only entries.
 
 use std::collections::BTreeMap;
+use std::fmt::{self, Debug};
+use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{fmt, io};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -113,7 +116,7 @@ impl DiskLevel {
     }
 }
 
-impl fmt::Debug for DiskWatch {
+impl Debug for DiskWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("DiskWatch").field(&self.0.path).finish()
     }
@@ -318,6 +321,18 @@ impl Drop for SpaceClaim {
     fn drop(&mut self) {
         lock(&self.disk.0.state).claimed -= self.bytes;
     }
+}
+
+/// Reports the size of a group's log. Pass it to the manager's `GroupSpec::with_log_sizes` to apply
+/// `RaftManagerConfig::log_bytes_max` to the group.
+pub trait LogSizes: Debug + Send + Sync {
+    /// Returns the total size in bytes of the stored entries whose indexes are in `indexes`. This
+    /// must not block.
+    fn bytes(&self, indexes: Range<u64>) -> u64;
+
+    /// Returns the disk that holds the log. While that disk is low on space, every entry that a
+    /// snapshot covers is purged.
+    fn disk(&self) -> &DiskWatch;
 }
 
 #[cfg(test)]

@@ -59,7 +59,6 @@ mod disk_watch;
 mod error;
 pub mod limits;
 mod lock;
-mod log_sizes;
 pub mod log_store;
 mod machine;
 mod runner;
@@ -67,9 +66,9 @@ mod snapshot;
 mod snapshot_errors;
 mod storage;
 
+pub use disk_watch::LogSizes;
 pub use disk_watch::{DiskLevel, DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
 pub use error::StorageError;
-pub use log_sizes::LogSizes;
 pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDigest};
 pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use crate::admission::{Hellos, PlaceLimits};
 use crate::limits::{self, HANDSHAKES_PER_SOURCE_MAX, HANDSHAKES_RESERVED, HANDSHAKES_SOFT_MAX};
-use crate::openraft_010::RaftTiming;
-use crate::openraft_010::limits::HEARTBEAT_WINDOW_MAX;
+use crate::raft_limits::HEARTBEAT_WINDOW_MAX;
 
 /// The settings of a transport.
 ///
@@ -271,16 +270,6 @@ pub struct InvalidSetting {
 }
 
 impl TransportConfig {
-    /// Applies the timings derived from a Raft configuration.
-    pub const fn with_timing(mut self, timing: RaftTiming) -> Self {
-        self.dial_backoff_min = timing.dial_backoff_min;
-        self.dial_backoff_max = timing.dial_backoff_max;
-        self.idle_timeout = timing.idle_timeout;
-        self.keep_alive = timing.keep_alive;
-        self.initial_rtt = timing.initial_rtt;
-        self
-    }
-
     /// Checks that each setting is valid and consistent with the others.
     ///
     /// # Errors

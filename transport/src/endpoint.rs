@@ -10,23 +10,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quicraft_identity::CredentialStore;
-use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
+use quinn::{AsyncUdpSocket, Runtime};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use crate::config::{InvalidSetting, TransportConfig};
 use crate::connection_state::ConnectionEvent;
-use crate::event::Event;
 use crate::frame::Versions;
 use crate::limits::{TASKS_END_LIMIT, WAIT_MAX};
 use crate::link::quic::config;
 use crate::link::quic::runtime::JoiningRuntime;
+use crate::link::quic::socket::{self, OpenedSocket};
 use crate::link::quic::spare_ports::SparePorts;
 use crate::link::quic::udp::{CappedSocket, Sockets};
 use crate::link::{
     LocalNode, NodeSetup, accept_loop, certificate_loop, dial, roster_loop, shut_down,
 };
-use crate::socket;
 use crate::{Incarnation, Resolver, Roster, SystemResolver, TransportHandle};
 
 /// An error from starting a transport. After this error, no socket is left bound and no task is
@@ -80,10 +79,23 @@ pub struct ShutdownReport {
     pub tasks_ended: bool,
 }
 
-pub(crate) enum SocketChoice {
+enum SocketChoice {
     Bind(SocketAddr),
     Std(UdpSocket),
     Abstract(Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>),
+}
+
+impl SocketChoice {
+    fn open(self, config: &TransportConfig) -> Result<OpenedSocket, StartError> {
+        let socket = match self {
+            Self::Abstract(socket, runtime) => return Ok((socket, runtime, None)),
+            Self::Std(socket) => socket,
+            Self::Bind(address) => {
+                socket::bind(address).map_err(|source| StartError::Bind { address, source })?
+            }
+        };
+        socket::open(socket, config).map_err(StartError::Socket)
+    }
 }
 
 /// Builds a [`Transport`].
@@ -205,7 +217,7 @@ impl TransportBuilder {
         let endpoint_config = config::endpoint_config(&incarnation, &self.config);
         let is_custom = matches!(self.socket, SocketChoice::Abstract(..));
         let entered = runtime.enter();
-        let (socket, driver, shortage) = open_socket(self.socket, &self.config)?;
+        let (socket, driver, shortage) = self.socket.open(&self.config)?;
         let (tasks, appended) = (TaskTracker::new(), Arc::default());
         let capped = Arc::new(CappedSocket::new(socket, &self.config, tasks.token()));
         let sockets = Sockets::default();
@@ -241,41 +253,14 @@ impl TransportBuilder {
         drop(local.spawn(accept_loop(Arc::clone(&local))));
         drop(local.spawn(roster_loop(Arc::clone(&local))));
         drop(local.spawn(certificate_loop(Arc::clone(&local))));
-        #[cfg(feature = "openraft-010")]
-        let heartbeats = crate::openraft_010::heartbeat::Heartbeats::start(&local);
         Ok(Transport {
             handle: TransportHandle {
+                #[cfg(feature = "openraft-010")]
+                network: Arc::new(crate::openraft_010::NodeState::start(&local)),
                 local,
-                #[cfg(feature = "openraft-010")]
-                heartbeats,
-                #[cfg(feature = "openraft-010")]
-                own_logs: Arc::default(),
             },
         })
     }
-}
-
-type OpenedSocket = (Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>, Option<Event>);
-
-pub(crate) fn open_socket(
-    choice: SocketChoice,
-    config: &TransportConfig,
-) -> Result<OpenedSocket, StartError> {
-    let socket = match choice {
-        SocketChoice::Abstract(socket, runtime) => return Ok((socket, runtime, None)),
-        SocketChoice::Std(socket) => socket,
-        SocketChoice::Bind(address) => {
-            socket::bind(address).map_err(|source| StartError::Bind { address, source })?
-        }
-    };
-    let wanted = config.socket_buffer_bytes;
-    let granted = socket::enlarge_buffers(&socket, wanted).map_err(StartError::Socket)?;
-    let shortage = (granted < wanted).then_some(Event::SocketBufferSmall { wanted, granted });
-    let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime);
-    let socket = runtime
-        .wrap_udp_socket(socket)
-        .map_err(StartError::Socket)?;
-    Ok((socket, runtime, shortage))
 }
 
 /// A running transport.
@@ -379,7 +364,7 @@ impl TransportHandle {
     /// Returns [`StartError`] on failure. The previous socket stays in use.
     pub fn rebind(&self, socket: UdpSocket) -> Result<(), StartError> {
         let entered = self.local.runtime.enter();
-        let (socket, _, shortage) = open_socket(SocketChoice::Std(socket), &self.local.config)?;
+        let (socket, _, shortage) = SocketChoice::Std(socket).open(&self.local.config)?;
         drop(entered);
         if let Some(event) = shortage {
             self.local.events.raise(event);

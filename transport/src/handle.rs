@@ -66,12 +66,10 @@ pub struct HandshakeStatus {
 #[derive(Clone, Debug)]
 pub struct TransportHandle {
     pub(crate) local: Arc<LocalNode>,
-    /// Batches the heartbeats of all groups.
+    /// The state that the openraft network shares between groups. That network is built on this
+    /// type, so only the network knows the state's type.
     #[cfg(feature = "openraft-010")]
-    pub(crate) heartbeats: Arc<crate::openraft_010::heartbeat::Heartbeats>,
-    /// The logs of the groups that this transport serves.
-    #[cfg(feature = "openraft-010")]
-    pub(crate) own_logs: Arc<crate::openraft_010::append::OwnLogs>,
+    pub(crate) network: Arc<dyn std::any::Any + Send + Sync>,
 }
 
 impl TransportHandle {

@@ -3,13 +3,13 @@
 //!
 //! This module only manages the files. The `admission` module interprets boot IDs and epochs.
 
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use crate::admission::Lineage;
+use crate::chance;
 use crate::folder_lock::{FolderLock, INCARNATION, InUse};
-use crate::{chance, private_file};
 
 const EPOCH_FILE: &str = "epoch";
 pub(crate) const LINEAGE_FILE: &str = "lineage";
@@ -383,8 +383,26 @@ fn read_or_make_secret(path: &Path) -> Result<[u8; 32], IncarnationError> {
     let partial = path.with_extension("partial");
     found(fs::remove_file(&partial), "remove", &partial)?;
     let text = format!("{}\n", blake3::Hash::from_bytes(secret));
-    replace_in(path, &text, private_file::create)?;
+    replace_in(path, &text, create_private)?;
     Ok(secret)
+}
+
+/// Creates a file with mode 0600. Fails if the file already exists.
+#[cfg(unix)]
+fn create_private(path: &Path) -> io::Result<File> {
+    use std::os::unix::fs::OpenOptionsExt;
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+}
+
+/// Creates a file that is protected by the directory's access rules. Fails if the file already
+/// exists.
+#[cfg(not(unix))]
+fn create_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).open(path)
 }
 
 #[cfg(test)]

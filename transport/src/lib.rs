@@ -140,24 +140,25 @@ mod handle;
 mod incarnation;
 pub mod limits;
 pub mod link;
-mod listed;
 pub mod openraft_010;
 #[cfg(feature = "openraft-09")]
 pub mod openraft_09;
-mod private_file;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
 mod raft_common;
+mod raft_limits;
 mod refusal;
 mod renamed;
 mod roster;
 pub mod service;
-mod socket;
 #[doc(hidden)]
 pub mod task;
 
 pub use address::{InvalidAddress, PeerAddress, Resolver, SystemResolver};
 #[doc(inline)]
 pub use admission::AuthenticatedNode;
+#[expect(deprecated, reason = "re-exported under its former name")]
+#[doc(inline)]
+pub use admission::ProvenNode;
 pub use config::{Congestion, InvalidSetting, TransportConfig};
 pub use credential_files::ReloadError;
 pub use endpoint::{ShutdownReport, StartError, Transport, TransportBuilder};
@@ -179,7 +180,7 @@ pub use refusal::{Refusal, RefusalCode};
 #[expect(deprecated, reason = "re-exported under its former name")]
 pub use renamed::raft09;
 #[expect(deprecated, reason = "re-exported under their former names")]
-pub use renamed::{ProvenNode, life, raft};
+pub use renamed::{life, raft};
 pub use roster::{Dial, Roster, RosterEntry, RosterError};
 #[doc(inline)]
 pub use {admission::Standing, frame::Lane, frame::Versions};

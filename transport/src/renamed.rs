@@ -1,4 +1,4 @@
-//! Deprecated aliases for renamed items, so that existing programs keep compiling.
+//! Deprecated aliases for renamed modules, so that existing programs keep compiling.
 
 /// Former name of [`openraft_010`](crate::openraft_010).
 #[deprecated(note = "renamed to `openraft_010`")]
@@ -22,7 +22,3 @@ pub mod life {
         ConnectionStateMachine as PeerLife, DialEnd, DialError as Setback, Ending,
     };
 }
-
-/// Former name of [`AuthenticatedNode`](crate::AuthenticatedNode).
-#[deprecated(note = "renamed to `AuthenticatedNode`")]
-pub type ProvenNode = crate::AuthenticatedNode;

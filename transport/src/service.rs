@@ -3,15 +3,17 @@
 //! Requests and replies are opaque bytes, addressed by group and method. The openraft network and
 //! an application's own RPCs implement the same trait.
 
-use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
 use crate::admission::AuthenticatedNode;
-use crate::link::SnapshotStreamBody;
 use crate::{GroupId, Refusal, RefusalCode, TraceContext};
 
 /// The metadata of an incoming call.
@@ -152,6 +154,46 @@ pub trait Service: Send + Sync + 'static {
 impl fmt::Debug for dyn Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Service")
+    }
+}
+
+/// A reader for the incoming bytes of a snapshot transfer. It yields exactly the number of bytes
+/// that the sender announced, or an error.
+///
+/// Reading from the body allows the sender to send more data, so read no faster than you can store
+/// the data. Dropping the body stops the sender.
+pub struct SnapshotStreamBody {
+    length: u64,
+    reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
+}
+
+impl SnapshotStreamBody {
+    pub(crate) fn new(length: u64, reader: impl AsyncRead + Send + Sync + Unpin + 'static) -> Self {
+        let reader = Box::new(reader);
+        Self { length, reader }
+    }
+
+    /// Returns the total length in bytes that the sender announced.
+    pub const fn length(&self) -> u64 {
+        self.length
+    }
+}
+
+impl fmt::Debug for SnapshotStreamBody {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotStreamBody")
+            .field("length", &self.length)
+            .finish_non_exhaustive()
+    }
+}
+
+impl AsyncRead for SnapshotStreamBody {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.reader).poll_read(cx, buffer)
     }
 }
 

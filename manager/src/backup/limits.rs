@@ -20,10 +20,3 @@ pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(15);
 /// How often a snapshot is requested again. openraft ignores a request while it is building an
 /// older snapshot.
 pub(crate) const SNAPSHOT_RETRY: Duration = Duration::from_millis(500);
-
-/// The number of snapshots that a node keeps open for backups on other nodes. Each backup reads one
-/// snapshot at a time.
-pub(super) const EXPORTS_MAX: usize = 16;
-
-/// How long a snapshot stays open, at least, after another node last read from it.
-pub(super) const EXPORT_IDLE: Duration = Duration::from_secs(60);

@@ -44,9 +44,7 @@ mod contents;
 mod error;
 mod frame;
 mod limits;
-mod online;
 mod reader;
-mod remote;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -58,12 +56,6 @@ pub(crate) use contents::{GroupHead, RaftHead, decode, encode};
 pub use error::BackupError;
 pub use frame::FORMAT_VERSION;
 pub(crate) use limits::{LEADER_WAIT, SNAPSHOT_RETRY};
-pub(crate) use online::write_backup;
 pub(crate) use reader::Reader;
 pub use reader::{BackupFile, verify};
-pub(crate) use remote::Exports;
-#[cfg(test)]
-pub(crate) use remote::Request;
-#[cfg(feature = "log-store")]
-pub(crate) use remote::open_local;
 pub(crate) use writer::Writer;

@@ -1,16 +1,13 @@
-//! Tests of the file format and of the snapshots that are kept open for other nodes.
+//! Tests of the file format.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quicraft_transport::GroupId;
-use tokio::runtime::Handle;
-use tokio::time::sleep;
 
 use super::frame::kind;
-use super::limits::{CHUNK_BYTES_MAX, EXPORT_IDLE, EXPORTS_MAX};
+use super::limits::CHUNK_BYTES_MAX;
 use super::*;
 use crate::GroupName;
 
@@ -143,26 +140,4 @@ async fn an_output_that_stalls_times_out() {
     let error = writer.frame(kind::ENTRY, &vec![0; 65_536]).await;
     let kind = std::io::ErrorKind::TimedOut;
     assert!(matches!(error, Err(BackupError::Write(error)) if error.kind() == kind));
-}
-
-#[tokio::test(start_paused = true)]
-async fn open_snapshots_are_limited_and_closed_when_read_or_idle() {
-    let exports = Arc::new(Exports::default());
-    let keep = |token| {
-        let snapshot = snapshot(0, 3, vec![vec![1], vec![2], vec![3]]);
-        exports.keep(&Handle::current(), (2, token), snapshot)
-    };
-    for token in 0..EXPORTS_MAX as u64 {
-        keep(token).unwrap();
-    }
-    assert!(keep(100).unwrap_err().contains("try again later"));
-    assert!(exports.read((3, 0)).await.is_err(), "another node's token");
-    // A snapshot that is read slowly outlives the idle ones.
-    for byte in 1..=3 {
-        assert_eq!(exports.read((2, 0)).await.unwrap(), [byte][..]);
-        sleep(EXPORT_IDLE - Duration::from_secs(1)).await;
-    }
-    assert!(exports.read((2, 0)).await.is_err());
-    assert!(exports.read((2, 1)).await.is_err());
-    keep(100).unwrap();
 }

@@ -9,15 +9,16 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use quicraft_identity::WallClock;
+use quicraft_transport::TransportHandle;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::agreement::{Agreement, Sample};
-use crate::cluster::{Directory, at_most};
-use crate::control::{self, wire::method};
+use crate::control::{self, at_most, method};
 use crate::lock::lock;
 
 /// The pause between two comparisons of the nodes' clocks.
@@ -62,7 +63,10 @@ type Source = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 /// system clocks of a majority demand. A minority of wrong clocks, including this node's, has no
 /// effect. The time may be behind the correct clocks by the delay of the network.
 pub struct ClusterClock {
-    directory: Directory,
+    transport: TransportHandle,
+    ask_timeout: Duration,
+    /// Returns the cluster's admitted nodes, or none if there is no cluster.
+    nodes: Box<dyn Fn() -> BTreeSet<u64> + Send + Sync>,
     source: Mutex<Source>,
     started: Instant,
     /// The agreed time at `started`, in microseconds since 1970.
@@ -83,9 +87,15 @@ fn micros(duration: Duration) -> u64 {
 }
 
 impl ClusterClock {
-    pub(crate) fn new(directory: Directory) -> Self {
+    pub(crate) fn new(
+        transport: TransportHandle,
+        ask_timeout: Duration,
+        nodes: impl Fn() -> BTreeSet<u64> + Send + Sync + 'static,
+    ) -> Self {
         Self {
-            directory,
+            transport,
+            ask_timeout,
+            nodes: Box::new(nodes),
             source: Mutex::new(Arc::new(WallClock::system_time)),
             started: Instant::now(),
             offset: watch::Sender::new(None),
@@ -123,11 +133,7 @@ impl ClusterClock {
     ///
     /// This method is cancel safe.
     pub async fn synchronize(&self, deadline: Instant) -> bool {
-        let state = self.directory.state();
-        let nodes = state.iter().flat_map(|state| state.admitted());
-        let nodes = nodes.map(|entry| entry.record.node).collect();
-        drop(state);
-        self.compare(nodes, deadline).await
+        self.compare((self.nodes)(), deadline).await
     }
 
     pub(crate) fn reading(&self) -> Reading {
@@ -139,10 +145,9 @@ impl ClusterClock {
         }
     }
 
-    /// Starts to compare the clocks periodically, unless that has already begun.
-    pub(crate) fn follow(self: &Arc<Self>) {
-        let (clock, local) = (Arc::downgrade(self), &self.directory.local);
-        let timeout = local.config.ask_timeout;
+    /// Passes `spawn` the task that compares the clocks periodically, unless that task already runs.
+    pub(crate) fn follow(self: &Arc<Self>, spawn: impl FnOnce(BoxFuture<'static, ()>)) {
+        let (clock, timeout) = (Arc::downgrade(self), self.ask_timeout);
         let follow = async move {
             let mut retry = RETRY_PAUSE;
             while let Some(clock) = clock.upgrade() {
@@ -160,7 +165,7 @@ impl ClusterClock {
                 sleep(pause).await;
             }
         };
-        self.following.call_once(|| local.watcher.spawn(follow));
+        self.following.call_once(|| spawn(Box::pin(follow)));
     }
 
     /// Finds out the time for a leader that does not know it yet. If the cluster has no majority,
@@ -171,7 +176,7 @@ impl ClusterClock {
         deadline: Instant,
     ) -> Option<SystemTime> {
         let _turn = timeout_at(deadline, self.turn.lock()).await.ok()?;
-        let soon = at_most(deadline, self.directory.local.config.ask_timeout / 2);
+        let soon = at_most(deadline, self.ask_timeout / 2);
         if self.agreed().is_none() && !self.synchronize(soon).await {
             self.compare(voters, deadline).await;
         }
@@ -209,11 +214,11 @@ impl ClusterClock {
 
     /// Protocol rule M10: reads the clock of `node`.
     async fn sample(&self, node: u64, deadline: Instant) -> Option<Sample> {
-        let (local, sent) = (&self.directory.local, self.elapsed());
-        let reading: Reading = if node == local.me() {
+        let sent = self.elapsed();
+        let reading: Reading = if node == self.transport.node_id().get() {
             self.reading()
         } else {
-            let asked = control::ask(&local.transport, node, method::CLOCK, &(), deadline);
+            let asked = control::ask(&self.transport, node, method::CLOCK, &(), deadline);
             asked.await.ok()?
         };
         let received = self.elapsed();

@@ -2,11 +2,12 @@
 
 use tokio::time::Instant;
 
-use super::{Cluster, ClusterError, releases};
+use super::{Cluster, releases};
 use crate::RequestError;
-use crate::control::wire::{Identity, Seated};
+use crate::control::{Identity, Seated};
+use crate::error::ClusterError;
+use crate::meta::zones::ZONES_SINCE;
 use crate::meta::{MetaCommand, MetaReply};
-use crate::zones::ZONES_SINCE;
 
 /// Checks that a node that speaks the protocol version `version` can read the meta group's log, and
 /// does not run an older release than the active one.

@@ -9,12 +9,19 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use crate::GroupName;
-use crate::control::wire::{Act, method};
+use crate::control::method;
 use crate::group::{ActionOutcome, GroupAction};
 use crate::local_groups::LocalGroups;
 use crate::many::each_group;
 use crate::meta::GroupSelection;
 use crate::watch::{ClusterStatus, NodeReport, assemble};
+
+/// A request to run an action on a node's replicas of some groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Act {
+    pub(crate) groups: GroupSelection,
+    pub(crate) action: GroupAction,
+}
 
 /// The result of an action in one group on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

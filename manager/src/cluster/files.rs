@@ -1,10 +1,7 @@
 //! The files that the cluster keeps in the transport's incarnation directory.
 
-use quicraft_transport::TransportHandle;
 use quicraft_transport::task::spawn_blocking_on;
-
-use super::error::ClusterError;
-use crate::recovery::Journal;
+use quicraft_transport::{IncarnationError, TransportHandle};
 
 /// The groups that this node stores, and the groups that it has left.
 pub(super) const GROUPS: &str = "groups";
@@ -24,6 +21,19 @@ pub(super) const RELEASE: &str = "release";
 /// The ID of this node's original cluster, if it bootstrapped a second one after losing its disk.
 pub(super) const FIRST_CLUSTER: &str = "first-cluster.uid";
 
+/// A failure to read or write one of these files on a stopped node.
+#[derive(Debug)]
+pub(crate) enum FileError {
+    Incarnation(IncarnationError),
+    Damaged { file: &'static str },
+}
+
+impl From<IncarnationError> for FileError {
+    fn from(error: IncarnationError) -> Self {
+        Self::Incarnation(error)
+    }
+}
+
 /// Stores `text` in the incarnation directory without blocking the runtime.
 pub(super) async fn keep(
     handle: &TransportHandle,
@@ -37,13 +47,4 @@ pub(super) async fn keep(
     let kept = spawn_blocking_on(handle.runtime(), keeping).await;
     let kept = kept.map_err(|error| error.to_string())?;
     kept.map_err(|error| error.to_string())
-}
-
-/// Returns the record of this node's latest restore or recovery, if there was one.
-pub(super) fn last_recovery(handle: &TransportHandle) -> Result<Option<Journal>, ClusterError> {
-    let text = handle.kept(Journal::FILE);
-    let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
-    let damaged = || ClusterError::Uid(format!("the file {} is damaged", Journal::FILE));
-    let journal = text.map(|text| Journal::parse(&text).ok_or_else(damaged));
-    journal.transpose()
 }

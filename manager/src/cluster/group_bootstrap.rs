@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Cluster;
 use crate::OperationError;
-use crate::forward::{GroupGoal, GroupStep};
+use crate::change::{GroupGoal, GroupStep};
 use crate::group::GroupOperations;
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeRecord};
 

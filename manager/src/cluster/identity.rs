@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::error::ClusterError;
-use crate::control::wire::Identity;
+use crate::control::Identity;
+use crate::error::ClusterError;
 use crate::meta::NodeStanding;
 
 /// This node's stored state and configuration.

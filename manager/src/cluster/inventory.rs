@@ -13,12 +13,11 @@ use std::sync::{Mutex, MutexGuard};
 
 use quicraft_transport::{RestoreState, StoppedIncarnation, TransportHandle};
 
-use super::Cluster;
-use super::files::{self, GROUPS, keep};
+use super::files::{FileError, GROUPS, keep};
+use super::{Cluster, files};
 use crate::GroupName;
 use crate::group::Left;
 use crate::lock::lock;
-use crate::recovery::RecoveryError;
 
 /// The on-disk record of the groups that this node stores and the groups that it has left.
 ///
@@ -243,12 +242,10 @@ pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
 /// Returns the groups for which a stopped node may have data, by ID.
 pub(crate) fn stored_groups(
     directory: &StoppedIncarnation,
-) -> Result<BTreeMap<u64, GroupName>, RecoveryError> {
+) -> Result<BTreeMap<u64, GroupName>, FileError> {
     let text = directory.kept(GROUPS)?;
     let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
-    Ok(record
-        .ok_or(RecoveryError::Damaged { file: GROUPS })?
-        .stored)
+    Ok(record.ok_or(FileError::Damaged { file: GROUPS })?.stored)
 }
 
 /// Discards everything that a stopped node has recorded about its former cluster, and records that
@@ -256,7 +253,7 @@ pub(crate) fn stored_groups(
 pub(crate) fn reset_inventory(
     directory: &StoppedIncarnation,
     groups: BTreeMap<u64, GroupName>,
-) -> Result<(), RecoveryError> {
+) -> Result<(), FileError> {
     directory.remove(files::ADDRESSES)?;
     directory.remove(files::FORMER_ADDRESSES)?;
     directory.remove(files::FIRST_CLUSTER)?;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use quicraft_transport::chance;
 
-use super::error::ClusterError;
-use super::files::last_recovery;
 use super::identity::{Disk, Verdict, decide};
-use super::progress::Phase;
+use super::journal::last_recovery;
 use super::{Cluster, MetaGroup, second_cluster};
 use crate::StartGroupError;
-use crate::control::wire::{Seated, method};
+use crate::control::{Seated, method};
+use crate::directory::Phase;
+use crate::error::ClusterError;
 
 /// The local state of the meta group at startup.
 pub(crate) struct MetaStartup {

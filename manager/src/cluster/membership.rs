@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::change::{Change, ChangeOptions, ChangeReport, ChangeStep, Spreader};
-use super::error::ClusterError;
+use super::change::{Change, ChangeOptions, ChangeReport, Spreader};
 use super::replicas::Replicas;
 use super::spec::check_group_id;
-use super::{Cluster, at_most, broadcast};
+use super::{Cluster, broadcast};
+use crate::change::ChangeStep;
+use crate::control::at_most;
+use crate::error::ClusterError;
 use crate::meta::{
     GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NewGroup, NodeRecord,
     NodeStanding,

@@ -11,27 +11,28 @@
 //! | `placement`, `removal`, `releases` | React to changes in what the cluster assigns to this node or requires of it. |
 //! | `replicas`, `group_bootstrap`, `catch_up`, `restore` | Open, bootstrap, catch up and delete replicas. |
 //! | `join`, `admission`, `second_cluster` | Decide whether this node or a peer may enter the cluster. |
-//! | `inventory`, `zones`, `broadcast` | Record the local groups, record zones, and query all nodes. |
+//! | `backup`, `exports`, `comparisons`, `broadcast` | Take backups, compare replicas, and query all nodes. |
+//! | `inventory`, `journal`, `zones` | Record the local groups, the latest recovery, and zones. |
 //! | [`Cluster`] | Gives access to the meta group and to peers, and runs tasks. |
-//! | `directory`, `progress` | Look up groups and this node's state, also for other modules. |
 
 pub(crate) mod admission;
+pub(crate) mod backup;
 pub(crate) mod broadcast;
 mod catch_up;
 mod change;
-mod directory;
-mod error;
+mod comparisons;
+pub(crate) mod exports;
 mod files;
 mod formation;
 mod group_bootstrap;
 mod identity;
 mod inventory;
 mod join;
+mod journal;
 mod membership;
 mod meta_group;
 mod own_address;
 mod placement;
-mod progress;
 pub(crate) mod releases;
 mod removal;
 mod replicas;
@@ -55,28 +56,27 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use broadcast::{GroupActed, NodeActed};
-pub use change::{
-    ChangeObserver, ChangeOptions, ChangePoint, ChangeReport, ChangeStep, GroupChange,
-};
-pub(crate) use directory::{ClusterSlot, Directory};
-pub use error::ClusterError;
-pub(crate) use inventory::{needs_cluster, reset_inventory, stored_groups};
-pub(crate) use join::MetaStartup;
-pub(crate) use membership::Membership;
-pub(crate) use meta_group::MetaGroup;
-pub(crate) use progress::Progress;
-pub use progress::{FormationReport, FormationState};
-pub(crate) use runtime::ClusterRuntime;
-pub use spec::{ClusterSpec, FactoryError, GroupFactory, group_factory};
-pub(crate) use zones::record_zones;
-
-use crate::control::wire::{Identity, method};
+use crate::control::{Identity, at_most, method};
+use crate::directory::{Directory, Phase, Progress};
+use crate::error::ClusterError;
 use crate::local_groups::LocalGroups;
 use crate::many::{Scan, pause_after_scan};
 use crate::meta::{Meta, MetaCommand, MetaReply, MetaState};
+use crate::watch::FormationReport;
 use crate::{GroupName, RaftManagerConfig, control};
-use progress::Phase;
+
+pub use broadcast::{GroupActed, NodeActed};
+pub use change::{ChangeObserver, ChangeOptions, ChangeReport, GroupChange};
+pub(crate) use files::FileError;
+pub(crate) use inventory::{needs_cluster, reset_inventory, stored_groups};
+pub(crate) use join::MetaStartup;
+pub(crate) use journal::Journal;
+pub(crate) use membership::Membership;
+pub(crate) use meta_group::MetaGroup;
+pub(crate) use replicas::ReplicaFactory;
+pub(crate) use runtime::{ClusterRuntime, Surroundings};
+pub use spec::ClusterSpec;
+pub(crate) use zones::record_zones;
 
 /// The core that all parts of the cluster share: access to the meta group and to peers, and the
 /// tasks that end when the cluster stops. State that only one part needs belongs in that part.
@@ -98,15 +98,15 @@ impl Cluster {
         spec: ClusterSpec,
         meta: Meta,
         meta_name: GroupName,
-        factory: Arc<dyn GroupFactory>,
+        factory: Arc<dyn ReplicaFactory>,
     ) -> Self {
         let local = Arc::clone(&directory.local);
         Self {
             progress: Arc::new(Progress::new(
                 Arc::clone(&local),
-                &spec,
+                spec.configured(),
                 meta.clone(),
-                factory,
+                move |name| factory.runs(name),
             )),
             local,
             directory,
@@ -316,9 +316,4 @@ impl Cluster {
         let half: Duration = self.config().retry_max / 2;
         tokio::time::sleep(half + half.mul_f64(chance::random())).await;
     }
-}
-
-/// Returns `deadline`, shortened if necessary so that it is at most `limit` from now.
-pub(crate) fn at_most(deadline: Instant, limit: Duration) -> Instant {
-    deadline.min(Instant::now() + limit)
 }

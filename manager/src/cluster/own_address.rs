@@ -18,9 +18,9 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::change::ChangeOptions;
-use super::error::ClusterError;
 use super::files::{ADDRESSES, FORMER_ADDRESSES, keep};
 use super::membership::Membership;
+use crate::error::ClusterError;
 use crate::lock::lock;
 use crate::meta::{MetaCommand, MetaRefusal, MetaState, NodeRecord};
 

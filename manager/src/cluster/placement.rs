@@ -13,7 +13,7 @@ use super::group_bootstrap::GroupBootstrap;
 use super::inventory::Inventory;
 use super::replicas::Replicas;
 use crate::GroupName;
-use crate::control::wire::Close;
+use crate::control::Close;
 use crate::group::Left;
 use crate::many::{Scan, pause_after_scan, scan_interval};
 use crate::meta::MetaState;

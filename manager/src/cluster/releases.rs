@@ -13,12 +13,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
-use super::error::ClusterError;
 use super::files::{RELEASE, keep};
-use super::progress::Phase;
 use super::removal::fail_requests;
 use super::replicas::Replicas;
-use crate::control::wire::{Identity, method};
+use crate::control::{Identity, method};
+use crate::directory::Phase;
+use crate::error::ClusterError;
 use crate::forward::link_problem;
 use crate::meta::{
     MetaCommand, MetaState, NodeEntry, NodeStanding, RELEASES_SINCE, ReleaseCommand,

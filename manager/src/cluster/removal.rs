@@ -13,9 +13,9 @@ use quicraft_transport::close::CloseCode;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::Cluster;
-use super::error::ClusterError;
-use super::progress::Phase;
 use super::replicas::Replicas;
+use crate::directory::Phase;
+use crate::error::ClusterError;
 use crate::local_groups::LocalGroups;
 use crate::meta::{MetaState, NodeStanding};
 

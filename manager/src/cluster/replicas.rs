@@ -18,25 +18,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quicraft_transport::GroupId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::Cluster;
 use super::inventory::Inventory;
-use super::{Cluster, GroupFactory};
-use crate::control::wire::Close;
-use crate::forward::{GroupGoal, GroupStep};
+use crate::change::{GroupGoal, GroupStep};
+use crate::control::Close;
 use crate::group::Left;
 use crate::meta::NodeStanding;
-use crate::{GroupName, OperationError, RaftManager};
+use crate::{FactoryError, GroupName, OperationError};
+
+/// Opens and deletes replicas for the cluster. The methods are those of the application's
+/// [`GroupFactory`](crate::GroupFactory), without the manager that the application needs.
+pub(crate) trait ReplicaFactory: Send + Sync {
+    fn open(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, Result<(), FactoryError>>;
+    fn destroy(&self, name: GroupName, id: GroupId)
+    -> BoxFuture<'static, Result<(), FactoryError>>;
+    fn runs(&self, name: &GroupName) -> bool;
+}
 
 /// Opens and deletes this node's replicas, and keeps the two from overlapping for one group name.
 pub(crate) struct Replicas {
     cluster: Arc<Cluster>,
     inventory: Arc<Inventory>,
-    factory: Arc<dyn GroupFactory>,
+    factory: Arc<dyn ReplicaFactory>,
     /// The handle that the factory starts its groups on.
-    manager: RaftManager,
     /// The groups that the application's factory is currently opening.
     opening: watch::Sender<BTreeSet<GroupName>>,
     /// Limits how many groups the factory opens concurrently.
@@ -50,8 +59,7 @@ impl Replicas {
     pub(super) fn new(
         cluster: Arc<Cluster>,
         inventory: Arc<Inventory>,
-        factory: Arc<dyn GroupFactory>,
-        manager: RaftManager,
+        factory: Arc<dyn ReplicaFactory>,
     ) -> Self {
         Self {
             opening: watch::Sender::default(),
@@ -60,7 +68,6 @@ impl Replicas {
             cluster,
             inventory,
             factory,
-            manager,
         }
     }
 
@@ -136,8 +143,7 @@ impl Replicas {
         permit: OwnedSemaphorePermit,
     ) -> Result<(), String> {
         let cluster = &self.cluster;
-        let manager = self.manager.clone();
-        let mut opened = self.factory.open(manager, name.clone(), GroupId::new(id));
+        let mut opened = self.factory.open(name.clone(), GroupId::new(id));
         let limit = cluster.config().change_timeout;
         let opened = match timeout(limit, &mut opened).await {
             Ok(opened) => opened,

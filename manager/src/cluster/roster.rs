@@ -25,7 +25,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::own_address::FormerAddresses;
 use super::{Cluster, MetaGroup};
-use crate::control::wire::{Neighbours, method};
+use crate::control::{Neighbours, method};
 use crate::meta::{MetaState, NodeRecord, NodeStanding};
 
 /// An update to the transport's roster.

@@ -1,54 +1,72 @@
 //! Builds the parts of the cluster, connects them, and starts and stops their tasks.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use openraft::RaftTypeConfig;
 use openraft::storage::RaftStateMachine;
+use quicraft_transport::service::Service;
 use quicraft_transport::{GroupId, Registration};
+use tokio::sync::watch;
 
 use super::catch_up::{CatchUp, in_cluster};
+use super::comparisons::compare_periodically;
 use super::formation::Formation;
 use super::inventory::Inventory;
 use super::join::{MetaStartup, join};
 use super::membership::Membership;
 use super::own_address::announce_address;
 use super::placement::Placement;
-use super::progress::Phase;
 use super::replicas::Replicas;
 use super::restore::finish_restore;
 use super::roster::RosterSync;
 use super::zones::announce_zone;
-use super::{Cluster, ClusterError, ClusterSpec, GroupFactory, releases, removal, second_cluster};
-use crate::compare::compare_periodically;
-use crate::control::ControlService;
-use crate::control::wire::CONTROL;
+use super::{Cluster, ClusterSpec, ReplicaFactory, releases, removal, second_cluster};
+use crate::control::CONTROL;
+use crate::directory::{Directory, Phase};
+use crate::error::ClusterError;
 use crate::group::{Group, InCluster};
 use crate::leaders::steer_leaders;
 use crate::lock::lock;
-use crate::{GroupName, Meta, RaftManager};
+use crate::{GroupName, Meta};
 
-/// The parts of a started cluster. It keeps the manager alive until the manager shuts down.
+/// Everything that the manager provides to its cluster.
+pub(crate) struct Surroundings {
+    pub(crate) directory: Directory,
+    pub(crate) factory: Arc<dyn ReplicaFactory>,
+    /// Receives the active release, whenever this node has stored a new one.
+    pub(crate) known_release: watch::Sender<u64>,
+}
+
+/// The parts of a started cluster. Its factory keeps the manager alive until the manager shuts
+/// down.
 pub(crate) struct ClusterRuntime {
-    pub(crate) manager: RaftManager,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) roster: Arc<RosterSync>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) membership: Arc<Membership>,
     inventory: Arc<Inventory>,
+    known_release: watch::Sender<u64>,
     registration: Mutex<Option<Registration>>,
 }
 
 impl ClusterRuntime {
-    /// Starts participating in the cluster. Background tasks do the remaining work.
+    /// Starts participating in the cluster. Background tasks do the remaining work. `service`
+    /// builds the control service, which is registered before any task starts.
     pub(crate) fn start(
-        manager: &RaftManager,
+        surroundings: Surroundings,
         spec: ClusterSpec,
         meta: Meta,
         meta_name: GroupName,
-        factory: Arc<dyn GroupFactory>,
         startup: MetaStartup,
+        service: impl FnOnce(Weak<Self>) -> Arc<dyn Service>,
     ) -> Result<Arc<Self>, ClusterError> {
-        if !startup.blank && manager.transport().epoch() == 0 {
+        let Surroundings {
+            directory,
+            factory,
+            known_release,
+        } = surroundings;
+        let transport = &directory.local.transport;
+        if !startup.blank && transport.epoch() == 0 {
             tracing::warn!(
                 target: "quicraft::cluster",
                 node = spec.me,
@@ -57,11 +75,10 @@ impl ClusterRuntime {
                  that it leaves; pass Incarnation::persisted(directory) to the transport's builder"
             );
         }
-        let active = releases::stored(manager.transport())?;
-        manager.known_release().send_replace(active);
-        let inventory = Inventory::open(manager.transport(), startup.blank);
+        let active = releases::stored(transport)?;
+        known_release.send_replace(active);
+        let inventory = Inventory::open(transport, startup.blank);
         let inventory = Arc::new(inventory.map_err(ClusterError::GroupNotes)?);
-        let directory = manager.directory().clone();
         directory.local.watcher.follow(&meta);
         let cluster = Arc::new(Cluster::new(
             directory,
@@ -74,7 +91,6 @@ impl ClusterRuntime {
             Arc::clone(&cluster),
             Arc::clone(&inventory),
             factory,
-            manager.clone(),
         ));
         let placement = Arc::new(Placement {
             cluster: Arc::clone(&cluster),
@@ -82,15 +98,15 @@ impl ClusterRuntime {
             replicas: Arc::clone(&replicas),
         });
         let runtime = Arc::new(Self {
-            manager: manager.clone(),
             cluster: Arc::clone(&cluster),
             roster: Arc::new(RosterSync::new(Arc::clone(&cluster))),
             replicas: Arc::clone(&replicas),
             membership: Arc::new(Membership::new(&cluster, &replicas)),
             inventory,
+            known_release,
             registration: Mutex::default(),
         });
-        let service = Arc::new(ControlService::new(Arc::downgrade(&runtime)));
+        let service = service(Arc::downgrade(&runtime));
         let registration = cluster.transport().register(CONTROL, service)?;
         *lock(&runtime.registration) = Some(registration);
         runtime.roster.seed();
@@ -128,7 +144,7 @@ impl ClusterRuntime {
         cluster.spawn(placement.delete_left_groups());
         cluster.spawn(second_cluster::watch(shared()));
         cluster.spawn(finish_restore(shared(), Arc::clone(&self.inventory)));
-        let (replicas, known) = (Arc::clone(&self.replicas), self.manager.known_release());
+        let (replicas, known) = (Arc::clone(&self.replicas), &self.known_release);
         cluster.spawn(releases::follow(shared(), replicas, known.clone()));
         cluster.spawn(releases::offer_until_active(shared()));
         cluster.spawn(compare_periodically(Arc::clone(&cluster.local)));

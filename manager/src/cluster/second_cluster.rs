@@ -13,9 +13,10 @@ use std::mem::replace;
 use std::sync::Arc;
 
 use super::Cluster;
-use super::error::ClusterError;
-use super::files::{FIRST_CLUSTER, keep, last_recovery};
-use super::progress::Phase;
+use super::files::{FIRST_CLUSTER, keep};
+use super::journal::last_recovery;
+use crate::directory::Phase;
+use crate::error::ClusterError;
 
 /// The index of the last entry in a group that has had one leader and no command. The log begins
 /// with the initial membership and that leader's blank entry.

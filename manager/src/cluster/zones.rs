@@ -9,10 +9,11 @@ use quicraft_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
-use super::error::ClusterError;
 use super::files::{ZONE, keep};
+use crate::error::ClusterError;
+use crate::meta::zones::ZONES_SINCE;
 use crate::meta::{MetaCommand, MetaState};
-use crate::zones::{ZONES_SINCE, ZoneCommand};
+use crate::zones::ZoneCommand;
 
 /// Records a zone command in the meta group, and waits until this node has applied it.
 pub(crate) async fn record_zones(

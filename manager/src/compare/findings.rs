@@ -42,12 +42,12 @@ struct State {
 
 /// The progress of comparisons in one group.
 #[derive(Clone, Debug)]
-pub(super) struct Replica {
-    pub(super) name: GroupName,
+pub(crate) struct Replica {
+    pub(crate) name: GroupName,
     /// The time of the latest comparison or attempt.
-    pub(super) tried: Option<Instant>,
+    pub(crate) tried: Option<Instant>,
     /// The log index of the latest comparison, unless there is a known mismatch.
-    pub(super) matched: Option<u64>,
+    pub(crate) matched: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl Findings {
     }
 
     /// Registers a replica that provides digests. Returns whether it was outvoted when it last ran.
-    pub(super) fn open(&self, id: GroupId, name: &GroupName) -> bool {
+    pub(crate) fn open(&self, id: GroupId, name: &GroupName) -> bool {
         let mut state = lock(&self.state);
         let replica = Replica {
             name: name.clone(),
@@ -138,7 +138,7 @@ impl Findings {
 
     /// Records a comparison, and returns whether this node is outvoted now. Call
     /// [`Findings::store`] afterwards.
-    pub(super) fn record(&self, id: GroupId, comparison: &Comparison) -> bool {
+    pub(crate) fn record(&self, id: GroupId, comparison: &Comparison) -> bool {
         let outvoted = comparison.still_outvoted(&self.outvoted_in(id));
         let is_outvoted = outvoted.contains(&self.me());
         let mismatch = Mismatch::of(comparison, outvoted);
@@ -164,7 +164,7 @@ impl Findings {
     }
 
     /// Writes the groups in which this node is outvoted to the disk, if they have changed.
-    pub(super) async fn store(&self) {
+    pub(crate) async fn store(&self) {
         let mut written = self.written.lock().await;
         let line = |id: &GroupId| format!("{}\n", id.get());
         let text: String = lock(&self.state).outvoted.iter().map(line).collect();
@@ -217,23 +217,23 @@ impl Findings {
     }
 
     /// Returns the replicas that provide digests.
-    pub(super) fn replicas(&self) -> Vec<(GroupId, Replica)> {
+    pub(crate) fn replicas(&self) -> Vec<(GroupId, Replica)> {
         Vec::from_iter(lock(&self.state).replicas.clone())
     }
 
     /// Records that this node has asked for a comparison of a group.
-    pub(super) fn record_attempt(&self, id: GroupId) {
+    pub(crate) fn record_attempt(&self, id: GroupId) {
         if let Some(replica) = lock(&self.state).replicas.get_mut(&id) {
             replica.tried = Some(Instant::now());
         }
     }
 
-    pub(super) fn add_spent(&self, time: Duration) {
+    pub(crate) fn add_spent(&self, time: Duration) {
         lock(&self.state).spent += time;
     }
 
     /// Returns the time that this node has spent on digests since the last call.
-    pub(super) fn take_spent(&self) -> Duration {
+    pub(crate) fn take_spent(&self) -> Duration {
         std::mem::take(&mut lock(&self.state).spent)
     }
 }

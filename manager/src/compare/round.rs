@@ -17,11 +17,11 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Comparison, Findings, ReplicaDigest};
-use crate::GroupProgress;
 use crate::forward::{MemberError, Origin, encoded, method};
+use crate::{GroupClient, GroupProgress, OperationError};
 
 /// The first protocol version that can compare replicas.
-pub(super) const COMPARES_SINCE: u16 = 6;
+const COMPARES_SINCE: u16 = 6;
 
 const NO_DIGEST: &str = "its state machine provides no digest";
 
@@ -206,6 +206,29 @@ impl Participant {
         self.origin.set_outvoted(is_outvoted);
         if let Some(digests) = &self.digests {
             digests.set_suspect(is_outvoted);
+        }
+    }
+}
+
+/// Has the leader of a group compare its replicas.
+pub(crate) async fn request(
+    group: &GroupClient,
+    deadline: Instant,
+) -> Result<Comparison, OperationError> {
+    // The deadline allows for a large state, so first check that waiting is worthwhile.
+    let origin = &group.origin;
+    let progress = group.progress(deadline.min(Instant::now() + origin.config.step_timeout));
+    let leader = progress.await?.leader;
+    let peer = NodeId::new(leader).ok().filter(|_| leader != origin.me());
+    match peer.and_then(|it| origin.handle.peer(it).version()) {
+        Some(version) if version < COMPARES_SINCE => Err(origin.failed(format_args!(
+            "its leader, node {leader}, uses protocol version {version}, but comparisons need \
+             version {COMPARES_SINCE}; upgrade that node"
+        ))),
+        _ => {
+            // Every group is compared eventually, which must not give each one a time series.
+            let compared = group.request(method::COMPARE, &(), deadline, |_| false);
+            Ok(compared.await?.1)
         }
     }
 }

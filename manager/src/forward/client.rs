@@ -1,19 +1,25 @@
-//! An untyped client that sends requests to a group's leader. Requests bypass the network if this
-//! node is the leader.
+//! An untyped client that sends requests to a group's leader. Its retry loop sends a request to this
+//! node or a peer, waits between attempts, and gives up at the deadline. Requests bypass the network
+//! if this node is the leader.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use quicraft_transport::GroupId;
+use bytes::Bytes;
+use quicraft_transport::link::{CallLane, Peer, Request};
+use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
+use quicraft_transport::{CallError, GroupId, NodeId, RefusalCode, chance};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::ask::{Nowhere, Question};
-use super::{Guide, MemberError, Origin, encoded, method};
+use super::route::{Route, Step};
+use super::{Answer, Guide, MemberError, Origin, encoded, method};
 use crate::{
-    Changed, Comparison, GroupGoal, GroupName, GroupProgress, GroupRefusal, GroupStep,
-    OperationError, RequestError, Transferred,
+    Changed, GroupGoal, GroupName, GroupProgress, GroupRefusal, GroupStep, OperationError,
+    RequestError, Transferred,
 };
 
 /// An untyped handle for administering a group from any node, including nodes that do not host it.
@@ -130,15 +136,8 @@ impl GroupClient {
         )
     }
 
-    /// Asks the leader to compare the group's replicas.
-    pub(crate) async fn compare(&self, deadline: Instant) -> Result<Comparison, OperationError> {
-        // Every group is compared eventually, which must not give each one a time series.
-        let compared = self.request(method::COMPARE, &(), deadline, |_| false);
-        Ok(compared.await?.1)
-    }
-
     /// Sends a request to the leader, and returns the leader's ID and its response.
-    async fn request<T: DeserializeOwned>(
+    pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         method: u16,
         what: &(impl Serialize + Sync),
@@ -165,5 +164,374 @@ impl GroupClient {
             leader: self.origin.node_at(leader),
             refusal,
         })
+    }
+}
+
+/// Sends a request directly to the local Raft, without encoding it.
+pub(crate) trait AskHere<T>: Sync {
+    fn ask(&self) -> impl Future<Output = Result<T, MemberError>> + Send;
+}
+
+impl<T, H, A> AskHere<T> for H
+where
+    H: Fn() -> A + Sync,
+    A: Future<Output = Result<T, MemberError>> + Send,
+{
+    fn ask(&self) -> impl Future<Output = Result<T, MemberError>> + Send {
+        self()
+    }
+}
+
+/// An uninhabited type that is used for [`Question::here`] when a request cannot be passed directly
+/// to a local Raft.
+pub(super) enum Nowhere {}
+
+impl<T> AskHere<T> for Nowhere {
+    async fn ask(&self) -> Result<T, MemberError> {
+        match *self {}
+    }
+}
+
+/// A request for a group's leader.
+pub(super) struct Question<'b, H> {
+    pub(super) method: u16,
+    /// Whether the request is safe to send twice.
+    pub(super) repeatable: bool,
+    pub(super) deadline: Instant,
+    pub(super) here: Option<H>,
+    /// The function that encodes the request body. Its argument is an encoder for application
+    /// types, chosen so that the target node can decode the result.
+    pub(super) body: &'b (dyn Fn(ValueEncoder) -> Result<Bytes, MemberError> + Send + Sync),
+}
+
+/// How long to wait for a former leader to respond to a liveness probe. Three round-trip times are
+/// added to this value.
+const SIGN_OF_LIFE: Duration = Duration::from_millis(50);
+
+/// The extra time that a former leader gets to report a command's outcome, provided that it is
+/// still responsive. The former leader learns the outcome from the new leader's first commit, which
+/// has to wait for disk writes.
+const LAST_WORD: Duration = Duration::from_secs(1);
+
+impl GroupClient {
+    /// Sends a request to the leader, and returns the responding node's ID and its response.
+    /// A request that succeeds counts in the metrics only if its response `is_measured`.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        question: &Question<'_, impl AskHere<T>>,
+        is_measured: fn(&T) -> bool,
+    ) -> Result<(u64, T), RequestError> {
+        let measure = self.origin.meter.begin(question.method);
+        let answered = match self.origin.admit() {
+            Ok(_place) => self.answered(question).await,
+            Err(error) => Err(error),
+        };
+        match &answered {
+            Ok((_, response, _)) if !is_measured(response) => measure.discard(),
+            answered => measure.end(answered.as_ref().err()),
+        }
+        answered.map(|(node, response, _)| (node, response))
+    }
+
+    /// Sends a request to the leader, and retries until it is served or the deadline passes. Unlike
+    /// `ask`, this leaves acquiring a permit and recording metrics to the caller, and also returns
+    /// whether an earlier attempt may have taken effect.
+    pub(super) async fn answered<T: DeserializeOwned>(
+        &self,
+        question: &Question<'_, impl AskHere<T>>,
+    ) -> Result<(u64, T, bool), RequestError> {
+        let (origin, guide) = (&*self.origin, &*self.guide);
+        let started = Instant::now();
+        let mut route = Route::new(origin.backoff());
+        let (mut last, mut lost, mut was_refused) = (None, None, false);
+        // A removed node still drives the rest of its own removal, so changes continue.
+        let is_removed = || origin.is_removed() || guide.is_removed();
+        let is_stopped = || origin.is_closed() || question.method != method::CHANGE && is_removed();
+        while Instant::now() < question.deadline && !is_stopped() {
+            let leader = guide.leader();
+            let node = match route.next(leader, || guide.others(), chance::random()) {
+                Step::Ask(node) => node,
+                Step::Wait(pause) => {
+                    let until = question.deadline.min(Instant::now() + pause);
+                    drop(timeout_at(until, guide.another_than(leader)).await);
+                    continue;
+                }
+            };
+            let answer = self.attempt(question, node, leader).await;
+            guide.note(node, answer.is_ok());
+            let error = match answer {
+                Ok(result) => return Ok((node, result, lost.is_some())),
+                Err(error) => error,
+            };
+            route.missed(node, &error);
+            let text = format!("{}: {error}", origin.node_at(node));
+            // An attempt that the deadline has cut short must not hide the reason for the retries.
+            last = match last.filter(|_| was_refused && Instant::now() >= question.deadline) {
+                Some(refusal) => Some(format!("{refusal}; then {text}")),
+                None => Some(text),
+            };
+            was_refused = matches!(error, MemberError::NotNow(_));
+            match error {
+                MemberError::NotLeader(_)
+                | MemberError::NotHosted(_)
+                | MemberError::NotNow(_)
+                | MemberError::Unreachable(_) => {}
+                MemberError::Unknown(_) if question.repeatable => {
+                    lost = Some(origin.error(node, error));
+                }
+                _ => return Err(reported(question.method, origin.error(node, error), lost)),
+            }
+        }
+        let error = if is_stopped() {
+            origin.stopped()
+        } else {
+            let last = last.unwrap_or_else(|| "no leader is known".to_owned());
+            let last = origin.with_unreachable(last, guide.others());
+            origin.no_leader(guide.leader(), started.elapsed(), last)
+        };
+        Err(reported(question.method, error, lost))
+    }
+
+    /// Sends the request to `node` once. `leader` is the node believed to be the leader when the
+    /// attempt starts.
+    ///
+    /// The attempt is abandoned if another node becomes the leader. The old leader may be dead, and
+    /// the transport declares the link lost only about a second after the election. If the request
+    /// is safe to send twice, the attempt is abandoned without any further wait.
+    async fn attempt<T: DeserializeOwned>(
+        &self,
+        question: &Question<'_, impl AskHere<T>>,
+        node: u64,
+        leader: Option<u64>,
+    ) -> Result<T, MemberError> {
+        let handle = &self.origin.handle;
+        let id = NodeId::new(node);
+        let id = id.map_err(|_| MemberError::Unreachable("0 is not a valid node ID".to_owned()))?;
+        let peer = (id != handle.node_id()).then(|| handle.peer(id));
+        let peer = peer.as_ref();
+        // A request that may itself change the leader keeps waiting for the node that it was sent
+        // to. The local Raft responds anyway as soon as it learns of a new leader.
+        let may_leave = matches!(question.method, method::PROPOSE | method::READ_POINT)
+            && (peer.is_some() || question.repeatable);
+        let before = peer.and_then(links_without_one);
+        // Pinned here, because `select!` would otherwise copy the future twice.
+        let answered = pin!(async {
+            match (&question.here, peer) {
+                (Some(here), None) => here.ask().await,
+                // Boxed to keep the future of every proposal small.
+                _ => Box::pin(self.ask_in_bytes(question, peer)).await,
+            }
+        });
+        let replaced = async {
+            let now = self.another_leads(node, leader).await;
+            if let Some(peer) = peer.filter(|_| !question.repeatable) {
+                Box::pin(self.last_word(peer)).await;
+            }
+            now
+        };
+        tokio::select! {
+            biased;
+            answer = answered => answer,
+            // A call to a peer enforces the deadline itself.
+            () = sleep_until(question.deadline), if peer.is_none() => {
+                Err(MemberError::late())
+            }
+            now = replaced, if may_leave => {
+                let text = format!("no answer before node {now} led");
+                // If there was never a link, the request was not sent and can go to another node.
+                if before.is_some() && before == peer.and_then(links_without_one) {
+                    Err(MemberError::Unreachable(text))
+                } else {
+                    Err(MemberError::Unknown(text))
+                }
+            }
+        }
+    }
+
+    /// Waits so that a former leader has time to respond to a pending request. The wait is short,
+    /// unless `peer` responds to a liveness probe.
+    async fn last_word(&self, peer: &Peer) {
+        let until = Instant::now() + SIGN_OF_LIFE + 3 * peer.rtt().unwrap_or_default();
+        // Every version responds to this request or refuses it immediately.
+        let probe = Request::new(self.origin.id, method::PROGRESS, Bytes::new());
+        match peer.call(CallLane::Call, probe, until).await {
+            Ok(_) | Err(CallError::Refused { .. }) => sleep_until(until + LAST_WORD).await,
+            Err(_) => sleep_until(until).await,
+        }
+    }
+
+    /// Sends the encoded request to `peer`, or to this node's own service if `peer` is `None`.
+    async fn ask_in_bytes<T: DeserializeOwned>(
+        &self,
+        question: &Question<'_, impl AskHere<T>>,
+        peer: Option<&Peer>,
+    ) -> Result<T, MemberError> {
+        let encoder = peer.map_or(const { ValueForm::Named.encoder() }, ValueEncoder::for_peer);
+        let body = (question.body)(encoder)?;
+        let method = method::in_form(question.method, encoder.form());
+        let reply = if let Some(peer) = peer {
+            let request = Request::new(self.origin.id, method, body);
+            let reply = peer.call(CallLane::Call, request, question.deadline);
+            reply.await.map_err(not_answered)?
+        } else {
+            let reply = Arc::clone(&self.guide).serve(method, body, question.deadline);
+            reply
+                .await
+                .map_err(|refusal| refused(refusal.code, refusal.text))?
+        };
+        let answer = Answer::decode(&reply, method::form(method));
+        let answer = answer.map_err(|error| match question.method {
+            // A retry would apply the command again, only to get the same response.
+            method::PROPOSE => MemberError::Unanswerable(error.in_full()),
+            _ => MemberError::Unknown(error.in_full()),
+        });
+        match answer? {
+            // The group continues without the failed member, so another member may serve the
+            // request.
+            Answer::Failed(why) if question.repeatable && !(peer.is_none() && self.is_hosted) => {
+                Err(MemberError::Unknown(why))
+            }
+            answer => answer.into(),
+        }
+    }
+
+    /// Waits until the known leader changes from `leader` to a node other than `asked`, and returns
+    /// that node.
+    async fn another_leads(&self, asked: u64, mut leader: Option<u64>) -> u64 {
+        loop {
+            self.guide.another_than(leader).await;
+            leader = self.guide.leader();
+            if let Some(now) = leader.filter(|&now| now != asked) {
+                return now;
+            }
+        }
+    }
+}
+
+/// Returns the error to report for a request whose last attempt failed with `error`.
+///
+/// `lost` is the error of an earlier attempt whose outcome is unknown, if there was one. That
+/// attempt may have taken effect even though later attempts failed, so the reported error must not
+/// claim otherwise.
+fn reported(method: u16, mut error: RequestError, lost: Option<RequestError>) -> RequestError {
+    match (method, &mut error, lost) {
+        (method::PROPOSE, error, Some(lost)) if !error.is_unknown() => return lost,
+        (
+            method::CHANGE | method::TRANSFER,
+            RequestError::NoLeader { last, .. },
+            Some(RequestError::Unknown { asked, .. }),
+        ) => *last = format!("{last}; the attempt on {asked} may have taken effect"),
+        _ => {}
+    }
+    error
+}
+
+/// Returns `None` if this node has a link to `peer` now. Otherwise returns the number of links to
+/// `peer` that were ever established.
+fn links_without_one(peer: &Peer) -> Option<u64> {
+    let status = (!peer.is_linked()).then(|| peer.status())?;
+    (status.links == 0).then_some(status.links_total)
+}
+
+/// Converts a transport error to a `MemberError` that says whether the request may have been
+/// executed.
+fn not_answered(error: CallError) -> MemberError {
+    let text = error.to_string();
+    match error {
+        CallError::Unreachable { .. } => MemberError::Unreachable(text),
+        CallError::TooLarge { size, limit, .. } => MemberError::TooLarge { size, limit },
+        CallError::Refused { refusal, .. } => refused(refusal.code, text),
+        // The request was sent, or this is a newer error variant that does not reveal the outcome.
+        _ => MemberError::Unknown(text),
+    }
+}
+
+/// Converts a peer's refusal to a `MemberError` that says whether the request may have been
+/// executed.
+const fn refused(code: RefusalCode, text: String) -> MemberError {
+    match code {
+        RefusalCode::UnknownGroup => MemberError::NotHosted(text),
+        // The request was refused before it reached the group.
+        RefusalCode::Busy
+        | RefusalCode::UnknownMethod
+        | RefusalCode::Undecodable
+        | RefusalCode::ShuttingDown
+        | RefusalCode::Corrupt
+        | RefusalCode::OriginMismatch
+        | RefusalCode::NotResumable
+        | RefusalCode::OtherOpenraft => MemberError::NotNow(text),
+        // A request over this node's limits is never sent, so either the response could not be sent
+        // or the peer has lower limits. A retry would fail too, so even a repeatable request ends
+        // here.
+        RefusalCode::TooLarge => MemberError::Unanswerable(text),
+        // The group may have seen the request. An unknown code from a later version does not reveal
+        // the outcome either.
+        _ => MemberError::Unknown(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{GroupName, NodeAt};
+
+    fn group() -> GroupName {
+        GroupName::parse("orders/0").unwrap()
+    }
+
+    fn lost() -> Option<RequestError> {
+        Some(RequestError::Unknown {
+            group: group(),
+            asked: NodeAt {
+                node: 2,
+                address: None,
+            },
+            reason: "the link was lost".to_owned(),
+        })
+    }
+
+    fn no_leader() -> RequestError {
+        RequestError::NoLeader {
+            group: group(),
+            leader: None,
+            waited: Duration::ZERO,
+            last: "node 3: it does not lead".to_owned(),
+        }
+    }
+
+    #[test]
+    fn proposal_stays_unknown_whatever_a_later_attempt_reports() {
+        let (size, limit, reason) = (2, 1, "node 3 is too old".to_owned());
+        for error in [
+            no_leader(),
+            RequestError::Stopped { group: group() },
+            RequestError::TooLarge {
+                group: group(),
+                size,
+                limit,
+            },
+            RequestError::Unsendable {
+                group: group(),
+                reason,
+            },
+        ] {
+            assert!(!reported(method::PROPOSE, error.clone(), None).is_unknown());
+            assert!(reported(method::PROPOSE, error, lost()).is_unknown());
+        }
+    }
+
+    #[test]
+    fn interrupted_attempt_is_mentioned_only_if_it_can_have_an_effect() {
+        for (method, has_effect) in [
+            (method::CHANGE, true),
+            (method::TRANSFER, true),
+            (method::READ_POINT, false),
+            (method::PROGRESS, false),
+        ] {
+            let error = reported(method, no_leader(), lost());
+            assert!(error.is_retryable(), "{error}");
+            let is_mentioned = error.to_string().contains("node 2 may have taken effect");
+            assert_eq!(is_mentioned, has_effect, "{error}");
+        }
     }
 }

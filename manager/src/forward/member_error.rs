@@ -1,7 +1,7 @@
 //! The internal error for a request to one group member. The application sees it as a
 //! [`RequestError`](crate::RequestError) or an [`OperationError`](crate::OperationError).
 
-use super::GroupRefusal;
+use crate::change::GroupRefusal;
 
 /// The reason why one attempt to send a request to one node failed. `Origin::error` converts this
 /// to a public error that names the group and the node.

@@ -8,12 +8,11 @@
 //! A request that was refused or not sent is retried. A request that was sent but got no response
 //! fails with `Unknown`, unless the caller marked it as idempotent.
 
-mod ask;
 mod client;
 mod command;
-mod goal;
 mod guide;
 mod member_error;
+mod meter;
 mod origin;
 mod remote_group;
 mod request;
@@ -22,7 +21,6 @@ mod window;
 mod wire;
 
 pub use client::GroupClient;
-pub use goal::{Changed, GroupGoal, GroupProgress, GroupRefusal, GroupStep, Transferred};
 pub use remote_group::RemoteGroup;
 pub use request::{Proposed, RequestOptions};
 

@@ -10,10 +10,10 @@ use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 use tokio::time::{Instant, timeout_at};
 
 use super::MemberError;
+use super::meter::CommandMeter;
 use super::window::Window;
 use crate::config::RaftManagerConfig;
 use crate::lock::lock;
-use crate::watch::CommandMeter;
 use crate::{GroupName, NodeAt, OperationError, RequestError};
 
 /// Returns `true` if `node` is the local node or is currently connected to the local node.

@@ -8,7 +8,7 @@ use openraft::raft::linearizable_read::ReadLogId;
 use openraft::{RaftTypeConfig, ReadPolicy};
 use tokio::time::Instant;
 
-use super::ask::Nowhere;
+use super::client::Nowhere;
 use super::{GroupClient, MemberError, ProposeHere, Proposed, RequestOptions, Written};
 use crate::RequestError;
 

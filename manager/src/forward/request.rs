@@ -7,7 +7,7 @@ use openraft::type_config::alias::LogIdOf;
 use openraft::{RaftTypeConfig, ReadPolicy};
 use tokio::time::Instant;
 
-use super::ask::{AskHere, Question};
+use super::client::{AskHere, Question};
 use super::command::Checked;
 use super::{GroupClient, MemberError, method, policy_byte};
 use crate::RequestError;

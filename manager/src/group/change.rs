@@ -20,7 +20,8 @@ use super::local_raft::{LocalRaft, matched};
 use super::plan::{Aim, View, next_step};
 use super::reads::Reader;
 use super::transfer::Transfer;
-use crate::forward::{Changed, GroupGoal, GroupRefusal, GroupStep, MemberError};
+use crate::change::{Changed, GroupGoal, GroupRefusal, GroupStep};
+use crate::forward::MemberError;
 use crate::meta::ClusterNode;
 
 /// How long one step of a membership change waits for members to reach the end of the leader's

@@ -23,9 +23,10 @@ use super::reads::Reader;
 use super::transfer::Transfer;
 use super::writes::Writer;
 use super::{LocalRaft, errors, leases};
+use crate::change::GroupRefusal;
 use crate::clock::Stamping;
 use crate::forward::{
-    Answer, Checked, GroupRefusal, Guide, MemberError, answer_bytes_max, encoded, fits_log, method,
+    Answer, Checked, Guide, MemberError, answer_bytes_max, encoded, fits_log, method,
 };
 use crate::{ClusterNode, Comparison};
 

@@ -8,7 +8,8 @@ use openraft::storage::RaftStateMachine;
 use super::LocalRaft;
 use super::plan::View;
 use crate::FollowerSample;
-use crate::forward::{GroupProgress, MemberError, reaches};
+use crate::change::GroupProgress;
+use crate::forward::{MemberError, reaches};
 
 /// A copy of the Raft metrics from a moment at which this node was the leader.
 pub(super) struct LeaderState<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> {

@@ -27,6 +27,7 @@ mod plan;
 mod purging;
 mod reads;
 mod returning;
+mod sample;
 mod service;
 mod snapshot;
 mod timers;
@@ -48,24 +49,26 @@ use quicraft_transport::openraft_010::{NodeIds, RaftFactory, SnapshotIo};
 use quicraft_transport::{GroupId, Registration};
 use tokio::time::{Instant, timeout_at};
 
-pub use action::{ActionOutcome, GroupAction};
-pub use operations::{GroupOperations, GroupStatus};
-
+use self::errors::with_timing_hint;
+use self::handler::RequestHandler;
+use self::machine_tracker::MachineTracker;
+use self::purging::LogPurger;
+use self::service::GroupService;
+use self::timers::Timers;
 use crate::clock::Stamping;
-use crate::compare::Participant;
+use crate::compare::{Findings, Participant};
 use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::health::LogSizes;
-use crate::local_groups::LocalGroups;
 use crate::raft_config::staggered;
+use crate::timing::Probes;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
-use errors::with_timing_hint;
-use handler::RequestHandler;
+
+pub use action::{ActionOutcome, GroupAction};
+pub use operations::GroupOperations;
+pub use sample::{FollowerSample, GroupSample, GroupStatus};
+
 pub(crate) use local_raft::LocalRaft;
-use machine_tracker::MachineTracker;
-use purging::LogPurger;
 pub(crate) use returning::{Left, Restrictions, Returned};
-use service::GroupService;
-use timers::Timers;
 
 /// The settings and storage needed to start a group.
 #[derive(Debug)]
@@ -217,7 +220,9 @@ where
     /// A node that is rejoining the group starts no elections until [it has caught
     /// up](crate::cluster::Cluster::bring_back).
     pub(crate) async fn start<L, S>(
-        local: &LocalGroups,
+        origin: Origin,
+        probes: Option<Arc<Probes>>,
+        findings: &Arc<Findings>,
         mut spec: GroupSpec<L, SM, S>,
         ids: NodeIds<C::NodeId>,
         in_cluster: InCluster,
@@ -228,8 +233,8 @@ where
         L: RaftLogStorage<C>,
         S: SnapshotIo<Data = SM::SnapshotData> + Clone,
     {
-        let (handle, id) = (&local.transport, spec.id);
-        let origin = Arc::new(local.origin(spec.name, id));
+        let (handle, id) = (&origin.handle.clone(), spec.id);
+        let origin = Arc::new(origin);
         let failed = |reason: String| StartGroupError::Raft {
             group: origin.name.clone(),
             reason,
@@ -251,8 +256,8 @@ where
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
         let mut settings = raft_settings(&spec.raft, &origin, campaigns);
         let entries_wanted = purging::keep_more(&mut settings, origin.config.catch_up_entries_max);
-        let timers = Timers::new(id, local.probes(), &mut settings);
-        let participant = Participant::new(&origin, spec.digests, &local.findings);
+        let timers = Timers::new(id, probes, &mut settings);
+        let participant = Participant::new(&origin, spec.digests, findings);
         let machine = MachineTracker::default();
         let log = machine.wrap(spec.log);
         let built = Raft::build(me, Arc::new(settings), factory, log, spec.machine).await;

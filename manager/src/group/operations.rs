@@ -1,54 +1,28 @@
 //! The object-safe interface to a group, for operations that do not depend on its types.
 
 use std::any::Any;
-use std::time::Duration;
+use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
-use openraft::{Raft, RaftTypeConfig};
+use openraft::vote::RaftTerm as _;
+use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig};
 use quicraft_transport::GroupId;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::snapshot::Covers;
-use super::{ActionOutcome, Group, GroupAction, GroupInner, action, bootstrap};
+use super::{
+    ActionOutcome, Group, GroupAction, GroupInner, GroupSample, GroupStatus, LocalRaft, action,
+    bootstrap,
+};
 use crate::backup::GroupSnapshot;
-use crate::forward::{Changed, GroupGoal, GroupProgress, MemberError, Transferred};
+use crate::change::{Changed, GroupGoal, GroupProgress, Transferred};
+use crate::forward::MemberError;
 use crate::lock::lock;
-use crate::watch::{self, GroupSample};
 use crate::{ClusterNode, GroupName, NodeRecord, OperationError};
-
-/// The status of a group on this node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct GroupStatus {
-    /// The group's name.
-    pub name: GroupName,
-    /// The group ID used on the wire.
-    #[serde(with = "watch::number")]
-    pub id: GroupId,
-    /// The error that stopped the group, if it has failed.
-    pub failure: Option<String>,
-    /// The current term, as formatted by openraft.
-    pub term: String,
-    /// The leader's node ID, if this node knows it.
-    pub leader: Option<u64>,
-    /// The voters, sorted by node ID.
-    pub voters: Vec<u64>,
-    /// The learners, sorted by node ID.
-    pub learners: Vec<u64>,
-    /// The index of the last log entry.
-    pub last_log_index: Option<u64>,
-    /// The index of the last applied entry.
-    pub applied_index: Option<u64>,
-    /// The index of the last entry in the latest snapshot.
-    pub snapshot_index: Option<u64>,
-    /// The time since a quorum last acknowledged this node as leader. Only set on the leader.
-    pub since_quorum: Option<Duration>,
-}
 
 /// A type-erased group, for code that operates on groups with different type configs.
 pub trait GroupOperations: Any + Send + Sync {
@@ -254,17 +228,17 @@ where
     }
 
     fn sample(&self) -> GroupSample {
-        watch::sample(&self.inner.raft)
+        sample(&self.inner.raft)
     }
 
     fn until_disturbed(&self) -> Option<BoxFuture<'static, ()>> {
         let raft = &self.inner.raft;
-        let is_at_rest = || watch::sample(raft).is_at_rest(raft.origin.me());
+        let is_at_rest = || sample(raft).is_at_rest(raft.origin.me());
         raft.timers.until_disturbed(&raft.raft, is_at_rest)
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
-        watch::moves(&self.inner.raft)
+        moves(&self.inner.raft)
     }
 
     fn refuse_requests(&self) {
@@ -362,4 +336,46 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupInner<C, SM> {
             Err(_) => Err(origin.timed_out(limit)),
         }
     }
+}
+
+/// Samples a group from openraft's published metrics, without blocking.
+fn sample<C, SM>(raft: &LocalRaft<C, SM>) -> GroupSample
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    let (me, metrics) = (raft.origin.me(), raft.now.borrow_watched());
+    // The last metrics of a stopped Raft are stale.
+    let leads = metrics.replication.is_some() && metrics.running_state.is_ok();
+    let followers = leads.then(|| {
+        let members = raft.members(&metrics).into_values();
+        members.filter(|member| member.node != me).collect()
+    });
+    GroupSample {
+        status: raft.status_from(&metrics),
+        voter_sets: raft.voter_sets(metrics.membership_config.membership()),
+        term: metrics.current_term.as_u64(),
+        committed: metrics.local_committed.index(),
+        closing: raft.origin.is_closed(),
+        config: Arc::clone(raft.config()),
+        has_leader: raft.has_leader(),
+        asleep: raft.is_asleep(),
+        unused: raft.is_unused(),
+        dead_after: raft.silence(),
+        followers,
+    }
+}
+
+/// Returns a stream that yields whenever openraft publishes a new vote, leader or membership for
+/// the group.
+fn moves<C, SM>(raft: &LocalRaft<C, SM>) -> BoxStream<'static, ()>
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    let changes = raft.server_metrics();
+    let moves = stream::unfold(changes, |mut changes| async move {
+        changes.changed().await.ok().map(|()| ((), changes))
+    });
+    moves.boxed()
 }

@@ -13,7 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::forward::{GroupRefusal, GroupStep, MemberError};
+use crate::change::{GroupRefusal, GroupStep};
+use crate::forward::MemberError;
 use crate::meta::GroupRole;
 
 /// The leader's view of its group.

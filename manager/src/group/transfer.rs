@@ -10,7 +10,8 @@ use tokio::time::{Instant, timeout_at};
 use super::LocalRaft;
 use super::leader::LeaderState;
 use super::plan::View;
-use crate::forward::{GroupRefusal, MemberError, Transferred, reaches};
+use crate::change::{GroupRefusal, Transferred};
+use crate::forward::{MemberError, reaches};
 
 /// One attempt to transfer this node's leadership before a deadline.
 pub(super) struct Transfer<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> {

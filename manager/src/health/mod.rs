@@ -25,25 +25,14 @@
 //! [`RaftManager::watch_disk`]: crate::RaftManager::watch_disk
 //! [`RaftManager::check_space`]: crate::RaftManager::check_space
 
-mod assess;
-mod gauges;
 pub mod limits;
-mod monitor;
-mod probe;
-mod quorum;
 mod report;
-mod tasks;
 
 use sysinfo::System;
 
 pub use quicraft_storage::{DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim};
 
 pub use self::report::{Health, LowDiskSpace, Reason};
-
-pub(crate) use self::monitor::Monitor;
-#[cfg(test)]
-pub(crate) use self::probe::PeerReport;
-pub(crate) use self::tasks::{monitor_health, watch_disk};
 
 /// Returns how many file descriptors the application's client connections may use, or `None` if the
 /// system reports no limit.

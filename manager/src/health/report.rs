@@ -36,7 +36,7 @@ impl Health {
     }
 
     /// Returns the reasons that need an operator's attention.
-    pub(super) fn concerns(&self) -> impl Iterator<Item = &Reason> {
+    pub(crate) fn concerns(&self) -> impl Iterator<Item = &Reason> {
         self.reasons.iter().filter(|reason| {
             !matches!(
                 reason,
@@ -129,7 +129,7 @@ pub enum Reason {
 
 impl Reason {
     /// Returns the problems of a disk. `deadline` is the time that one operation may take.
-    pub(super) fn of_disk(disk: &DiskWatch, deadline: Duration) -> impl Iterator<Item = Self> {
+    pub(crate) fn of_disk(disk: &DiskWatch, deadline: Duration) -> impl Iterator<Item = Self> {
         let stalled = disk.stalled(deadline);
         let stalled = stalled.map(|(operation, waited)| Self::DiskStalled {
             path: disk.path().to_owned(),
@@ -146,7 +146,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(super) const LABELS: [&str; 11] = [
+    pub(crate) const LABELS: [&str; 11] = [
         "starting",
         "stopping",
         "excluded",

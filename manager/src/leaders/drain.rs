@@ -7,10 +7,10 @@ use quicraft_transport::chance;
 use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep_until};
 
-use super::plan::{self, LedGroup};
+use super::plan::LedGroup;
 use super::rank::Connectivity;
-use super::{LeaderMove, Leaders};
-use crate::cluster::at_most;
+use super::{LeaderMove, Leaders, plan};
+use crate::control::at_most;
 use crate::forward::{GroupClient, reaches};
 use crate::local_groups::LocalGroups;
 use crate::many::each_group;

@@ -8,9 +8,8 @@ use quicraft_transport::{CallError, LinkState, NodeId, TransportHandle};
 use tokio::time::Instant;
 
 use super::rank::Connectivity;
-use crate::cluster::{Directory, at_most};
-use crate::control;
-use crate::control::wire::{CONTROL, Links, method};
+use crate::control::{self, CONTROL, Links, at_most, method};
+use crate::directory::Directory;
 use crate::forward::{encoded, reaches};
 
 /// Returns this node's links to the other nodes of its cluster.

@@ -13,7 +13,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::join;
 use tokio::time::Instant;
 
-use crate::cluster::{Directory, at_most};
+use self::links::{connectivity, own_links};
+use self::plan::{Handover, LedGroup};
+use self::rank::{Connectivity, Rank};
+use crate::control::at_most;
+use crate::directory::Directory;
 use crate::forward::{GroupClient, reaches};
 use crate::local_groups::LocalGroups;
 use crate::many::each_group;
@@ -21,9 +25,6 @@ use crate::{
     GroupName, GroupProgress, GroupRefusal, GroupResult, InvalidNode, NodeAt, NodeStanding,
     OperationError, Transferred,
 };
-use links::{connectivity, own_links};
-use plan::{Handover, LedGroup};
-use rank::{Connectivity, Rank};
 
 pub(crate) use drain::drain;
 pub(crate) use links::checked_links;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::control::wire::Links;
+use crate::control::Links;
 use crate::{GroupName, MetaState};
 
 /// How long a link must be up before it counts as evidence that a node is running. A node that has

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::links::{connectivity, own_links};
-use super::plan::{self, LedGroup};
+use super::plan::LedGroup;
 use super::rank::{Connectivity, Rank};
-use super::{Leaders, Observed, lag};
-use crate::cluster::Directory;
+use super::{Leaders, Observed, lag, plan};
+use crate::directory::Directory;
 use crate::many::each_group;
 use crate::{GroupName, GroupStatus, Meta, MetaState};
 

@@ -11,14 +11,18 @@ use quicraft_transport::openraft_010::SnapshotIo;
 use tokio::time::Instant;
 
 use super::RaftManager;
+use super::factory::{GroupFactory, ManagedFactory};
+use super::service::ControlService;
 use crate::cluster::{
-    ChangeOptions, ChangeReport, ClusterError, ClusterRuntime, ClusterSpec, FormationReport,
-    GroupFactory, Membership, MetaGroup, MetaStartup, record_zones,
+    ChangeOptions, ChangeReport, ClusterRuntime, ClusterSpec, Membership, MetaGroup, MetaStartup,
+    Surroundings, record_zones,
 };
+use crate::error::ClusterError;
 use crate::lock::lock;
 use crate::meta::{
     ClusterNode, GroupRole, GroupSelection, Meta, MetaCommand, MetaReply, NewGroup, NodeRecord,
 };
+use crate::watch::FormationReport;
 use crate::zones::{Zone, ZoneCommand, ZonePolicy};
 use crate::{GroupName, GroupSpec};
 
@@ -99,7 +103,16 @@ impl RaftManager {
         }
         let mut slot = lock(&self.shared.cluster);
         if slot.is_none() {
-            let runtime = ClusterRuntime::start(self, spec, meta, name, factory, startup)?;
+            let surroundings = Surroundings {
+                directory: self.directory().clone(),
+                factory: Arc::new(ManagedFactory {
+                    manager: self.clone(),
+                    factory,
+                }),
+                known_release: self.known_release().clone(),
+            };
+            let service = |runtime| Arc::new(ControlService::new(self, runtime)) as _;
+            let runtime = ClusterRuntime::start(surroundings, spec, meta, name, startup, service)?;
             *slot = Some(runtime);
         }
         Ok(())

@@ -3,12 +3,15 @@
 //!
 //! This file covers the manager's lifetime and its local groups, `cluster` covers formation and
 //! membership, `operations` covers leadership, health, status and backups, and `replicas` covers
-//! the releases and comparisons that keep replicas equal.
+//! the releases and comparisons that keep replicas equal. `factory` and `service` connect the
+//! cluster to the application and to requests from other nodes.
 
 mod cluster;
+mod factory;
 mod operations;
 pub(crate) mod renamed;
 mod replicas;
+mod service;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -22,19 +25,20 @@ use quicraft_transport::{GroupId, TransportHandle};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
+pub use self::factory::{GroupFactory, group_factory};
 use crate::clock::{ClusterClock, Stamper, Stamping};
-use crate::cluster::{
-    ClusterError, ClusterRuntime, ClusterSlot, Directory, FormationReport, Progress, needs_cluster,
-};
+use crate::cluster::{ClusterRuntime, needs_cluster};
 use crate::config::{InvalidConfig, RaftManagerConfig};
+use crate::directory::{ClusterSlot, Directory, Progress};
+use crate::error::ClusterError;
 use crate::forward::{GroupClient, RemoteGroup};
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
 use crate::group_table::GroupTable;
-use crate::health::{Monitor, monitor_health};
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::{GroupResult, each_group};
-use crate::watch::{Event, NodeReport, Watched};
+use crate::monitor::{Monitor, monitor_health};
+use crate::watch::{Event, FormationReport, NodeReport, Watched};
 use crate::{ClusterNode, GroupName, LeaderMove, OperationError, StartGroupError};
 
 /// Runs any number of Raft groups, with any type configs, on one transport.
@@ -96,10 +100,15 @@ impl RaftManager {
         let local = Arc::new(LocalGroups::new(transport, config)?);
         let shared = Arc::new_cyclic(|shared: &Weak<Shared>| {
             let (local, slot) = (Arc::clone(&local), Weak::<Shared>::clone(shared));
+            let (transport, ask_timeout) = (local.transport.clone(), local.config.ask_timeout);
             let directory = Directory { local, slot };
+            let nodes = {
+                let directory = directory.clone();
+                move || directory.admitted()
+            };
             Shared {
                 monitor: Arc::new(Monitor::new(directory.clone())),
-                clock: Arc::new(ClusterClock::new(directory.clone())),
+                clock: Arc::new(ClusterClock::new(transport, ask_timeout, nodes)),
                 directory,
                 cluster: Mutex::default(),
                 known_release: watch::Sender::new(0),
@@ -258,7 +267,7 @@ impl RaftManager {
         S: SnapshotIo + Clone,
     {
         let (stamper, clock) = (Box::new(stamper), Arc::clone(&self.shared.clock));
-        clock.follow();
+        clock.follow(|task| self.local().watcher.spawn(task));
         let stamping = Some(Stamping { stamper, clock });
         self.start(spec, NodeIds::same(), stamping).await
     }
@@ -288,7 +297,9 @@ impl RaftManager {
             .as_ref()
             .map(|it| it.in_cluster(&spec.name, spec.id));
         let in_cluster = in_cluster.unwrap_or(InCluster::NO);
-        let group = Group::start(local, spec, ids, in_cluster, stamping).await?;
+        let origin = local.origin(spec.name.clone(), spec.id);
+        let (probes, findings) = (local.probes(), &local.findings);
+        let group = Group::start(origin, probes, findings, spec, ids, in_cluster, stamping).await?;
         let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
         let watched = Arc::downgrade(&operations);
         if let Err(stopping) = reservation.fill((operations, group.inner.client.clone())) {

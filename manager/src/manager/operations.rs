@@ -7,12 +7,16 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
 use super::RaftManager;
-use crate::backup::{BackupError, BackupProgress, BackupSummary, write_backup};
-use crate::cluster::{ClusterError, NodeActed, broadcast};
-use crate::health::{self, DiskWatch, Health, LowDiskSpace};
-use crate::leaders::{self, LeaderMove, Leaders};
+use crate::backup::{BackupError, BackupProgress, BackupSummary};
+use crate::cluster::backup::write_backup;
+use crate::cluster::{NodeActed, broadcast};
+use crate::error::ClusterError;
+use crate::health::{DiskWatch, Health, LowDiskSpace};
+use crate::leaders::{LeaderMove, Leaders};
+use crate::monitor::watch_disk;
 use crate::{
-    ClusterStatus, GroupAction, GroupName, GroupResult, GroupSelection, OperationError, Transferred,
+    ClusterStatus, GroupAction, GroupName, GroupResult, GroupSelection, OperationError,
+    Transferred, leaders,
 };
 
 impl RaftManager {
@@ -185,7 +189,7 @@ impl RaftManager {
     /// exceeds [`disk_deadline`](crate::RaftManagerConfig::disk_deadline), this node is not ready
     /// and transfers its leaderships to other nodes.
     pub fn watch_disk(&self, disk: &DiskWatch) {
-        health::watch_disk(self.monitor(), disk);
+        watch_disk(self.monitor(), disk);
     }
 
     /// Checks that a majority of the voters of `group` has room for more data. Call this before you

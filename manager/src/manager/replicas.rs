@@ -4,7 +4,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::RaftManager;
-use crate::cluster::{ClusterError, releases};
+use crate::cluster::releases;
+use crate::error::ClusterError;
 use crate::many::each_group;
 use crate::{
     ChangeOptions, Comparison, GroupName, GroupResult, GroupSelection, ReleaseCommand, compare,

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::node_record::{NodeRecord, NodeStanding};
 use super::release::ReleaseCommand;
+use super::zones::ZoneCommand;
 use crate::GroupName;
-use crate::zones::ZoneCommand;
 
 /// The role of a node in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -8,6 +8,7 @@ mod state;
 mod stored;
 #[cfg(test)]
 mod tests;
+pub(crate) mod zones;
 
 use std::sync::Arc;
 

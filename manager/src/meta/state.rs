@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, NewGroup};
 use super::node_record::{NodeRecord, NodeStanding};
 use super::release::ReleaseState;
+use super::zones::Zones;
 use crate::GroupName;
-use crate::zones::Zones;
 
 /// The number of voters at which the `meta` group is full. Any further node joins that group as a
 /// learner.

@@ -12,9 +12,9 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::zones::Zones;
 use super::{GroupRecord, MetaState, NodeEntry, ReleaseState};
 use crate::GroupName;
-use crate::zones::Zones;
 
 /// The markers at the end of `retired`, in this order. They cannot occur in a real set, because
 /// each repeats a value.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use quicraft_transport::IncarnationError;
 
 use crate::backup::BackupError;
+use crate::cluster::FileError;
 use crate::{FactoryError, GroupName};
 
 /// An error from restoring, recovering or exporting a stopped node.
@@ -105,5 +106,14 @@ impl RecoveryError {
     pub(super) fn unusable(group: &GroupName) -> impl FnOnce(FactoryError) -> Self + use<> {
         let group = group.clone();
         |source| Self::Unusable { group, source }
+    }
+}
+
+impl From<FileError> for RecoveryError {
+    fn from(error: FileError) -> Self {
+        match error {
+            FileError::Incarnation(error) => Self::Incarnation(error),
+            FileError::Damaged { file } => Self::Damaged { file },
+        }
     }
 }

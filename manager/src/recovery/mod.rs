@@ -46,20 +46,17 @@
 //! ```
 
 mod error;
-mod journal;
 mod node;
 mod plan;
 mod replica;
 mod report;
-mod run;
 mod scratch;
 mod state;
 
 pub use error::RecoveryError;
-pub(crate) use journal::Journal;
 pub use node::StoppedNode;
 pub use plan::Recovery;
+pub use plan::{RecoveryAction, RecoveryPlan, RecoveryStep};
 pub use replica::StoppedGroup;
 pub use report::{DataLoss, DeletedCopy, GroupCopy, GroupRecovery, RecoveryReport};
-pub use run::{RecoveryAction, RecoveryPlan, RecoveryStep};
 pub use scratch::{RecoveryStorage, ScratchGroup};

@@ -15,9 +15,9 @@ use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
 use quicraft_transport::{GroupId, StoppedIncarnation, chance};
 use tokio::io::AsyncWrite;
 
-use super::{Journal, RecoveryError, RecoveryStorage, StoppedGroup};
+use super::{RecoveryError, RecoveryStorage, StoppedGroup};
 use crate::backup::{BackupHeader, BackupKind, BackupSummary, GroupHead, GroupSnapshot, Writer};
-use crate::cluster::stored_groups;
+use crate::cluster::{Journal, stored_groups};
 use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, Meta, MetaCommand};
 
 type Opening = BoxFuture<'static, Result<StoppedGroup, FactoryError>>;

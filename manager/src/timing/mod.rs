@@ -2,8 +2,8 @@
 //! heartbeats and election timers of every group.
 //!
 //! openraft's timeouts cannot change while it runs, and a timeout that suits one network makes a
-//! group unavailable on a slower one. With [`Timing::Adaptive`], the manager therefore switches
-//! openraft's timers off and takes over their three jobs:
+//! group unavailable on a slower one. With [`Timing::Adaptive`](crate::Timing::Adaptive), the
+//! manager therefore switches openraft's timers off and takes over their three jobs:
 //!
 //! - Each node probes the nodes that it shares a group with (`probe`). How long it waits for a
 //!   response follows the measured round trip (`detector`). A response lists the groups in which
@@ -40,42 +40,9 @@ pub(crate) use leader::{Follower, Leading, Replication};
 pub(crate) use limits::{
     FOLLOWER_TIMER_MAX, HEARTBEAT_INTERVAL, IDLE_ELECTION_INTERVAL, URGENT_FOR,
 };
-pub(crate) use probe::{PROBES, PeerProbe, Probes};
+pub(crate) use probe::{PeerProbe, Probes};
 pub(crate) use roles::Role;
 pub(crate) use signals::Signals;
-
-/// How a node decides when to send heartbeats and when to replace a leader.
-///
-/// Nodes with different settings work together, so a cluster can change this setting one node at a
-/// time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Timing {
-    /// Each group uses the heartbeat interval and election timeouts of its openraft config. They
-    /// must suit the slowest path between the nodes, at all times.
-    #[default]
-    Fixed,
-    /// Timeouts follow the measured round-trip times, and idle groups send nothing.
-    ///
-    /// A leader is replaced when its node has been silent for
-    /// [`failure_timeout_min`](crate::RaftManagerConfig::failure_timeout_min), or for about six
-    /// round trips if that is longer. It is also replaced if a majority of the voters finds that it
-    /// repeatedly responds much later than usual. The timeouts in a group's openraft config apply
-    /// only towards nodes that use fixed timing.
-    ///
-    /// openraft's own timers are switched off, which has these consequences:
-    ///
-    /// - Leaders have no lease. [`Group::read`](crate::Group::read) confirms every read with a
-    ///   round trip, whatever its policy. **Never make a lease read directly on
-    ///   [`Group::raft`](crate::Group::raft)**, because it could return outdated data. Nodes of
-    ///   release `b5741c3` and older must not make lease reads in the same cluster either.
-    /// - A write or read made directly on [`Group::raft`](crate::Group::raft) waits while the
-    ///   leader has no quorum, so give it a timeout.
-    /// - openraft's `runtime_config()` must not be used to switch the timers back on.
-    ///
-    /// The probes use the group ID `0xffff_ffff_ffff_0000`, so no group can have that ID.
-    Adaptive,
-}
 
 /// This node's current view of a peer, for one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

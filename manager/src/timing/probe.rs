@@ -22,12 +22,9 @@ use super::lateness::{Lateness, Traffic};
 use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
 use super::{PeerView, Role, Signals};
+use crate::config::PROBES;
 use crate::forward::encoded;
 use crate::lock::lock;
-
-/// The group ID to which probes are addressed. It is not next to the transport's reserved IDs,
-/// because applications already use those neighbours for services of their own.
-pub(crate) const PROBES: GroupId = GroupId::new(0xffff_ffff_ffff_0000);
 
 /// The method of a probe. No group serves it, in case a node with fixed timing runs a group with
 /// the ID [`PROBES`].

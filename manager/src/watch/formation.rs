@@ -1,11 +1,69 @@
-//! Summarizes the progress of cluster formation as a single stage, and detects when the progress
+//! Reports the progress of cluster formation, summarizes it as a single stage, and detects when it
 //! changes. The only side effect of this module is setting gauges.
+
+use std::collections::BTreeMap;
+use std::fmt;
 
 use metrics::Gauge;
 use serde::{Deserialize, Serialize};
 
 use super::event::Event;
-use crate::cluster::{FormationReport, FormationState};
+use crate::GroupName;
+
+/// The formation progress of one node or group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FormationState {
+    /// The node or group is ready.
+    Done,
+    /// The node or group is not ready yet, for the given reason.
+    Pending(String),
+    /// The node or group will not become ready without intervention, for the given reason.
+    Failed(String),
+}
+
+impl fmt::Display for FormationState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done => f.write_str("done"),
+            Self::Pending(why) => write!(f, "pending: {why}"),
+            Self::Failed(why) => write!(f, "failed: {why}"),
+        }
+    }
+}
+
+/// The progress of cluster formation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FormationReport {
+    /// The cluster ID, once the cluster is bootstrapped.
+    pub uid: Option<u128>,
+    /// The state of every configured member, and of every cluster node that was not removed.
+    pub nodes: BTreeMap<u64, FormationState>,
+    /// The state of every group.
+    pub groups: BTreeMap<GroupName, FormationState>,
+}
+
+impl FormationReport {
+    /// Returns whether every node and every group is ready.
+    pub fn is_done(&self) -> bool {
+        let mut states = self.nodes.values().chain(self.groups.values());
+        self.uid.is_some() && states.all(|state| *state == FormationState::Done)
+    }
+
+    /// Returns the nodes and groups that are not ready, each with the reason.
+    pub(crate) fn pending(&self) -> BTreeMap<String, String> {
+        let nodes = self.nodes.iter();
+        let nodes = nodes.map(|(node, state)| (format!("node {node}"), state));
+        let groups = self.groups.iter();
+        let groups = groups.map(|(group, state)| (format!("group {group}"), state));
+        let open = nodes
+            .chain(groups)
+            .filter(|(_, state)| **state != FormationState::Done);
+        open.map(|(what, state)| (what, state.to_string()))
+            .collect()
+    }
+}
 
 /// The stage of cluster formation, as seen by this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

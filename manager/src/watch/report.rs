@@ -168,17 +168,3 @@ pub struct NodeReport {
     /// peer ID.
     pub timing: Vec<TimingWarning>,
 }
-
-/// Serializes a group ID as a plain integer.
-pub(crate) mod number {
-    use quicraft_transport::GroupId;
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(id: &GroupId, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u64(id.get())
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<GroupId, D::Error> {
-        u64::deserialize(from).map(GroupId::new)
-    }
-}

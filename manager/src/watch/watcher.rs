@@ -16,6 +16,7 @@ use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::FormationReport;
 use super::event::{Event, Events};
 use super::formation::{FormationStage, FormationTrack};
 use super::gauges::{GroupGauges, NodeGauges};
@@ -24,7 +25,6 @@ use super::host::Host;
 use super::link_watch::LinkWatch;
 use super::report::{LinkReport, NodeReport};
 use super::standings::standing_changes;
-use crate::cluster::FormationReport;
 use crate::group_table::GroupTable;
 use crate::lock::lock;
 use crate::many::{Scan, pause_after_scan};

@@ -9,14 +9,11 @@
 //!
 //! `docs/zones.md` in the repository describes the rules in full.
 
-mod name;
 pub(crate) mod spread;
-mod state;
 #[cfg(test)]
 mod tests;
 
-pub use name::{InvalidZone, ZONE_BYTES_MAX, Zone};
-pub use state::{GroupZones, LEADER_ZONES_MAX, SpreadRole, ZoneCommand, ZonePolicy, Zones};
-
-/// The first protocol version whose nodes can apply a [`ZoneCommand`] and read [`Zones`].
-pub(crate) const ZONES_SINCE: u16 = 5;
+pub use crate::meta::zones::{
+    GroupZones, InvalidZone, LEADER_ZONES_MAX, SpreadRole, ZONE_BYTES_MAX, Zone, ZoneCommand,
+    ZonePolicy, Zones,
+};

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 pub use self::builder::NodeBuilder;
 use self::lifecycle::{Lifecycle, Parts, fatal_error};
 pub use self::start::Simulation;
-use crate::shard::{Host, Local};
+use crate::shard::{Host, Local, Owner};
 use crate::{Error, Shards, StreamingStateMachine};
 
 /// The timeout of a change to the cluster. Adding a node copies all data to it.
@@ -57,9 +57,25 @@ struct Shared {
     lifecycle: Lifecycle,
 }
 
-impl fmt::Debug for Node {
+impl Owner for Shared {
+    fn manager(&self) -> &RaftManager {
+        &self.manager
+    }
+
+    fn host(&self) -> &Host {
+        &self.host
+    }
+}
+
+impl fmt::Debug for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Node").field(&self.id()).finish()
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
     }
 }
 
@@ -111,7 +127,7 @@ impl Node {
     pub fn shards<S: StreamingStateMachine>(&self, name: &str) -> Result<Shards<S>, Error> {
         let family = self.host().families.get(name)?;
         family.check_type::<S>()?;
-        Ok(Shards::new(self.clone(), Arc::clone(family)))
+        Ok(Shards::new(Arc::clone(&self.0) as _, Arc::clone(family)))
     }
 
     /// Waits until this node is a member of its cluster and every shard has a leader.

@@ -3,6 +3,7 @@
 //! The entry points return boxed futures, so that the manager's generic code is compiled in this
 //! crate and not again in every application.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,17 +11,20 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use openraft::{LogIdOptionExt as _, ReadPolicy};
-use quicraft_manager::{ClientSession, Proposed, RemoteGroup, RequestError, Reservation};
+use quicraft_manager::{
+    ClientSession, Proposed, RaftManager, RemoteGroup, RequestError, Reservation,
+};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::entry::{Command, Origin, Parts, Request, Response, Stamp, Types};
 use super::family::Family;
+use super::host::Host;
 use super::payload::Payload;
 use super::releases::commit_marker;
 use super::slot::{Local, Replica, Slot};
 use super::time::has_time;
 use crate::error::Problem;
-use crate::{Error, ErrorKind, Node};
+use crate::{Error, ErrorKind};
 
 /// The destination of a shard's proposals.
 enum Route {
@@ -47,11 +51,21 @@ pub(super) enum Progress {
     Finished,
 }
 
+/// The node to which a client belongs. The node keeps running for as long as a client holds it.
+pub(crate) trait Owner: fmt::Debug + Send + Sync {
+    fn manager(&self) -> &RaftManager;
+    fn host(&self) -> &Host;
+
+    fn id(&self) -> u64 {
+        self.manager().transport().node_id().get()
+    }
+}
+
 /// The values that all clients of a set of shards share. Applications create a client for every
 /// request, so a client holds only one reference count.
 #[derive(Debug)]
 pub(super) struct Scope {
-    pub(super) node: Node,
+    pub(super) node: Arc<dyn Owner>,
     pub(super) family: Arc<Family>,
 }
 
@@ -327,7 +341,7 @@ impl Client {
             }
             (_, Some(_)) => "this node is still opening it",
         };
-        let health = self.scope.node.health();
+        let health = self.scope.node.manager().health();
         let problems = health.reasons.iter().filter(|it| it.affects_readiness());
         Error::from(Problem::NotOpen {
             shard: self.slot().name.clone(),

@@ -33,6 +33,7 @@ use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::CodecError;
 
 pub(crate) use self::application::{Constructor, Kind};
+pub(crate) use self::client::Owner;
 use self::client::{Client, Outgoing, Progress, Scope};
 use self::entry::Request;
 pub(crate) use self::entry::Types;
@@ -43,7 +44,7 @@ pub(crate) use self::slot::Local;
 pub(crate) use self::snapshots::take_final_snapshots;
 pub(crate) use self::state::Settings;
 use crate::error::Problem;
-use crate::{Error, Node, StreamingStateMachine};
+use crate::{Error, StreamingStateMachine};
 
 /// The default timeout of a proposal or a read. It covers several failovers on a slow network.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,15 +52,15 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes that the session's header and the manager's reserve add to a command in the log.
 const HEADERS_BYTES_MAX: usize = 240;
 
-/// A named set of shards that hold states of the type `S`, from [`Node::shards`]. May be cloned
-/// cheaply.
+/// A named set of shards that hold states of the type `S`, from
+/// [`Node::shards`](crate::Node::shards). May be cloned cheaply.
 pub struct Shards<S> {
     scope: Arc<Scope>,
     state: PhantomData<fn() -> S>,
 }
 
 impl<S> Shards<S> {
-    pub(crate) fn new(node: Node, family: Arc<Family>) -> Self {
+    pub(crate) fn new(node: Arc<dyn Owner>, family: Arc<Family>) -> Self {
         Self {
             scope: Arc::new(Scope { node, family }),
             state: PhantomData,
@@ -118,7 +119,7 @@ pub struct Shard<S> {
 
 impl<S> Shard<S> {
     /// Returns the name of the shard's Raft group, such as `counters/7`. The
-    /// [manager](Node::manager), logs and metrics use this name.
+    /// [manager](crate::Node::manager), logs and metrics use this name.
     pub fn name(&self) -> &GroupName {
         &self.client.slot().name
     }
@@ -229,7 +230,14 @@ impl<S: StreamingStateMachine> Shard<S> {
     }
 
     fn encode(&self, command: &S::Command, request: Option<Request>) -> Result<Outgoing, Error> {
-        let limit = self.client.scope.node.transport().config().entry_bytes_max;
+        let limit = self
+            .client
+            .scope
+            .node
+            .manager()
+            .transport()
+            .config()
+            .entry_bytes_max;
         let shard = || self.name().clone();
         let size = match entry::encode_command(command, limit.saturating_sub(HEADERS_BYTES_MAX)) {
             Ok(value) if value.len() <= limit => {

@@ -103,7 +103,6 @@ mod segment;
 mod shared;
 #[doc(hidden)]
 pub mod simulation;
-mod sizes;
 mod storage;
 mod store;
 mod stored;

@@ -7,7 +7,8 @@
 
 use std::fmt::{self, Debug};
 use std::io;
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use openraft::entry::RaftEntry as _;
@@ -22,10 +23,9 @@ use super::limits::{APPEND_BYTES, ENTRY_BYTES_MAX};
 use super::progress::LogProgress;
 use super::queue::Done;
 use super::reader::GroupLogReader;
-use super::shared::{Lent, lock};
-use super::sizes::GroupLogSizes;
+use super::shared::{Group, Lent, lock};
 use super::store::Inner;
-use crate::LogSizes;
+use crate::{DiskWatch, LogSizes};
 
 /// The storage for the log and the vote of one group. Pass it to one `Raft`. Until it is dropped,
 /// it keeps the store open and has exclusive use of the group.
@@ -180,5 +180,23 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         let purge = Record::new(Kind::Purge, group.id, upto.index, purged);
         let no_callback = Done::tell(drop);
         Ok(self.store.queue(group, vec![purge], no_callback).await?)
+    }
+}
+
+/// The sizes of one group's log. It does not keep the log's index or cache in memory.
+#[derive(Debug)]
+struct GroupLogSizes {
+    pub(super) group: Weak<Group>,
+    pub(super) disk: DiskWatch,
+}
+
+impl LogSizes for GroupLogSizes {
+    fn bytes(&self, indexes: Range<u64>) -> u64 {
+        let group = self.group.upgrade();
+        group.map_or(0, |group| lock(&group.state).written.places.bytes(indexes))
+    }
+
+    fn disk(&self) -> &DiskWatch {
+        &self.disk
     }
 }

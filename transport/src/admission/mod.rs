@@ -20,8 +20,6 @@ mod record;
 mod release;
 mod screen;
 
-#[expect(deprecated, reason = "re-exported under its former name")]
-pub use crate::renamed::ProvenNode;
 pub use hellos::Hellos;
 pub use known::{KnownAddresses, Learned};
 pub(crate) use lineage::Lineage;
@@ -30,3 +28,7 @@ pub use proof::AuthenticatedNode;
 pub use record::{Candidate, ConnectionId, PeerRecord, ProbeOutcome, Rank, Verdict};
 pub(crate) use release::lowest_release;
 pub use screen::{AdmissionRefusal, LocalFacts, PeerFacts, Screened, Standing, screen};
+
+/// Former name of [`AuthenticatedNode`].
+#[deprecated(note = "renamed to `AuthenticatedNode`")]
+pub type ProvenNode = AuthenticatedNode;

@@ -14,7 +14,6 @@ mod establish;
 mod evict;
 mod expected_by;
 mod failure;
-mod finally;
 mod io;
 mod lanes;
 mod lock;
@@ -34,9 +33,8 @@ pub(crate) use evict::roster::{roster_loop, shut_down};
 #[cfg(feature = "openraft-010")]
 pub(crate) use lanes::answer::unknown_group;
 pub use lanes::append::sender::{AppendStreamReceiver, AppendStreamSender};
-pub use lanes::snapshot::body::SnapshotStreamBody;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
-pub(crate) use lanes::snapshot::{chunks::Chunks, read_chunks::ReadChunks};
+pub(crate) use lanes::snapshot::chunks::{Chunks, ReadChunks};
 pub(crate) use lock::lock;
 pub(crate) use node::{LocalNode, NodeSetup};
 pub use peer::{CallLane, LinkNeed};
@@ -44,6 +42,8 @@ pub use peer_state::Peer;
 pub use request::Request;
 pub use restore::RestoreState;
 pub use stats::{LaneStatus, LastClose, LastRefusal, LinkState, LinkStatus, UndecodableEntry};
+
+pub use crate::service::SnapshotStreamBody;
 
 #[cfg(feature = "fuzzing")]
 pub(crate) use {

@@ -7,25 +7,26 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-#[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
-use futures_util::FutureExt;
 use futures_util::Stream;
 use quicraft_identity::PeerCertificate;
 use tokio::io::AsyncRead;
 use tokio::time::Instant;
 
+use super::connection::{Connection, InFlight};
+use super::failure::Failure;
+use super::lanes::append::sender::{AppendStreamReceiver, AppendStreamSender};
+use super::lanes::snapshot::chunks::ReadChunks;
+use super::lanes::{append, call, control, snapshot};
+use super::lock::lock;
+use super::peer_state::Peer;
+use super::request::Request;
+use super::stats::LinkStatus;
 use crate::GroupId;
 use crate::error::{CallError, UnreachableReason};
 use crate::limits::WAIT_MAX;
-use crate::link::connection::{Connection, InFlight};
-use crate::link::failure::Failure;
-use crate::link::lanes::append::sender::{AppendStreamReceiver, AppendStreamSender};
-use crate::link::lanes::snapshot::read_chunks::ReadChunks;
-use crate::link::lanes::{append, call, control, snapshot};
-use crate::link::lock::lock;
-use crate::link::peer_state::Peer;
-use crate::link::request::Request;
-use crate::link::stats::LinkStatus;
+
+#[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+use futures_util::FutureExt;
 
 /// The lane on which to send a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -27,8 +27,28 @@ use crate::raft_common::snapshot::SnapshotIo;
 /// A network factory whose clients use Quicraft while there is a link to the peer, and the
 /// application's own network otherwise. Created by [`RaftFactory::beside`].
 pub struct BesideFactory<C: RaftTypeConfig, S, F> {
-    pub(super) quicraft: RaftFactory<C, S>,
-    pub(super) own: F,
+    quicraft: RaftFactory<C, S>,
+    own: F,
+}
+
+impl<C: RaftTypeConfig, S: SnapshotIo> RaftFactory<C, S> {
+    /// Combines Quicraft with the application's existing network factory `own`, so that a running
+    /// cluster can migrate one node at a time.
+    ///
+    /// Requests go over Quicraft while there is a link to the peer, and over the existing network
+    /// otherwise. The choice is made again whenever a link comes up or goes down. The `Raft` must
+    /// be reachable over both networks, so call [`serve`](super::serve) and keep the old server
+    /// running. Once all nodes have migrated, remove this call and the old network.
+    pub const fn beside<F>(self, own: F) -> BesideFactory<C, S, F>
+    where
+        F: RaftNetworkFactory<C>,
+        F::Network: NetSnapshot<C, SnapshotData = S::Data>,
+    {
+        BesideFactory {
+            quicraft: self,
+            own,
+        }
+    }
 }
 
 impl<C, S, F> RaftNetworkFactory<C> for BesideFactory<C, S, F>

@@ -7,10 +7,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use openraft::network::NetSnapshot;
 use openraft::{RaftNetworkFactory, RaftTypeConfig};
 
-use super::beside::BesideFactory;
 use super::network::RaftNetwork;
 use crate::raft_common::client::Clients;
 use crate::raft_common::node_ids::NodeIds;
@@ -63,24 +61,6 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftFactory<C, S> {
     ) -> Self {
         self.0.addresses = Some(Arc::new(addresses));
         self
-    }
-
-    /// Combines Quicraft with the application's existing network factory `own`, so that a running
-    /// cluster can migrate one node at a time.
-    ///
-    /// Requests go over Quicraft while there is a link to the peer, and over the existing network
-    /// otherwise. The choice is made again whenever a link comes up or goes down. The `Raft` must
-    /// be reachable over both networks, so call [`serve`](super::serve) and keep the old server
-    /// running. Once all nodes have migrated, remove this call and the old network.
-    pub const fn beside<F>(self, own: F) -> BesideFactory<C, S, F>
-    where
-        F: RaftNetworkFactory<C>,
-        F::Network: NetSnapshot<C, SnapshotData = S::Data>,
-    {
-        BesideFactory {
-            quicraft: self,
-            own,
-        }
     }
 }
 

@@ -6,7 +6,6 @@ use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::VoteOf;
 
-use super::limits::CODEC_INPUT_BYTES_MAX;
 use super::wire::{
     AppendReply, AppendSplitter, SnapshotHead, SnapshotOfferRequest, TransferReply,
     TransferRequest, VoteReply, decode_append, decode_vote, encode_vote, method,
@@ -16,6 +15,7 @@ use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::{
     FrameLimits, SnapshotOfferReply, SnapshotReply, WireError, decode, encode,
 };
+use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
 /// A kind of message in the Raft wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -52,11 +52,10 @@
 //! Items that use openraft types require the default feature `openraft-010` (formerly `serde`),
 //! which enables serde for those types. openraft's `single-threaded` feature is not supported.
 
-pub mod limits;
 mod timing;
 
 #[cfg(feature = "openraft-010")]
-pub(crate) mod append;
+mod append;
 #[cfg(feature = "openraft-010")]
 mod beside;
 #[cfg(feature = "openraft-010")]
@@ -71,9 +70,11 @@ mod factory;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 #[cfg(feature = "openraft-010")]
-pub(crate) mod heartbeat;
+mod heartbeat;
 #[cfg(feature = "openraft-010")]
 mod network;
+#[cfg(feature = "openraft-010")]
+mod node_state;
 #[cfg(feature = "openraft-010")]
 pub mod raft_config;
 #[cfg(feature = "openraft-010")]
@@ -85,6 +86,8 @@ mod testing;
 
 use crate::frame::{PROTOCOL_VERSION, raft_wire_of};
 
+#[cfg(feature = "openraft-010")]
+pub(crate) use self::node_state::NodeState;
 pub use self::timing::RaftTiming;
 #[cfg(feature = "openraft-010")]
 pub use self::{
@@ -107,6 +110,14 @@ pub use crate::raft_common::{
         MemorySnapshotSink, MemorySnapshots, SnapshotIo, SnapshotSink,
     },
 };
+
+/// Limits of the Raft network layer, each with its unit, its rationale and what happens when it is
+/// reached.
+///
+/// Limits that apply to lanes and frames in general are in the transport's own `limits` module.
+pub mod limits {
+    pub use crate::raft_limits::*;
+}
 
 /// The version of the Raft message format. Each protocol version has one such format, and this is
 /// the format for the highest protocol version that this build supports.

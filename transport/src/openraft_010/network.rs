@@ -24,6 +24,7 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{OptionalSend, RPCTypes, RaftTypeConfig};
 
+use super::NodeState;
 use super::append::{AppendContext, AppendResult, Outage, pipeline};
 use super::compat::{AppendResponse, is_alpha, response_of, transfer_claim};
 use super::errors::{rpc_error, snapshot_error};
@@ -72,7 +73,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     /// Creates a client for heartbeats. It batches them with the heartbeats that other groups send
     /// to the same peer.
     pub(super) fn for_heartbeats(client: Client<C::NodeId, S>) -> Self {
-        let (heartbeats, group) = (&client.handle.heartbeats, client.ends.route.group);
+        let heartbeats = &NodeState::of(&client.handle).heartbeats;
+        let group = client.ends.route.group;
         let peer = client.peer.as_ref();
         let heartbeats = peer.map(|peer| HeartbeatClient::new(heartbeats, peer, group));
         Self {
@@ -210,7 +212,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
             }),
             outage: self.outage.clone(),
         };
-        let log = self.client.handle.own_logs.get(group);
+        let log = NodeState::of(&self.client.handle).own_logs.get(group);
         pipeline(input, sender, receiver, log, context)
     }
 

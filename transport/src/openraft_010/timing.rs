@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use crate::TransportConfig;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
-use super::limits::{DERIVED_DIAL_BACKOFF_MAX, DERIVED_IDLE_TIMEOUT, DERIVED_INITIAL_RTT};
+use crate::raft_limits::{DERIVED_DIAL_BACKOFF_MAX, DERIVED_IDLE_TIMEOUT, DERIVED_INITIAL_RTT};
 
 /// Transport settings derived from Raft's heartbeat interval and election timeouts.
 ///
@@ -63,6 +64,18 @@ impl RaftTiming {
             keep_alive: idle_timeout / 4,
             initial_rtt: (heartbeat / 4).clamp(rtt_min, rtt_max),
         }
+    }
+}
+
+impl TransportConfig {
+    /// Applies the timings derived from a Raft configuration.
+    pub const fn with_timing(mut self, timing: RaftTiming) -> Self {
+        self.dial_backoff_min = timing.dial_backoff_min;
+        self.dial_backoff_max = timing.dial_backoff_max;
+        self.idle_timeout = timing.idle_timeout;
+        self.keep_alive = timing.keep_alive;
+        self.initial_rtt = timing.initial_rtt;
+        self
     }
 }
 

@@ -22,8 +22,24 @@ use crate::raft_common::snapshot::SnapshotIo;
 /// Creates clients that use Quicraft while there is a link to the peer, and the application's own
 /// network otherwise. Returned by [`RaftFactory::beside`].
 pub struct BesideFactory<C: RaftTypeConfig, S, F> {
-    pub(super) quicraft: RaftFactory<C, S>,
-    pub(super) own: F,
+    quicraft: RaftFactory<C, S>,
+    own: F,
+}
+
+impl<C: RaftTypeConfig, S: SnapshotIo<Data = C::SnapshotData>> RaftFactory<C, S> {
+    /// Combines Quicraft with the application's existing network factory `own`, so that a running
+    /// cluster can migrate to Quicraft one node at a time.
+    ///
+    /// Each RPC uses Quicraft if there is a link to the peer, and the existing network otherwise.
+    /// Peers may reach this node over either network, so call [`serve`](super::serve) and also keep
+    /// the existing server running. Once every node runs this way, remove this call and the old
+    /// network.
+    pub const fn beside<F: RaftNetworkFactory<C>>(self, own: F) -> BesideFactory<C, S, F> {
+        BesideFactory {
+            quicraft: self,
+            own,
+        }
+    }
 }
 
 impl<C, S, F> RaftNetworkFactory<C> for BesideFactory<C, S, F>

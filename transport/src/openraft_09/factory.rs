@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use openraft09::{RaftNetworkFactory, RaftTypeConfig};
 
-use super::beside::BesideFactory;
 use super::network::RaftNetwork;
 use crate::raft_common::client::Clients;
 use crate::raft_common::node_ids::NodeIds;
@@ -61,20 +60,6 @@ impl<C: RaftTypeConfig, S: SnapshotIo<Data = C::SnapshotData>> RaftFactory<C, S>
     ) -> Self {
         self.0.addresses = Some(Arc::new(addresses));
         self
-    }
-
-    /// Combines Quicraft with the application's existing network factory `own`, so that a running
-    /// cluster can migrate to Quicraft one node at a time.
-    ///
-    /// Each RPC uses Quicraft if there is a link to the peer, and the existing network otherwise.
-    /// Peers may reach this node over either network, so call [`serve`](super::serve) and also keep
-    /// the existing server running. Once every node runs this way, remove this call and the old
-    /// network.
-    pub const fn beside<F: RaftNetworkFactory<C>>(self, own: F) -> BesideFactory<C, S, F> {
-        BesideFactory {
-            quicraft: self,
-            own,
-        }
     }
 }
 

@@ -6,8 +6,8 @@ use std::io::{self, SeekFrom};
 use openraft09::{Raft, RaftTypeConfig};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncSeekExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::openraft_010::limits::FILE_SNAPSHOT_BYTES_MAX;
 use crate::raft_common::snapshot::{SnapshotIo, SnapshotSink, check_length};
+use crate::raft_limits::FILE_SNAPSHOT_BYTES_MAX;
 
 /// A [`SnapshotIo`] that lets the state machine provide the storage for incoming snapshots.
 ///

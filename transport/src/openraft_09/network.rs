@@ -10,8 +10,9 @@ use std::future::pending;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use openraft09::error::{InstallSnapshotError, PayloadTooLarge, RPCError, RaftError};
-use openraft09::error::{ReplicationClosed, Unreachable};
+use openraft09::error::{
+    InstallSnapshotError, PayloadTooLarge, RPCError, RaftError, ReplicationClosed, Unreachable,
+};
 use openraft09::network::{Backoff, RPCOption};
 use openraft09::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
@@ -27,12 +28,12 @@ use super::wire::{
     AppendFrame, AppendRange, AppendReply, Ids, SnapshotHead, Vote, VoteReply, VoteRequestBody,
     encode_append, encode_head, method,
 };
-use crate::openraft_010::limits::{APPEND_BACKOFF_09_MAX, APPEND_BACKOFF_MIN};
 use crate::raft_common::client::{Client, raise_unsendable, refused_entry};
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::snapshot_sending::send_snapshot;
 use crate::raft_common::wire::{FrameLimits, encode};
+use crate::raft_limits::{APPEND_BACKOFF_09_MAX, APPEND_BACKOFF_MIN};
 
 /// Sends the Raft RPCs of one group to one peer. Created by [`RaftFactory`](super::RaftFactory).
 ///

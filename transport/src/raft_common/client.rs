@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::codec::CodecError;
 use super::errors::{CallFailure, RaftCallError, Route};
-use super::limits::APPEND_STALL_ROUND_TRIPS;
 use super::node_ids::NodeIds;
 use super::wire::{OversizedEntry, UnsendableEntry, WireError};
 use crate::link::{CallLane, LinkNeed, LinkState, Peer, Request};
+use crate::raft_limits::APPEND_STALL_ROUND_TRIPS;
 use crate::{CallError, Event, GroupId, PeerAddress, RefusalCode, TransportHandle};
 
 /// A function that extracts addresses from an openraft node.

@@ -31,7 +31,7 @@ use bytes::{BufMut, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::limits::{CODEC_CLAIM_FACTOR, CODEC_INPUT_BYTES_MAX};
+use crate::raft_limits::{CODEC_CLAIM_FACTOR, CODEC_INPUT_BYTES_MAX};
 
 /// Converts values to and from bytes.
 ///

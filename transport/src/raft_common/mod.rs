@@ -16,6 +16,3 @@ pub(crate) mod snapshot;
 pub(crate) mod snapshot_sending;
 pub(crate) mod snapshot_watch;
 pub(crate) mod wire;
-
-// The limits live in `openraft_010`, where applications can use them with any set of features.
-use crate::openraft_010::limits;

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use super::client::Client;
 use super::errors::{CallFailure, Purpose, RaftCallError, Verdict};
 use super::host_value::ValueEncoder;
-use super::limits::SNAPSHOT_OFFER_INTERVAL;
 use super::line::RaftTypes;
 use super::snapshot::{HashedChunks, HashedPrefix, Offer, SnapshotIo, hash_prefix};
 use super::snapshot_watch::{SnapshotWatch, Watched};
@@ -24,6 +23,7 @@ use super::wire::{
     transfer_length,
 };
 use crate::link::{Peer, Request};
+use crate::raft_limits::SNAPSHOT_OFFER_INTERVAL;
 use crate::{CallError, RefusalCode, SnapshotDirection};
 
 /// The state of one outgoing snapshot.

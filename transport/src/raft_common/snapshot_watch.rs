@@ -7,7 +7,7 @@ use tokio::io::AsyncRead;
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
-use super::limits::SNAPSHOT_TOLD_INTERVAL;
+use crate::raft_limits::SNAPSHOT_TOLD_INTERVAL;
 use crate::{Event, GroupId, SnapshotDirection};
 
 /// A callback that receives events.

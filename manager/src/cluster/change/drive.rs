@@ -13,12 +13,12 @@ use quicraft_transport::chance;
 use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::step::{ChangePoint, ChangeStep};
 use super::{ChangeOptions, ChangeReport, GroupChange};
+use crate::change::{ChangePoint, ChangeStep, GroupGoal};
 use crate::cluster::replicas::Replicas;
-use crate::cluster::{Cluster, ClusterError, at_most, releases};
-use crate::control::wire::{Close, method};
-use crate::forward::GroupGoal;
+use crate::cluster::{Cluster, releases};
+use crate::control::{Close, at_most, method};
+use crate::error::ClusterError;
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
 use crate::zones::ZoneCommand;
 use crate::{Event, GroupName, OperationError};

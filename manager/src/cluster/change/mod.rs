@@ -10,7 +10,6 @@
 
 mod drive;
 mod spread;
-mod step;
 mod votes;
 
 use std::collections::BTreeMap;
@@ -23,8 +22,8 @@ use tokio::time::Instant;
 
 pub(super) use drive::Change;
 pub(super) use spread::Spreader;
-pub use step::{ChangePoint, ChangeStep};
 
+use crate::change::{ChangePoint, ChangeStep};
 use crate::{GroupName, RaftManagerConfig};
 
 /// A callback that runs before and after each step of a membership change. The change waits for the

@@ -10,11 +10,14 @@ use std::sync::Arc;
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, timeout};
 
+use super::ChangeOptions;
 use super::drive::Change;
-use super::{ChangeOptions, ChangeStep};
 use crate::GroupName;
+use crate::change::ChangeStep;
 use crate::cluster::replicas::Replicas;
-use crate::cluster::{Cluster, ClusterError, MetaGroup, at_most};
+use crate::cluster::{Cluster, MetaGroup};
+use crate::control::at_most;
+use crate::error::ClusterError;
 use crate::forward::reaches;
 use crate::many::{Scan, pause_after_scan};
 use crate::meta::{GroupRole, MetaCommand, NodeStanding};

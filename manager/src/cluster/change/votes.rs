@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ChangeStep;
 use super::drive::{Change, Target};
-use crate::cluster::{ClusterError, at_most};
+use crate::change::ChangeStep;
+use crate::control::at_most;
+use crate::error::ClusterError;
 use crate::meta::{
     GroupRecord, GroupRole, GroupSelection, META_VOTERS_MAX, MetaCommand, MetaRefusal, MetaState,
 };

@@ -9,7 +9,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::callers::{Caller, Callers, Response};
-use crate::batch::that_fit;
 use crate::lock::lock;
 
 /// The number of batches that may be in flight before proposals have to wait. With only one batch
@@ -151,13 +150,25 @@ impl<D, R> WriteQueue<D, R> {
     }
 }
 
+/// Returns how many items, counted from the first, fit in `limit` bytes together. Unless `sizes` is
+/// empty, the result is at least one, even if the first item is too large.
+fn that_fit(sizes: impl ExactSizeIterator<Item = usize>, limit: usize) -> usize {
+    let most = sizes.len();
+    let ends = sizes.scan(0_usize, |end, size| {
+        *end = end.saturating_add(size);
+        Some(*end)
+    });
+    let fit = ends.take_while(|&end| end <= limit).count();
+    fit.max(1).min(most)
+}
+
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
 
     use futures_util::FutureExt as _;
 
-    use super::*;
+    use super::{that_fit, *};
 
     type Queue = WriteQueue<usize, ()>;
 
@@ -211,5 +222,12 @@ mod tests {
             }
             assert_eq!(yielded, yields, "{adding} commands added while gathering");
         }
+    }
+
+    #[test]
+    fn batch_fills_up_to_the_limit_with_at_least_one_item() {
+        let count = |sizes: &[usize]| that_fit(sizes.iter().copied(), 10);
+        assert_eq!((count(&[5, 5, 1]), count(&[5, 6])), (2, 1));
+        assert_eq!((count(&[11, 1]), count(&[])), (1, 0));
     }
 }

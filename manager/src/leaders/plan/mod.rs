@@ -3,13 +3,13 @@
 //! Each group goes to one of its best-ranked candidates (see the `rank` module). The best assignment
 //! spreads leaders as evenly as that allows, and among such assignments needs the fewest transfers.
 //! This is a minimum-cost flow problem. An assignment is optimal if no exchange of groups around a
-//! cycle of nodes lowers its cost, so the planner cancels such cycles until none is left.
+//! cycle of nodes lowers its cost, so the planner cancels such cycles until none is left. It
+//! finds them with the Bellman-Ford algorithm.
 //!
 //! An extra hub vertex lets a cycle change how many groups a node leads. One edge runs from the hub
 //! to the node that gives up a group, and another runs from the node that gains a group back to the
 //! hub.
 
-mod cycle;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::rank::Rank;
 use crate::GroupName;
-use cycle::{Edge, negative_cycle};
 
 /// The planner's view of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,4 +196,49 @@ fn edges(assignments: &[Assignment<'_>], nodes: &[u64]) -> Vec<Edge> {
         edges.push(edge(hub, from, UNEVEN * (1 - 2 * load), None));
     }
     edges
+}
+
+/// A directed edge with a cost.
+#[derive(Clone, Copy, Debug)]
+struct Edge {
+    from: usize,
+    to: usize,
+    cost: i64,
+    /// The index of the group whose leadership is transferred along this edge, if any.
+    carried: Option<usize>,
+}
+
+/// Returns a cycle with a negative total cost, if there is one. The result is deterministic for a
+/// given edge order.
+fn negative_cycle(vertices: usize, edges: &[Edge]) -> Option<Vec<&Edge>> {
+    // Start from every vertex at zero cost, because the cycle may be anywhere.
+    let mut cost = vec![0; vertices];
+    let mut before: Vec<Option<&Edge>> = vec![None; vertices];
+    // Without a negative cycle, costs stop falling within one round per vertex.
+    for _ in 0..=vertices {
+        let mut cheaper = None;
+        for edge in edges {
+            let through = cost[edge.from] + edge.cost;
+            if through < cost[edge.to] {
+                cost[edge.to] = through;
+                before[edge.to] = Some(edge);
+                cheaper = Some(edge.to);
+            }
+        }
+        // Walking back one step per vertex ends either on a cycle or at a start. This usually finds
+        // a cycle long before the last round.
+        let back = (0..vertices).try_fold(cheaper?, |at, _| Some(before[at]?.from));
+        if let Some(end) = back {
+            let mut cycle = Vec::new();
+            let mut vertex = end;
+            while let Some(edge) = before[vertex] {
+                cycle.push(edge);
+                vertex = edge.from;
+                if vertex == end {
+                    return Some(cycle);
+                }
+            }
+        }
+    }
+    None
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::watch::event::Event;
-use crate::watch::log_ends::LogEnds;
-use crate::watch::report::{FollowerReport, GroupReport, Liveness};
-use crate::watch::sample::{FollowerSample, GroupSample};
+use super::event::Event;
+use super::log_ends::LogEnds;
+use super::report::{FollowerReport, GroupReport, Liveness};
+use crate::group::{FollowerSample, GroupSample};
 
 /// Remembers what a group's Raft metrics showed last time, in order to raise events when they
 /// change.

@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 use quinn::{RecvStream, SendStream};
 use tokio::time::Instant;
 
+use super::Finally;
+use super::unproven::Unproven;
 use crate::admission::{AdmissionRefusal, Candidate, Screened};
 use crate::close::CloseCode;
 use crate::connection_state::{
@@ -15,9 +17,7 @@ use crate::connection_state::{
 use crate::event::Event;
 use crate::frame::Introduction;
 use crate::link::connection::{Connection, HandshakeResult};
-use crate::link::establish::unproven::Unproven;
 use crate::link::evict::certificates::{TrustMark, recheck, trust_mark};
-use crate::link::finally::Finally;
 use crate::link::io::call_queue::LINK_ENDED;
 use crate::link::lanes::call::shared_stream::share_loop;
 use crate::link::lanes::control::{read_loop, write_loop};

@@ -12,6 +12,10 @@ use bytes::BytesMut;
 use quinn::{ConnectionError, RecvStream, SendStream};
 use tokio::time::timeout;
 
+use super::adopt::{adopt, start};
+use super::failure::{HandshakeFailure, refusal, wait_text};
+use super::unproven::Unproven;
+use super::{Finally, probe};
 use crate::admission::{Candidate, Learned, Rank};
 use crate::close::{CloseClass, CloseCode};
 use crate::connection_state::ConnectionEvent;
@@ -20,11 +24,6 @@ use crate::frame::{
     Introduction, Welcome, handshake_length,
 };
 use crate::limits::PROBE_LIMIT_MAX;
-use crate::link::establish::adopt::{adopt, start};
-use crate::link::establish::failure::{HandshakeFailure, refusal, wait_text};
-use crate::link::establish::probe;
-use crate::link::establish::unproven::Unproven;
-use crate::link::finally::Finally;
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;

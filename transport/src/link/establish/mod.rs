@@ -8,3 +8,12 @@ pub(crate) mod handshake;
 pub(crate) mod place;
 pub(crate) mod probe;
 pub(crate) mod unproven;
+
+/// A guard that calls a function when dropped.
+pub(crate) struct Finally<F: FnMut()>(pub(crate) F);
+
+impl<F: FnMut()> Drop for Finally<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}

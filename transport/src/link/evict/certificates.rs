@@ -20,7 +20,6 @@ use crate::connection_state::ConnectionEvent;
 use crate::event::Event;
 use crate::limits::{CERTIFICATE_METRICS_INTERVAL, CERTIFICATE_SWEEP, RENEWAL_SPREAD};
 use crate::link::connection::Connection;
-use crate::link::evict::certificate_metrics;
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
@@ -88,7 +87,7 @@ pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
         }
         if replaced_now || published.is_none_or(|at| at.elapsed() >= CERTIFICATE_METRICS_INTERVAL) {
             published = Some(Instant::now());
-            certificate_metrics::publish(&local, &mut issuers);
+            set_gauges(&local, &mut issuers);
         }
     }
 }
@@ -150,3 +149,39 @@ const _: () = assert!(
     CERTIFICATE_SWEEP.as_millis() < Duration::from_secs(1).as_millis(),
     "a link must be closed within a second of its certificate expiring"
 );
+
+/// Updates the certificate gauges:
+///
+/// - `quicraft_certificate_seconds_left`, labelled by `peer` (`self` for this node).
+/// - `quicraft_crl_seconds_left`, for the CRL that expires first. It is negative if the CRL is
+///   overdue, and infinite if there is no CRL.
+/// - `quicraft_links`, labelled by `issuer`. An old CA can be removed once it has no links.
+///
+/// `issuers` holds the issuers from the previous call, so that their gauges can be reset to 0.
+fn set_gauges(local: &Arc<LocalNode>, issuers: &mut BTreeMap<String, u32>) {
+    let now = local.credentials.now().as_secs();
+    let left = |ends: u64| ends.saturating_sub(now) as f64;
+    let own = local.credentials.current();
+    metrics::gauge!("quicraft_certificate_seconds_left", "peer" => "self")
+        .set(left(own.not_after()));
+    let list_ends = own.trust().crl_next_update();
+    metrics::gauge!("quicraft_crl_seconds_left")
+        .set(list_ends.map_or(f64::INFINITY, |ends| ends as f64 - now as f64));
+    for links in issuers.values_mut() {
+        *links = 0;
+    }
+    for peer in local.peers() {
+        let Some(link) = peer.state.usable() else {
+            continue;
+        };
+        let (label, certificate) = (peer.id().to_string(), &link.handshake.certificate);
+        metrics::gauge!("quicraft_certificate_seconds_left", "peer" => label)
+            .set(left(certificate.not_after()));
+        let issuer = certificate.issuer().to_owned();
+        *issuers.entry(issuer).or_default() += 1;
+    }
+    for (issuer, links) in &*issuers {
+        metrics::gauge!("quicraft_links", "issuer" => issuer.clone()).set(f64::from(*links));
+    }
+    issuers.retain(|_, links| *links > 0);
+}

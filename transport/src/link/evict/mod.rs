@@ -1,6 +1,5 @@
 //! Closes the link to a peer when the roster no longer admits the peer, or when the peer's
 //! certificate has expired or been revoked.
 
-mod certificate_metrics;
 pub(crate) mod certificates;
 pub(crate) mod roster;

@@ -6,5 +6,6 @@ pub(crate) mod congestion;
 pub(crate) mod ending;
 pub(crate) mod runtime;
 mod send_batch;
+pub(crate) mod socket;
 pub(crate) mod spare_ports;
 pub(crate) mod udp;

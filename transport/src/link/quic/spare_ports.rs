@@ -11,8 +11,8 @@ use quinn::Endpoint;
 
 use super::config::endpoint_config;
 use super::runtime::JoiningRuntime;
+use super::socket;
 use super::udp::CappedSocket;
-use crate::endpoint::{SocketChoice, open_socket};
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 
@@ -36,7 +36,7 @@ impl SparePorts {
     pub(crate) fn open(&self, local: &LocalNode) -> Option<Endpoint> {
         let mut address = local.local_addr()?;
         address.set_port(0);
-        let opened = open_socket(SocketChoice::Bind(address), &local.config);
+        let opened = socket::open(socket::bind(address).ok()?, &local.config);
         let (socket, driver, _) = opened.ok()?;
         let capped = Arc::new(CappedSocket::new(
             socket,

@@ -16,11 +16,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::openraft_010::dispatcher::AnyRaftService;
-use crate::openraft_010::limits::APPEND_HOLD_LIMIT;
 use crate::openraft_010::testing::{Machine, TestRaft, WiredFactory, Wiring, raft, service};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::snapshot::MemorySnapshots;
 use crate::raft_common::wire::FrameLimits;
+use crate::raft_limits::APPEND_HOLD_LIMIT;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};
 use crate::{Refusal, RefusalCode};
 

@@ -19,8 +19,8 @@ use openraft::type_config::alias::LogIdOf;
 use tokio::time::Instant;
 
 use crate::link::lock;
-use crate::openraft_010::limits::APPEND_QUICK_MAX;
 use crate::openraft_010::wire::AppendFrame;
+use crate::raft_limits::APPEND_QUICK_MAX;
 
 /// Describes an append frame that has been sent. When the response arrives, it is validated against
 /// the log range recorded here.

@@ -33,11 +33,8 @@ use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 
 use self::gathering::{Gathering, Next};
 use self::in_flight::InFlight;
-pub(crate) use self::outage::Outage;
-pub(crate) use self::own_log::{Listing, OwnLog, OwnLogs};
 use super::compat::AppendOutcome;
 use super::errors::{is_outage, rpc_error};
-use super::limits::APPEND_HOLD_LIMIT;
 use super::wire::{AppendReply, AppendSplitter};
 use crate::CallError;
 use crate::link::{AppendStreamReceiver, AppendStreamSender};
@@ -45,6 +42,10 @@ use crate::raft_common::client::{Ends, refused_entry};
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::{FrameLimits, UnsendableEntry, WireError};
+use crate::raft_limits::APPEND_HOLD_LIMIT;
+
+pub(crate) use self::outage::Outage;
+pub(crate) use self::own_log::{Listing, OwnLog, OwnLogs};
 
 /// The sending half of an append session.
 pub(crate) trait FrameSender: Send + 'static {

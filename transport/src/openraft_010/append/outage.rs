@@ -25,7 +25,7 @@ use openraft::network::Backoff;
 use tokio::time::Instant;
 
 use crate::link::Peer;
-use crate::openraft_010::limits::{
+use crate::raft_limits::{
     APPEND_BACKOFF_MAX, APPEND_BACKOFF_MIN, APPEND_ENTRIES_MAX, APPEND_HOLD_LIMIT,
 };
 

@@ -14,7 +14,7 @@ use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig};
 use tokio::time::sleep;
 
 use crate::openraft_010::compat::is_alpha;
-use crate::openraft_010::limits::HEARTBEAT_FLUSH_WAIT;
+use crate::raft_limits::HEARTBEAT_FLUSH_WAIT;
 
 /// Triggers a new snapshot if the log has been purged beyond the end of the latest snapshot.
 ///

@@ -27,6 +27,7 @@ use openraft::{Raft, RaftTypeConfig};
 use tokio::io::AsyncRead;
 
 use self::lease::GrantedLease;
+use super::NodeState;
 use super::append::Listing;
 use super::compat::{outcome_of, split_hint};
 use super::wire::{
@@ -145,7 +146,11 @@ where
     ) -> Self {
         let dispatcher = Dispatcher::new(handle, group, raft.node_id(), snapshots, ids);
         Self {
-            listing: Some(handle.own_logs.list::<C>(group, raft.data_metrics())),
+            listing: Some(
+                NodeState::of(handle)
+                    .own_logs
+                    .list::<C>(group, raft.data_metrics()),
+            ),
             ..Self::with_parts(raft, dispatcher, &spawn_on(handle))
         }
     }

@@ -19,10 +19,10 @@ use super::{HEARTBEATS, Heartbeats};
 use crate::event::Event;
 use crate::limits::CONTROL_BODY_BYTES_MAX;
 use crate::link::{CallLane, LocalNode, Request, unknown_group};
-use crate::openraft_010::limits::HEARTBEATS_ANSWERED_MAX;
 use crate::openraft_010::wire::beats::{self, AnswerFrame, BeatAnswer};
 use crate::openraft_010::wire::method;
 use crate::raft_common::dispatcher::undecodable;
+use crate::raft_limits::HEARTBEATS_ANSWERED_MAX;
 use crate::service::{CallContext, Service};
 use crate::{Refusal, RefusalCode};
 

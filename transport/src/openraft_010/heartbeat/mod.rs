@@ -20,8 +20,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 
 use self::sending::{Heartbeat, SentFrames};
-use super::limits::HEARTBEATS_ANSWERED_MAX;
 use crate::link::{LocalNode, lock};
+use crate::raft_limits::HEARTBEATS_ANSWERED_MAX;
 use crate::{GroupId, NodeId};
 
 pub(crate) use self::sending::{HeartbeatClient, Waits};

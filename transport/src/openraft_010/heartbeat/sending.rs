@@ -25,12 +25,10 @@ use crate::event::Event;
 use crate::frame::Lane;
 use crate::limits::CONTROL_BODY_BYTES_MAX;
 use crate::link::{CallLane, Peer, Request, lock};
-use crate::openraft_010::limits::{
-    HEARTBEAT_FRAMES_MAX, HEARTBEATS_GATHERED_MAX, HEARTBEATS_PER_FRAME_MAX,
-};
 use crate::openraft_010::wire::beats::{self, BeatAnswer};
 use crate::openraft_010::wire::method;
 use crate::raft_common::wire::WireError;
+use crate::raft_limits::{HEARTBEAT_FRAMES_MAX, HEARTBEATS_GATHERED_MAX, HEARTBEATS_PER_FRAME_MAX};
 use crate::{CallError, GroupId, UnreachableReason};
 
 /// The outcome of one heartbeat.

@@ -15,10 +15,8 @@ use tokio::time::{Instant, advance, timeout};
 
 use super::sending::{Heartbeat, HeartbeatClient, Outcome, SentFrames, queue, send_frames};
 use crate::limits::CONTROL_BODY_BYTES_MAX;
-use crate::openraft_010::limits::{
-    HEARTBEAT_FRAMES_MAX, HEARTBEATS_GATHERED_MAX, HEARTBEATS_PER_FRAME_MAX,
-};
 use crate::openraft_010::wire::beats::{AnswerFrame, heartbeats, number};
+use crate::raft_limits::{HEARTBEAT_FRAMES_MAX, HEARTBEATS_GATHERED_MAX, HEARTBEATS_PER_FRAME_MAX};
 use crate::{
     CallError, Event, GroupId, NodeId, Refusal, RefusalCode, RosterEntry, Transport,
     UnreachableReason,

@@ -13,10 +13,9 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
-use super::super::compat::{AppendOutcome, conflict, higher_vote, split_hint};
-use super::super::limits::{APPEND_ENTRIES_MAX, CONFLICT_HINT_IDS_MAX};
 use super::entry::{decode_entry, encode_entry};
 use super::{HINTS_AND_TRANSFER_VOTES_SINCE, check_membership};
+use crate::openraft_010::compat::{AppendOutcome, conflict, higher_vote, split_hint};
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::entries::LENGTH_BYTES;
@@ -24,6 +23,7 @@ use crate::raft_common::wire::{
     AppendHead, FrameLimits, UnsendableEntry, WireError, decode, decode_entries, decode_head,
     encode_tagged, encode_with_length, split_tag,
 };
+use crate::raft_limits::{APPEND_ENTRIES_MAX, CONFLICT_HINT_IDS_MAX};
 
 /// An encoded append frame and the log range that it covers.
 #[derive(Debug)]

@@ -13,8 +13,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::heartbeat::HEARTBEAT_MATCHED;
 use super::varint;
-use crate::openraft_010::limits::HEARTBEATS_PER_FRAME_MAX;
 use crate::raft_common::wire::WireError;
+use crate::raft_limits::HEARTBEATS_PER_FRAME_MAX;
 use crate::{GroupId, Refusal};
 
 /// Maximum size in bytes of the group ID and length that precede a heartbeat.

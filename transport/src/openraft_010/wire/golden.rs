@@ -11,18 +11,18 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, Membership};
 
-use super::super::compat::{TransferClaim, conflict, is_alpha};
-use super::super::heartbeat::HEARTBEATS;
-use super::super::limits::CONFLICT_HINT_IDS_MAX;
-use super::super::testing::{TestConfig, entry, leader_vote, log_id};
-use super::super::{CODEC_ID, RAFT_WIRE_VERSION};
 use super::*;
+use crate::openraft_010::compat::{TransferClaim, conflict, is_alpha};
+use crate::openraft_010::heartbeat::HEARTBEATS;
+use crate::openraft_010::testing::{TestConfig, entry, leader_vote, log_id};
+use crate::openraft_010::{CODEC_ID, RAFT_WIRE_VERSION};
 use crate::raft_common::codec::{Codec, RaftCodec};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::snapshot::Offer;
 use crate::raft_common::wire::{
     FrameLimits, OversizedEntry, SnapshotOfferReply, UnsendableEntry, encode, transfer_length,
 };
+use crate::raft_limits::CONFLICT_HINT_IDS_MAX;
 
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {

@@ -14,8 +14,8 @@ use super::beats::{
 };
 use super::golden::hex;
 use super::*;
-use crate::openraft_010::limits::HEARTBEATS_PER_FRAME_MAX;
 use crate::openraft_010::testing::{TestConfig, leader_vote, log_id};
+use crate::raft_limits::HEARTBEATS_PER_FRAME_MAX;
 use crate::{GroupId, Refusal, RefusalCode};
 
 type Request = AppendEntriesRequest<TestConfig>;

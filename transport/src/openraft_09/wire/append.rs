@@ -6,13 +6,13 @@ use openraft09::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft09::{NodeId, RaftLogId, RaftTypeConfig};
 
 use super::{Ids, LogId, Vote};
-use crate::openraft_010::limits::APPEND_ENTRIES_MAX;
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::host_value::{ValueForm, decode_value};
 use crate::raft_common::wire::{
     AppendHead, FrameLimits, UnsendableEntry, WireError, check_voters, decode, decode_entries,
     decode_head, encode_entry, encode_tagged, encode_with_length, split_tag,
 };
+use crate::raft_limits::APPEND_ENTRIES_MAX;
 
 /// The result of encoding a request as a single frame.
 #[derive(Debug)]

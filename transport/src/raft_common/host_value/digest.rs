@@ -16,9 +16,9 @@ use std::sync::LazyLock;
 
 use serde::ser::{self, Serialize};
 
-use super::super::codec::CodecError;
-use super::super::limits::SERIALIZE_DEPTH_MAX;
 use super::named;
+use crate::raft_common::codec::CodecError;
+use crate::raft_limits::SERIALIZE_DEPTH_MAX;
 
 /// The seeds for digests within a process. Each process chooses them randomly, so that an attacker
 /// cannot construct two different values with the same digest.

@@ -5,11 +5,11 @@ use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::super::codec::{Codec as _, CodecError, RaftCodec};
-use super::super::limits::CODEC_INPUT_BYTES_MAX;
 use super::digest::has_digest;
 use super::tree::Tree;
 use super::{Encoded, named};
+use crate::raft_common::codec::{Codec as _, CodecError, RaftCodec};
+use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
 /// A serialization format for application values. The encoder tries these formats in order until it
 /// finds one that preserves the value and is small enough.

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rmp::Marker;
 
-use super::super::codec::CodecError;
-use super::super::limits::VALUE_DEPTH_MAX;
 use super::digest::digest_bytes;
 use super::named::{ShapeError, follows, take};
+use crate::raft_common::codec::CodecError;
+use crate::raft_limits::VALUE_DEPTH_MAX;
 
 /// An entry of a MessagePack map that has a string as its key, and data in its value.
 struct Field<'a> {

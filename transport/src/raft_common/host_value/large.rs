@@ -8,10 +8,10 @@ use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::super::codec::CodecError;
-use super::super::limits::SERIALIZE_DEPTH_MAX;
 use super::digest::{digest, has_digest};
 use super::{ignored, named};
+use crate::raft_common::codec::CodecError;
+use crate::raft_limits::SERIALIZE_DEPTH_MAX;
 
 /// A value of any size that has been encoded as MessagePack with field names, but not verified yet.
 ///
@@ -94,8 +94,8 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::limits::CODEC_INPUT_BYTES_MAX;
     use super::*;
+    use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
     #[test]
     fn value_above_the_limit_for_messages_round_trips() {

@@ -25,14 +25,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::digest::digest;
-pub use self::digest::portable_digest;
 use self::encoding::Encoding;
-pub use self::large::LargeValue;
 use super::codec::CodecError;
-use super::limits::SERIALIZE_DEPTH_MAX;
 use crate::TransportHandle;
 use crate::frame::PROTOCOL_VERSION;
 use crate::link::Peer;
+use crate::raft_limits::SERIALIZE_DEPTH_MAX;
+
+pub use self::digest::portable_digest;
+pub use self::large::LargeValue;
 
 /// The first protocol version that supports [`ValueForm::Named`].
 const NAMED_SINCE: u16 = 4;

@@ -18,8 +18,8 @@ use rmp_serde::encode::Serializer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::super::codec::CodecError;
-use super::super::limits::VALUE_DEPTH_MAX;
+use crate::raft_common::codec::CodecError;
+use crate::raft_limits::VALUE_DEPTH_MAX;
 
 /// Encodes `value` as MessagePack with field names and appends it to `into`, without a size limit.
 /// On failure, `into` may contain a partly encoded value.

@@ -1,12 +1,9 @@
-//! Snapshot I/O for applications that keep snapshots in files.
+//! Snapshot I/O for applications that keep snapshots in files. An incoming snapshot is stored
+//! together with the checkpoint hashes that are needed to resume the transfer after a restart.
 
 use std::fs::File as StdFile;
 use std::future::Future;
-use std::io;
-#[cfg(unix)]
-use std::os::unix::fs::FileExt;
-#[cfg(not(unix))]
-use std::os::windows::fs::FileExt;
+use std::io::{self, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,17 +13,23 @@ use bytes::{Bytes, BytesMut};
 use futures_util::Stream;
 use futures_util::stream::poll_fn;
 use tokio::fs::File;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWriteExt, ReadBuf};
 use tokio::task::JoinHandle;
 
-use super::super::limits::{FILE_READ_BYTES, FILE_SNAPSHOT_BYTES_MAX};
-use super::file_sink::FileSnapshotSink;
-use super::hashing::SnapshotMark;
+use super::hashing::{HashedPrefix, SnapshotMark};
 use super::memory::check_length;
 use super::part_files::{Names, Part, nameless, remove_stale};
-use super::{LeftPart, SnapshotIo};
+use super::{LeftPart, SnapshotIo, SnapshotSink};
 use crate::GroupId;
 use crate::link::Chunks;
+use crate::raft_limits::{
+    FILE_READ_BYTES, FILE_SNAPSHOT_BYTES_MAX, SNAPSHOT_HASH_BYTES, SNAPSHOT_MARK_BYTES,
+};
+
+#[cfg(unix)]
+use std::os::unix::fs::FileExt;
+#[cfg(not(unix))]
+use std::os::windows::fs::FileExt;
 
 /// A [`SnapshotIo`] for applications whose `SnapshotData` is an open `tokio::fs::File`.
 ///
@@ -164,7 +167,7 @@ pub struct FileSnapshotReader {
 }
 
 impl FileSnapshotReader {
-    pub(super) fn new(file: Arc<StdFile>) -> Self {
+    fn new(file: Arc<StdFile>) -> Self {
         Self {
             file,
             offset: 0,
@@ -236,4 +239,83 @@ impl AsyncRead for FileSnapshotReader {
         }
         Poll::Ready(Ok(()))
     }
+}
+
+/// A sink that writes an incoming snapshot to a file.
+///
+/// If at least one checkpoint hash has been stored, dropping the sink keeps the file, so that the
+/// transfer can resume after a restart. [`SnapshotSink::discard`] removes the file.
+#[derive(Debug)]
+pub struct FileSnapshotSink {
+    bytes: File,
+    /// The files that let the transfer resume after a restart. This is `None` if the data is
+    /// written to an unlinked temporary file, which disappears when it is closed.
+    part: Option<Part>,
+    bytes_max: u64,
+}
+
+impl FileSnapshotSink {
+    fn new(bytes: StdFile, part: Option<Part>, bytes_max: u64) -> Self {
+        Self {
+            bytes: File::from_std(bytes),
+            part,
+            bytes_max,
+        }
+    }
+}
+
+impl SnapshotSink for FileSnapshotSink {
+    type Data = File;
+
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.bytes.write_all(bytes).await
+    }
+
+    async fn mark(&mut self, mark: SnapshotMark) -> io::Result<()> {
+        if let Some(part) = &mut self.part {
+            part.marks.write_all(&mark).await?;
+            part.stays = true;
+        }
+        Ok(())
+    }
+
+    async fn recover(&mut self, length: u64) -> io::Result<HashedPrefix> {
+        check_length(length, self.bytes_max)?;
+        let Some(Part { marks, stays, .. }) = &mut self.part else {
+            return Ok(HashedPrefix::default());
+        };
+        let place = |bytes: u64| SNAPSHOT_HASH_BYTES as u64 * (1 + bytes / SNAPSHOT_MARK_BYTES);
+        marks.seek(SeekFrom::Start(place(0))).await?;
+        let mut noted = Vec::new();
+        let most = place(length) - place(0);
+        (&mut *marks).take(most).read_to_end(&mut noted).await?;
+        // Ignore a truncated last hash.
+        let (noted, _) = noted.as_chunks();
+        let file = self.bytes.try_clone().await?.into_std().await;
+        let mut source = FileSnapshotReader::new(Arc::new(file));
+        let prefix = HashedPrefix::verify(&mut source, noted).await?;
+        *stays = prefix.length() > 0;
+        truncate(&mut self.bytes, prefix.length()).await?;
+        truncate(marks, place(prefix.length())).await?;
+        Ok(prefix)
+    }
+
+    async fn finish(mut self) -> io::Result<File> {
+        // tokio completes file writes in the background and reports an error on the next operation.
+        self.bytes.flush().await?;
+        self.bytes.rewind().await?;
+        Ok(self.bytes)
+    }
+
+    fn discard(mut self) {
+        if let Some(part) = &mut self.part {
+            part.stays = false;
+        }
+    }
+}
+
+/// Truncates a file to `length` bytes and moves the cursor to its end.
+async fn truncate(file: &mut File, length: u64) -> io::Result<()> {
+    file.set_len(length).await?;
+    file.seek(SeekFrom::Start(length)).await.map(drop)
 }

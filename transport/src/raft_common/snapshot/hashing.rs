@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
-use super::super::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_HASH_BYTES, SNAPSHOT_MARK_BYTES};
+use crate::raft_limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_HASH_BYTES, SNAPSHOT_MARK_BYTES};
 
 /// A checkpoint, which is the BLAKE3 hash of a snapshot's data up to a multiple of
 /// [`SNAPSHOT_MARK_BYTES`].

@@ -6,8 +6,8 @@ use std::marker::PhantomData;
 use bytes::{Buf, Bytes};
 use futures_util::{Stream, stream};
 
-use super::super::limits::{FILE_READ_BYTES, MEMORY_SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 use super::{SnapshotIo, SnapshotSink};
+use crate::raft_limits::{FILE_READ_BYTES, MEMORY_SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 
 /// Snapshot data that can be converted to and from a byte vector.
 pub trait MemoryData: Send + 'static {

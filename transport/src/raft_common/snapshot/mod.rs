@@ -10,12 +10,10 @@
 
 mod claim;
 mod file;
-mod file_sink;
 mod hashing;
 mod keeper;
 mod memory;
 mod part_files;
-mod transfer;
 
 use std::future::{Future, ready};
 use std::io;
@@ -25,8 +23,8 @@ use futures_util::Stream;
 use tokio::io::AsyncRead;
 
 pub(crate) use self::claim::{Claim, Offer};
+pub use self::file::FileSnapshotSink;
 pub use self::file::{FileSnapshotReader, FileSnapshots};
-pub use self::file_sink::FileSnapshotSink;
 pub use self::hashing::HashedPrefix;
 pub(crate) use self::hashing::{HashedChunks, hash_prefix};
 pub(crate) use self::keeper::{SnapshotKeeper, Spawn};
@@ -189,7 +187,8 @@ pub trait SnapshotSink: Send + 'static {
 
     /// Stores a checkpoint, which is the hash of the snapshot data from the start up to this point.
     ///
-    /// This is called once every [`SNAPSHOT_MARK_BYTES`](super::limits::SNAPSHOT_MARK_BYTES) bytes.
+    /// This is called once every [`SNAPSHOT_MARK_BYTES`](crate::raft_limits::SNAPSHOT_MARK_BYTES)
+    /// bytes.
     /// After a crash, [`HashedPrefix::verify`] uses the checkpoints to find out how much of the
     /// data is valid. The default implementation ignores them.
     ///

@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 
 use fs4::FileExt;
 
-use super::super::limits::PARTIAL_SNAPSHOT_AGE_MAX;
 use super::hashing::SnapshotMark;
 use crate::GroupId;
+use crate::raft_limits::PARTIAL_SNAPSHOT_AGE_MAX;
 
 const PREFIX: &str = "snapshot-";
 const BYTES: &str = "partial";

@@ -9,9 +9,9 @@ use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 use tokio::time::{Duration, advance};
 
-use super::super::limits::{PARTIAL_SNAPSHOT_AGE_MAX, SNAPSHOT_MARK_BYTES};
 use super::resume_tests::{GROUP, TestIds, body, claim};
 use super::*;
+use crate::raft_limits::{PARTIAL_SNAPSHOT_AGE_MAX, SNAPSHOT_MARK_BYTES};
 
 #[expect(clippy::cast_possible_truncation, reason = "only a few MiB")]
 const MARK: usize = SNAPSHOT_MARK_BYTES as usize;

@@ -11,11 +11,11 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant, advance};
 
-use super::super::limits::{PARTIAL_SNAPSHOT_AGE_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CLAIMS_MAX};
 use super::tests::joined;
 use super::*;
 use crate::raft_common::line::RaftTypes;
 use crate::raft_common::node_ids::NodeIds;
+use crate::raft_limits::{PARTIAL_SNAPSHOT_AGE_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CLAIMS_MAX};
 
 const MS: Duration = Duration::from_millis(1);
 const CHUNK: usize = SNAPSHOT_CHUNK_BYTES;

@@ -8,9 +8,9 @@ use futures_util::TryStreamExt;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
-use super::super::limits::SNAPSHOT_CHUNK_BYTES;
 use super::resume_tests::{TestIds, claim, keeper};
 use super::*;
+use crate::raft_limits::SNAPSHOT_CHUNK_BYTES;
 
 fn bytes(length: usize) -> Vec<u8> {
     (0..length)

@@ -10,8 +10,8 @@ use crate::limits::ENTRY_BYTES_MAX;
 use crate::link::Peer;
 use crate::raft_common::codec::{Codec, CodecError, RaftCodec};
 use crate::raft_common::host_value::ValueEncoder;
-use crate::raft_common::limits::{APPEND_ENTRIES_MAX, CODEC_INPUT_BYTES_MAX};
 use crate::raft_common::line::RaftTypes;
+use crate::raft_limits::{APPEND_ENTRIES_MAX, CODEC_INPUT_BYTES_MAX};
 
 /// The size in bytes of a length prefix within a frame.
 pub(crate) const LENGTH_BYTES: usize = 4;

@@ -12,6 +12,11 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::codec::{Codec, CodecError, RaftCodec};
+use super::host_value::ValueEncoder;
+use super::line::RaftTypes;
+use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
+
 pub(crate) use self::entries::{
     AppendHead, FrameLimits, OversizedEntry, UnsendableEntry, decode_entries, decode_head,
     encode_entry, encode_with_length,
@@ -19,11 +24,6 @@ pub(crate) use self::entries::{
 pub(crate) use self::snapshot::{
     SnapshotOfferReply, SnapshotOfferRequest, SnapshotReply, check_snapshot, transfer_length,
 };
-
-use super::codec::{Codec, CodecError, RaftCodec};
-use super::host_value::ValueEncoder;
-use super::limits::CODEC_INPUT_BYTES_MAX;
-use super::line::RaftTypes;
 
 /// An error from decoding or validating a Raft message.
 #[derive(Debug, thiserror::Error)]

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{WireError, check_leader_vote, decode, encode_tagged, split_tag};
 use crate::raft_common::codec::CodecError;
-use crate::raft_common::limits::SNAPSHOT_HASH_BYTES;
 use crate::raft_common::line::RaftTypes;
 use crate::raft_common::snapshot::{Claim, Offer};
+use crate::raft_limits::SNAPSHOT_HASH_BYTES;
 
 /// Returns how many bytes follow the header when a snapshot of `length` bytes is sent from
 /// `offset`. The count includes the final hash. Returns `None` if `offset` exceeds `length` or the

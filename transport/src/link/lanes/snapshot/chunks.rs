@@ -1,9 +1,18 @@
-//! A pool of chunk buffers for a transfer. A buffer is reused once the peer has acknowledged its
-//! contents, because allocating one per chunk would take about a twelfth of a transfer's CPU time.
+//! Reads a snapshot as a stream of chunks, in pooled buffers. A buffer is reused once the peer has
+//! acknowledged its contents, because allocating one per chunk would take about a twelfth of a
+//! transfer's CPU time.
 
 use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::Stream;
+use tokio::io::{AsyncRead, AsyncReadExt, Take};
+use tokio_util::io::poll_read_buf;
+
+use crate::limits::SNAPSHOT_CHUNK_BYTES;
 
 /// A pool of the chunks that have been written to a stream, oldest first, kept so that their
 /// buffers can be reused. The pool never holds more chunks than were in flight at the same time.
@@ -28,8 +37,65 @@ impl Chunks {
     }
 }
 
+/// A stream of chunks read from `R`. A chunk's buffer is reused once the peer has acknowledged the
+/// chunk's data.
+#[derive(Debug)]
+pub(crate) struct ReadChunks<R> {
+    reader: Take<R>,
+    memory: Chunks,
+    /// The chunk currently being filled.
+    chunk: BytesMut,
+}
+
+impl<R: AsyncRead> ReadChunks<R> {
+    /// Creates a stream of the next `length` bytes of `reader`. It never reads beyond them.
+    pub(crate) fn new(reader: R, length: u64) -> Self {
+        Self {
+            reader: reader.take(length),
+            memory: Chunks::default(),
+            chunk: BytesMut::new(),
+        }
+    }
+}
+
+impl<R: AsyncRead + Unpin> Stream for ReadChunks<R> {
+    type Item = io::Result<Bytes>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.chunk.capacity() == 0 {
+            this.chunk = this.memory.room(SNAPSHOT_CHUNK_BYTES);
+            this.chunk.clear();
+        }
+        while this.chunk.len() < SNAPSHOT_CHUNK_BYTES {
+            let missing = SNAPSHOT_CHUNK_BYTES - this.chunk.len();
+            let mut room = (&mut this.chunk).limit(missing);
+            match poll_read_buf(Pin::new(&mut this.reader), cx, &mut room) {
+                Poll::Ready(Ok(0)) if this.chunk.is_empty() => return Poll::Ready(None),
+                Poll::Ready(Ok(0)) => break,
+                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error))),
+                Poll::Pending if this.chunk.is_empty() => return Poll::Pending,
+                // Send what a slow reader has produced so far. Copy it, so that a few bytes do not
+                // pin a whole buffer.
+                Poll::Pending => {
+                    let part = Bytes::copy_from_slice(&this.chunk);
+                    this.chunk.clear();
+                    return Poll::Ready(Some(Ok(part)));
+                }
+            }
+        }
+        let chunk = std::mem::take(&mut this.chunk).freeze();
+        this.memory.sent(&chunk);
+        Poll::Ready(Some(Ok(chunk)))
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use futures_util::{FutureExt, StreamExt};
+    use tokio::io::AsyncWriteExt;
+
     use super::*;
 
     #[test]
@@ -52,5 +118,29 @@ mod tests {
         assert_ne!(next(900).as_ptr(), second.as_ptr());
         drop(second);
         assert_eq!(next(2_000).len(), 2_000);
+    }
+
+    #[tokio::test]
+    async fn yields_full_chunks_and_stops_at_the_length() {
+        let bytes = vec![7; 2 * SNAPSHOT_CHUNK_BYTES + 9];
+        let mut reader = &bytes[..];
+        let length = bytes.len() as u64 - 4;
+        let chunks = ReadChunks::new(&mut reader, length).map(|chunk| chunk.unwrap().len());
+        let expected = [SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_BYTES, 5];
+        assert_eq!(chunks.collect::<Vec<_>>().await, expected);
+        assert_eq!(reader.len(), 4);
+    }
+
+    #[tokio::test]
+    async fn partial_chunk_is_yielded_when_the_reader_is_slow() {
+        let (mut gives, reader) = tokio::io::duplex(8);
+        let mut chunks = ReadChunks::new(reader, 100);
+        assert!(chunks.next().now_or_never().is_none());
+        for given in [&b"abc"[..], b"d"] {
+            gives.write_all(given).await.unwrap();
+            assert_eq!(chunks.next().await.unwrap().unwrap(), given);
+        }
+        drop(gives);
+        assert!(chunks.next().await.is_none());
     }
 }

@@ -8,9 +8,7 @@
 //! transfers after half of the stall timeout. Otherwise, four hung state machines would block the
 //! snapshots of all groups.
 
-pub(crate) mod body;
 pub(crate) mod chunks;
-pub(crate) mod read_chunks;
 pub(crate) mod receiver;
 pub(crate) mod send_rate;
 pub(crate) mod sender;

@@ -3,27 +3,31 @@
 //! The service reads bytes as fast as it can store them. The number of bytes read is reported to
 //! the sender, which may then send that many more bytes.
 
+use std::io::{self, Cursor};
 use std::panic::AssertUnwindSafe;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
-use quinn::SendStream;
+use quinn::{RecvStream, SendStream};
+use tokio::io::{AsyncRead, AsyncReadExt, Chain, ReadBuf, Take};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::close::StreamCode;
 use crate::frame::{Frame, FrameHeader, FrameKind, Lane};
-use crate::limits::REPORT_INTERVAL;
+use crate::limits::{REPORT_INTERVAL, SNAPSHOT_PROGRESS_BYTES};
 use crate::link::connection::Connection;
 use crate::link::io::deadline::deadline;
 use crate::link::io::stream::FrameReader;
 use crate::link::lanes::answer::{
     answer_frame, context, deadline_passed, panicked, refuse_unreadable, unknown_group,
 };
-use crate::link::lanes::snapshot::body::{Progress, SnapshotStreamBody};
-use crate::service::CallContext;
+use crate::link::stats::Counters;
+use crate::service::{CallContext, SnapshotStreamBody};
 use crate::{Refusal, RefusalCode};
 
 /// Serves one incoming transfer.
@@ -81,7 +85,8 @@ async fn receive(
     };
     link.counters().served(Lane::Snapshot);
     let progress = Arc::new(Progress::default());
-    let body = SnapshotStreamBody::new(length, reader, &progress, &link.peer.state.counters);
+    let reader = BodyReader::new(length, reader, &progress, &link.peer.state.counters);
+    let body = SnapshotStreamBody::new(length, reader);
     let handled = AssertUnwindSafe(async { service.snapshot_stream(context, head, body).await });
     let mut handled = pin!(handled.catch_unwind());
     let mut stopped = pin!(send.stopped());
@@ -101,5 +106,62 @@ async fn receive(
         }
         let report = [Frame::bare(FrameKind::Progress, Lane::Snapshot, stored)];
         link.write(send, Lane::Snapshot, &report).await.ok()?;
+    }
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    pub(crate) stored: AtomicU64,
+    pub(crate) reported: AtomicU64,
+    pub(crate) due: Notify,
+}
+
+/// Reads a snapshot's bytes from its stream, and records the progress.
+struct BodyReader {
+    /// The snapshot's bytes. The bytes that arrived together with the first frame come first,
+    /// followed by the rest of the stream.
+    bytes: Take<Chain<Cursor<Bytes>, RecvStream>>,
+    progress: Arc<Progress>,
+    counters: Arc<Counters>,
+}
+
+impl BodyReader {
+    pub(crate) fn new(
+        length: u64,
+        reader: FrameReader,
+        progress: &Arc<Progress>,
+        counters: &Arc<Counters>,
+    ) -> Self {
+        let (rest, stream) = reader.into_raw();
+        Self {
+            bytes: AsyncReadExt::chain(Cursor::new(rest), stream).take(length),
+            progress: Arc::clone(progress),
+            counters: Arc::clone(counters),
+        }
+    }
+}
+
+impl AsyncRead for BodyReader {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (room, before) = (buffer.remaining(), buffer.filled().len());
+        ready!(Pin::new(&mut self.bytes).poll_read(cx, buffer)).map_err(io::Error::other)?;
+        let (taken, left) = (buffer.filled().len() - before, self.bytes.limit());
+        if taken == 0 && room > 0 && left > 0 {
+            let text = format!("the sender ended with {left} bytes missing");
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, text)));
+        }
+        // Report progress once the service has consumed enough bytes.
+        self.counters.received(Lane::Snapshot, 0, taken);
+        let stored = &self.progress.stored;
+        let stored = stored.fetch_add(taken as u64, Ordering::AcqRel) + taken as u64;
+        let reported = self.progress.reported.load(Ordering::Acquire);
+        if stored - reported >= SNAPSHOT_PROGRESS_BYTES || left == 0 {
+            self.progress.due.notify_one();
+        }
+        Poll::Ready(Ok(()))
     }
 }

@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::in_flight::InFlight;
 use crate::limits::SESSION_IDLE;
-use crate::openraft_010::limits::{
+use crate::raft_limits::{
     APPEND_COMMIT_WINDOW, APPEND_COMMIT_YIELDS_MAX, APPEND_CROWD_ENTRIES, APPEND_CROWD_WINDOW,
     APPEND_CROWD_YIELDS_MAX, APPEND_FULL_ENTRIES,
 };

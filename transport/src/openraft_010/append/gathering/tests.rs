@@ -8,9 +8,9 @@ use tokio::sync::mpsc;
 use tokio::time::advance;
 
 use super::*;
-use crate::openraft_010::limits::APPEND_QUICK_MAX;
 use crate::openraft_010::testing::{TestConfig, entry, leader_vote, log_id};
 use crate::openraft_010::wire::{AppendFrame, end_of};
+use crate::raft_limits::APPEND_QUICK_MAX;
 
 const MS: Duration = Duration::from_millis(1);
 const US: Duration = Duration::from_micros(1);

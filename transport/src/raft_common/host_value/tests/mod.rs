@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::*;
-use crate::raft_common::limits::{CODEC_INPUT_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::raft_limits::{CODEC_INPUT_BYTES_MAX, VALUE_DEPTH_MAX};
 
 /// Encodes `value` for a receiver on the latest protocol version. In contrast, the public
 /// `encode_value` function uses only the encodings that protocol version 4 supports.

@@ -1,0 +1,256 @@
+//! The errors of cluster operations, organized by what the application should do next.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quicraft_transport::AlreadyRegistered;
+
+use crate::meta::zones::ZONES_SINCE;
+use crate::meta::{InvalidNode, NodeStanding};
+use crate::{GroupName, InvalidGroupName, MetaRefusal, OperationError, RequestError};
+
+/// An error from starting or changing a cluster.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClusterError {
+    /// The cluster was not started on this node: call `initialize_cluster` first. A manager that
+    /// has been shut down also returns this error.
+    #[error("no cluster was started on this node; call initialize_cluster first")]
+    NotStarted,
+    /// A node record is invalid.
+    #[error(transparent)]
+    Node(#[from] InvalidNode),
+    /// A group name is invalid.
+    #[error(transparent)]
+    Name(#[from] InvalidGroupName),
+    /// This node is not among the configured members.
+    #[error("node {node} is not among the configured members {members:?}; add it to the list")]
+    NotConfigured {
+        /// This node's ID.
+        node: u64,
+        /// The IDs of the configured members.
+        members: BTreeSet<u64>,
+    },
+    /// A member is listed twice, or this node's configured ID does not match its certificate.
+    #[error("node {node} is configured twice, or does not match the certificate's node ID ({own})")]
+    Misconfigured {
+        /// The offending node ID.
+        node: u64,
+        /// The node ID in this node's certificate.
+        own: u64,
+    },
+    /// The cluster expects this node to have data, but the node's disk is empty.
+    ///
+    /// The node has lost its votes and log entries, so it must never vote or lead under this ID
+    /// again. Give the node a new ID and a different port, and call `replace_node(old, new)` on a
+    /// cluster member.
+    #[error(
+        "node {node} has lost its disk: cluster {uid:032x} expects it to have data; start it \
+         with a new ID and a different port, and call replace_node({node}, new) on a member"
+    )]
+    LostIdentity {
+        /// This node's ID.
+        node: u64,
+        /// The cluster ID.
+        uid: u128,
+    },
+    /// This node has restarted with stored data, but its transport has no
+    /// [persisted incarnation](quicraft_transport::Incarnation::persisted).
+    #[deprecated(note = "never returned: such a node starts, and logs a warning")]
+    #[error(
+        "node {node} has stored data, but its transport has no data directory; pass \
+         Incarnation::persisted(directory) to the transport's builder"
+    )]
+    NotPersisted {
+        /// This node's ID.
+        node: u64,
+    },
+    /// This node was removed, or is being removed.
+    #[error("node {node} is {standing}; IDs are not reused, so it needs a new ID to rejoin")]
+    Gone {
+        /// This node's ID.
+        node: u64,
+        /// The node's membership state.
+        standing: NodeStanding,
+    },
+    /// A configured peer belongs to a different cluster than this node.
+    #[error("peer {peer} belongs to cluster {theirs:032x}, and this node to {ours:032x}")]
+    OtherCluster {
+        /// The peer's node ID.
+        peer: u64,
+        /// The peer's cluster ID.
+        theirs: u128,
+        /// This node's cluster ID.
+        ours: u128,
+    },
+    /// A configured peer has a different member list, so the two nodes could bootstrap separate
+    /// clusters.
+    #[error("peer {peer} is configured with the members {theirs:?}, this node with {ours:?}")]
+    OtherMembers {
+        /// The peer's node ID.
+        peer: u64,
+        /// The peer's member list.
+        theirs: BTreeSet<u64>,
+        /// This node's member list.
+        ours: BTreeSet<u64>,
+    },
+    /// The cluster is not formed yet.
+    #[error("the cluster is not formed after {waited:?}: {}", list(pending))]
+    NotFormed {
+        /// How long the call waited.
+        waited: Duration,
+        /// The nodes and groups that are not ready, each with the reason.
+        pending: BTreeMap<String, String>,
+    },
+    /// The meta group refused the change. Nothing was changed.
+    #[error(transparent)]
+    Refused(#[from] MetaRefusal),
+    /// The meta group did not confirm the change, which may still have been recorded. It is safe to
+    /// retry.
+    #[error("the meta group has not confirmed the change")]
+    Meta(#[source] RequestError),
+    /// Some groups did not complete the change in time. Repeat the call to resume it.
+    #[error("node {node}: {} of {total} groups are not done; call it again; {}", failed.len(), first(failed))]
+    Groups {
+        /// The ID of the node being changed.
+        node: u64,
+        /// The number of groups that the change affects.
+        total: usize,
+        /// The unfinished groups, each with its error.
+        failed: BTreeMap<GroupName, OperationError>,
+    },
+    /// The node being added did not register with the cluster in time, because it is not running or
+    /// cannot reach the cluster. Fix the cause and repeat the call.
+    #[error("node {node} has not registered within {waited:?}; start it, and call it again")]
+    NotSeated {
+        /// The ID of the node being added.
+        node: u64,
+        /// How long the call waited.
+        waited: Duration,
+    },
+    /// The change was recorded, but this node did not apply it in time and cannot continue. Repeat
+    /// the call on this or another node.
+    #[error(
+        "node {node} has not applied entry {index} of the meta group within {waited:?}; call it again"
+    )]
+    NotApplied {
+        /// This node's ID.
+        node: u64,
+        /// The index of the entry that records the change.
+        index: u64,
+        /// How long the call waited.
+        waited: Duration,
+    },
+    /// The application's group factory failed.
+    #[error("cannot open, bootstrap or delete group {group} on node {node}: {reason}")]
+    Factory {
+        /// The node on which the factory failed.
+        node: u64,
+        /// The group's name.
+        group: GroupName,
+        /// The factory's error message.
+        reason: String,
+    },
+    /// The meta group failed to start.
+    #[error("the meta group failed to start: {0}")]
+    MetaGroup(String),
+    /// The cluster ID could not be stored.
+    #[error("cannot store the cluster ID on this node: {0}")]
+    Uid(String),
+    /// This node could not read or write the file that lists its stored groups and the groups that
+    /// it has left.
+    #[error("cannot read or write the list of groups that this node stores and has left: {0}")]
+    GroupNotes(String),
+    /// Another service in this process is registered under the manager's reserved group ID.
+    #[error("the manager's control service is already registered on this transport")]
+    Registered(#[from] AlreadyRegistered),
+    /// A node runs, or may run, a release that cannot read zones. Nothing was changed.
+    #[error("node {node} {}", too_old(*version))]
+    UpgradeNeeded {
+        /// The node's ID.
+        node: u64,
+        /// The node's protocol version, or `None` if the node has not connected to this process.
+        version: Option<u16>,
+    },
+    /// A node runs an older release of the application than the
+    /// [active](crate::RaftManager::active_release) one, so it can neither start nor join.
+    #[error(
+        "node {node} runs release {release}, but the cluster has switched to release {active} and \
+         cannot go back; start the node with release {active} or a later one"
+    )]
+    ReleaseTooOld {
+        /// The node's ID.
+        node: u64,
+        /// The release that the node runs.
+        release: u64,
+        /// The active release.
+        active: u64,
+    },
+    /// A node is down or has not been upgraded, so the active release cannot be changed or held, or
+    /// that node cannot join. Nothing was changed.
+    #[error("node {node} is not ready for a release switch: {reason}")]
+    NotUpgraded {
+        /// The node's ID.
+        node: u64,
+        /// The cause, and the remedy.
+        reason: String,
+    },
+    /// A replica could not be [rebuilt](crate::RaftManager::rebuild_replica).
+    #[error("cannot rebuild the replica of group {group} on node {node}: {reason}")]
+    NotRebuilt {
+        /// The node that has the replica.
+        node: u64,
+        /// The group's name.
+        group: GroupName,
+        /// The cause, and the remedy.
+        reason: String,
+    },
+    /// The manager is being shut down.
+    #[error("the manager is shutting down")]
+    ShuttingDown,
+    /// A [restore or recovery](crate::recovery) of this node was interrupted.
+    #[error("the restore or recovery of node {node} was interrupted; run the same command again")]
+    RecoveryUnfinished {
+        /// This node's ID.
+        node: u64,
+    },
+}
+
+fn too_old(version: Option<u16>) -> String {
+    match version {
+        Some(version) => format!(
+            "uses protocol version {version}, but zones need version {ZONES_SINCE}; upgrade the node"
+        ),
+        None => {
+            "has not connected, so it may be too old for zones; start it or remove it".to_owned()
+        }
+    }
+}
+
+fn list(pending: &BTreeMap<String, String>) -> String {
+    let lines = pending.iter().map(|(what, why)| format!("{what}: {why}"));
+    lines.collect::<Vec<_>>().join("; ")
+}
+
+fn first(failed: &BTreeMap<GroupName, OperationError>) -> String {
+    failed
+        .values()
+        .next()
+        .map_or_else(String::new, ToString::to_string)
+}
+
+impl ClusterError {
+    /// Returns whether the same call may succeed later without other intervention. Every cluster
+    /// change is safe to repeat.
+    pub const fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            Self::NotFormed { .. }
+                | Self::Meta(_)
+                | Self::Groups { .. }
+                | Self::NotSeated { .. }
+                | Self::NotApplied { .. }
+                | Self::Factory { .. }
+        )
+    }
+}

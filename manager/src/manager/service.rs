@@ -1,0 +1,111 @@
+//! Serves control requests from other nodes. The service holds only weak references, so leaving the
+//! service registered does not keep the manager or the cluster alive.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::service::{CallContext, Service};
+use quicraft_transport::{Refusal, RefusalCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{RaftManager, Shared};
+use crate::cluster::broadcast::{self, Act};
+use crate::cluster::exports::Exports;
+use crate::cluster::{ClusterRuntime, admission};
+use crate::control::{Close, method};
+use crate::{forward, leaders};
+
+/// The control service of this node.
+pub(super) struct ControlService {
+    manager: Weak<Shared>,
+    runtime: Weak<ClusterRuntime>,
+    exports: Arc<Exports>,
+}
+
+impl ControlService {
+    pub(super) fn new(manager: &RaftManager, runtime: Weak<ClusterRuntime>) -> Self {
+        Self {
+            manager: Arc::downgrade(&manager.shared),
+            runtime,
+            exports: Arc::default(),
+        }
+    }
+}
+
+impl Service for ControlService {
+    fn call(
+        &self,
+        context: CallContext,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let (runtime, exports) = (self.runtime.upgrade(), Arc::clone(&self.exports));
+        let manager = self.manager.upgrade().map(|shared| RaftManager { shared });
+        async move {
+            let stopped =
+                || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
+            let (manager, runtime) = manager.zip(runtime).ok_or_else(stopped)?;
+            let (cluster, deadline) = (&runtime.cluster, context.deadline);
+            let from = context.from.node().get();
+            if matches!(context.method, method::IDENTITY | method::SEAT) {
+                let checked = admission::check_version(cluster, from, context.version);
+                checked.map_err(not_now)?;
+            }
+            match context.method {
+                method::IDENTITY => encoded(&admission::identify(cluster, from, deadline).await),
+                method::SEAT => {
+                    let registered = admission::register(cluster, from, deadline).await;
+                    encoded(&registered.map_err(not_now)?)
+                }
+                method::CLOSE => {
+                    let close: Close = decoded(&body)?;
+                    let closed = runtime.replicas.close(&close, deadline).await;
+                    encoded(&closed.map_err(not_now)?)
+                }
+                method::ACT => {
+                    let act: Act = decoded(&body)?;
+                    let acted =
+                        broadcast::act_locally(&cluster.local, &act.groups, act.action, deadline);
+                    encoded(&acted.await)
+                }
+                method::NEIGHBOURS => {
+                    let starting =
+                        || Refusal::new(RefusalCode::Busy, "the meta group is not running");
+                    encoded(&runtime.roster.neighbours().ok_or_else(starting)?)
+                }
+                method::STATUS => encoded(&manager.report()),
+                method::SNAPSHOT => {
+                    let request = decoded(&body)?;
+                    encoded(&exports.serve(&cluster.local, from, request, deadline).await)
+                }
+                method::LINKS => {
+                    let doubted = decoded(&body)?;
+                    encoded(&leaders::checked_links(&cluster.directory, &doubted, deadline).await)
+                }
+                method::CLOCK => encoded(&manager.clock().reading()),
+                method::HEALTH => encoded(&manager.monitor().peer_report()),
+                other => Err(Refusal::new(
+                    RefusalCode::UnknownMethod,
+                    format!("the control service has no method {other}"),
+                )),
+            }
+        }
+        .boxed()
+    }
+}
+
+fn not_now(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new(RefusalCode::Busy, why.to_string())
+}
+
+fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
+    RaftCodec::decode(body)
+        .map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()))
+}
+
+fn encoded(answer: &impl Serialize) -> Result<Bytes, Refusal> {
+    forward::encoded(answer).map_err(|error| Refusal::new(RefusalCode::Internal, error.to_string()))
+}

@@ -1,0 +1,412 @@
+//! Builds the health report from the manager's groups, cluster and disks, and publishes it.
+
+mod assess;
+mod gauges;
+mod probe;
+mod quorum;
+mod tasks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use quicraft_transport::{GroupId, TransportHandle};
+use tokio::time::Instant;
+
+use self::assess::{Assessment, Assessor};
+use self::gauges::HealthGauges;
+use self::probe::Response;
+use crate::directory::Directory;
+use crate::forward::{link_problem, reaches};
+use crate::health::limits::{FORMATION_INTERVAL, PROBE_INTERVAL};
+use crate::health::{DiskWatch, Health, LowDiskSpace, Reason};
+use crate::local_groups::LocalGroups;
+use crate::lock::lock;
+use crate::many::{Scan, scan_interval};
+use crate::timing::is_quorum;
+use crate::{Event, FormationState, GroupName, GroupOperations, NodeAt, NodeStanding};
+
+pub(crate) use self::probe::PeerReport;
+pub(crate) use self::tasks::{monitor_health, watch_disk};
+
+/// The health state of one node.
+pub(crate) struct Monitor {
+    directory: Directory,
+    me: u64,
+    /// Whether any node is low on space, so that writes need no lock while none is.
+    is_any_low: AtomicBool,
+    /// Whether one of this node's disks was almost full at the last call to `spare_disk`.
+    is_almost_full: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    assessor: Assessor,
+    disks: Vec<DiskWatch>,
+    gauges: HealthGauges,
+    /// The latest assessment and report. Both are empty at first.
+    groups: Assessment,
+    health: Health,
+    was_ready: bool,
+    /// Whether any report since the start has been ready.
+    has_served: bool,
+    /// The time until which callers get `health` instead of a new report.
+    current_until: Instant,
+    /// When this node and all its groups were last found to be formed, unless a later check failed.
+    formed_at: Option<Instant>,
+}
+
+impl Monitor {
+    pub(crate) fn new(directory: Directory) -> Self {
+        let (me, grace) = (directory.local.me(), directory.local.config.health_grace);
+        Self {
+            directory,
+            me,
+            is_any_low: AtomicBool::new(false),
+            is_almost_full: AtomicBool::new(false),
+            state: Mutex::new(State {
+                assessor: Assessor::new(me, grace),
+                disks: Vec::new(),
+                gauges: HealthGauges::new(),
+                groups: Assessment::default(),
+                health: Health::default(),
+                was_ready: false,
+                has_served: false,
+                current_until: Instant::now(),
+                formed_at: None,
+            }),
+        }
+    }
+
+    fn local(&self) -> &LocalGroups {
+        &self.directory.local
+    }
+
+    /// Returns the reasons in the health report of `node` that need an operator's attention.
+    pub(crate) async fn concerns_of(&self, node: u64, deadline: Instant) -> Option<Vec<String>> {
+        if node == self.local().me() {
+            return Some(self.assess().concerns().map(Reason::to_string).collect());
+        }
+        let response = probe::send(&self.local().transport, node, deadline).await?;
+        Some(response.report?.concerns)
+    }
+
+    /// Checks that `group` can commit without the voters that are known to be low on disk space.
+    pub(crate) fn check_space(&self, group: &GroupName) -> Result<(), LowDiskSpace> {
+        let low = self.low_on_space();
+        if low.is_empty() {
+            return Ok(());
+        }
+        let voters = self.directory.voters_of(group);
+        match voters.iter().flatten().find(|node| low.contains(node)) {
+            Some(&node) if !self.can_commit_without(&voters, &low) => Err(LowDiskSpace {
+                group: group.clone(),
+                node: NodeAt::of(&self.local().transport, node),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn can_commit_without(&self, voters: &[BTreeSet<u64>], low: &BTreeSet<u64>) -> bool {
+        let is_stalled = |node| {
+            let responses = &lock(&self.state).assessor.responses;
+            responses.get(&node).is_some_and(Response::is_stalled)
+        };
+        is_quorum(voters, |node| {
+            !low.contains(&node) && reaches(&self.local().transport, node) && !is_stalled(node)
+        })
+    }
+
+    /// While a disk is almost full, makes the local groups refuse entries if they can commit without
+    /// this node. Returns those groups. The other groups refuse new data at its source, and need
+    /// this node to commit deletes.
+    fn spare_disk(&self) -> Vec<Arc<dyn GroupOperations>> {
+        let is_almost_full = lock(&self.state).disks.iter().any(is_almost_full);
+        let was_almost_full = self.is_almost_full.swap(is_almost_full, Ordering::Relaxed);
+        if !is_almost_full && !was_almost_full {
+            return Vec::new();
+        }
+        let low = self.low_on_space();
+        let meta = self.directory.state().and_then(|state| state.meta.clone());
+        let mut groups = self.local().running();
+        groups.retain(|group| {
+            // The meta group is small, and the node needs it to be replaced or removed.
+            let is_meta = meta.as_ref() == Some(group.name());
+            let voters = group.sample().voter_sets;
+            let is_spared = is_almost_full && !is_meta && self.can_commit_without(&voters, &low);
+            if let Ok((_, client)) = self.local().hosted(group.name()) {
+                client.origin.set_spared(is_spared);
+            }
+            is_spared
+        });
+        groups
+    }
+
+    /// Adds a disk. Returns `false` if the disk was already being watched.
+    fn add_disk(&self, disk: &DiskWatch) -> bool {
+        let disks = &mut lock(&self.state).disks;
+        let is_new = !disks.iter().any(|known| known.is(disk));
+        disks.extend(is_new.then(|| disk.clone()));
+        is_new
+    }
+
+    fn record(&self, peer: u64, response: Response) {
+        let mut state = lock(&self.state);
+        if !response.low_on_space().is_empty() {
+            self.is_any_low.store(true, Ordering::Relaxed);
+        }
+        state.assessor.responses.insert(peer, response);
+    }
+
+    fn peers_to_probe(&self) -> BTreeSet<u64> {
+        lock(&self.state).groups.to_probe.clone()
+    }
+
+    /// Returns whether `peer` responds to probes and has a working disk.
+    fn is_available(&self, peer: u64) -> bool {
+        lock(&self.state).assessor.is_available(peer)
+    }
+
+    /// Returns the nodes that are known to be low on disk space.
+    pub(crate) fn low_on_space(&self) -> BTreeSet<u64> {
+        match self.is_any_low.load(Ordering::Relaxed) {
+            true => lock(&self.state).low_on_space(self.me),
+            false => BTreeSet::new(),
+        }
+    }
+
+    /// Returns this node's response to a probe, based on the latest assessment.
+    pub(crate) fn peer_report(&self) -> PeerReport {
+        let state = lock(&self.state);
+        let led = state.groups.led.iter().map(|(&id, evidence)| {
+            let age = u32::try_from(evidence.at.elapsed().as_millis()).unwrap_or(u32::MAX);
+            (id, (age, evidence.committed))
+        });
+        // Only first-hand reports are forwarded, so that an outdated report cannot circulate.
+        let responses = state.assessor.responses.iter();
+        let low = responses.filter(|(peer, it)| it.low_on_space().contains(peer));
+        let own = state.is_low().then_some(self.me);
+        PeerReport {
+            led: led.collect(),
+            low_on_space: low.map(|(&peer, _)| peer).chain(own).collect(),
+            is_stalled: is_stalled(&state.health),
+            concerns: state.health.concerns().map(Reason::to_string).collect(),
+        }
+    }
+
+    /// Returns a current report. A report that had to sample many groups is reused for a moment,
+    /// so that frequent callers cannot slow down a node that is already busy.
+    pub(crate) fn health(&self) -> Health {
+        let is_stopping = self.local().table.is_stopping();
+        let state = lock(&self.state);
+        if Instant::now() < state.current_until && !is_stopping {
+            return state.health.clone();
+        }
+        drop(state);
+        self.assess()
+    }
+
+    /// Returns the reason that lists the running groups whose latest snapshot has failed.
+    fn failed_snapshots(&self) -> Option<Reason> {
+        let of_disk = |disk: &DiskWatch| disk.snapshot_errors().all();
+        let errors: BTreeMap<_, _> = lock(&self.state).disks.iter().flat_map(of_disk).collect();
+        if errors.is_empty() {
+            return None;
+        }
+        let running = self.local().running().into_iter();
+        let failed = running.filter_map(|it| Some((it.name().clone(), errors.get(&it.id())?)));
+        let failed: BTreeMap<_, _> = failed.collect();
+        let error = failed.values().next()?.in_full();
+        let groups = failed.into_keys().collect();
+        Some(Reason::SnapshotFailed { groups, error })
+    }
+
+    /// Builds a new report, and updates the gauges and the log from it.
+    fn assess(&self) -> Health {
+        let (local, table) = (self.local(), &self.local().table);
+        // A follower whose Raft is stuck seems to be at rest. Only its leader knows better.
+        let awake = lock(&self.state).assessor.awake_elsewhere();
+        let groups = table.active_and(awake.into_iter().map(GroupId::new));
+        let (formed_at, was_ready, has_served) = {
+            let state = lock(&self.state);
+            (state.formed_at, state.was_ready, state.has_served)
+        };
+        // A new group has no clients before it is bootstrapped. If its bootstrap node fails first,
+        // that must not take the other nodes out of service.
+        let meta = self.directory.state().filter(|_| has_served);
+        let is_exempt = |name: &GroupName| {
+            let group = meta.as_ref().and_then(|meta| meta.groups.get(name));
+            group.is_some_and(|group| !group.founded && group.founder != self.me)
+        };
+        let samples = groups.into_iter().map(|group| group.sample());
+        let samples =
+            samples.filter(|it| it.status.failure.is_some() || !is_exempt(&it.status.name));
+        let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
+        let (counts, failed_snapshots) = (table.counts(), self.failed_snapshots());
+        let of_node = match table.is_stopping() {
+            true => Some(Reason::Stopping),
+            false => membership(&self.directory, samples.len() + counts.resting),
+        };
+        let interval = scan_interval(FORMATION_INTERVAL, counts.all);
+        let formed_at = formed_at.filter(|at| at.elapsed() < interval);
+        let pending = match (&of_node, formed_at) {
+            (None, None) if was_ready => pending_groups(&self.directory, is_exempt, usize::MAX),
+            // One pending group is enough to keep the node from becoming ready.
+            (None, None) => pending_groups(&self.directory, is_exempt, 1),
+            _ => BTreeMap::new(),
+        };
+        let mut state = lock(&self.state);
+        let is_formed = of_node.is_none() && pending.is_empty();
+        state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
+        state.current_until =
+            Instant::now() + Scan::Status.pause(samples.len()).min(PROBE_INTERVAL);
+        let has_rested = |name: &GroupName| table.has_rested(name);
+        let assessor = &mut state.assessor;
+        assessor.group_count = counts.all;
+        let mut groups = assessor.assess(&samples, pending, was_ready, has_rested, Instant::now());
+        groups.asleep += counts.resting_led;
+        groups.to_probe.extend(local.probed_peers());
+
+        let deadline = local.config.disk_deadline;
+        let of_disks = state
+            .disks
+            .iter()
+            .flat_map(|disk| Reason::of_disk(disk, deadline));
+        let mut reasons: Vec<_> = of_disks.collect();
+        match of_node {
+            // The state of the groups is only a consequence of these reasons.
+            Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
+            of_node => {
+                reasons.extend(of_node);
+                reasons.extend(state.reasons_of(&groups, &local.transport));
+                reasons.extend(failed_snapshots.into_iter().chain(local.findings.reason()));
+            }
+        }
+        let low = state.low_on_space(self.me);
+        self.is_any_low.store(!low.is_empty(), Ordering::Relaxed);
+        let nodes: Vec<_> = low.into_iter().filter(|&it| it != self.me).collect();
+        reasons.extend((!nodes.is_empty()).then_some(Reason::PeersLowOnSpace { nodes }));
+
+        let health = Health {
+            reasons,
+            groups_without_leader: groups.without_leader.clone(),
+        };
+        state.publish(local, groups, &health);
+        health
+    }
+}
+
+impl State {
+    fn is_low(&self) -> bool {
+        self.disks.iter().any(DiskWatch::is_low)
+    }
+
+    fn low_on_space(&self, me: u64) -> BTreeSet<u64> {
+        let reported = self.assessor.responses.values();
+        let reported = reported.flat_map(Response::low_on_space).copied();
+        let peers = reported.filter(|&node| node != me);
+        peers.chain(self.is_low().then_some(me)).collect()
+    }
+
+    fn reasons_of(&self, groups: &Assessment, transport: &TransportHandle) -> Vec<Reason> {
+        let mut reasons = Vec::new();
+        if let Some(error) = groups.failed.values().next().cloned() {
+            let groups = groups.failed.keys().cloned().collect();
+            reasons.push(Reason::GroupFailed { groups, error });
+        }
+        if !groups.no_quorum.is_empty() {
+            let cause = |&node: &u64| match self.assessor.responses.contains_key(&node) {
+                true => (node, "its disk is stalled".to_owned()),
+                false => (node, link_problem(transport, node)),
+            };
+            reasons.push(Reason::NoQuorum {
+                groups: groups.no_quorum.clone(),
+                unavailable: groups.unavailable.iter().map(cause).collect(),
+            });
+        }
+        if !groups.catching_up.is_empty() {
+            let groups = groups.catching_up.clone();
+            reasons.push(Reason::CatchingUp { groups });
+        }
+        if let Some((group, cause)) = groups.starting.first_key_value() {
+            let detail = format!("group {group}: {cause}");
+            reasons.push(Reason::Starting { detail });
+        }
+        reasons
+    }
+
+    /// Stores a new report, and reflects it in the gauges, the events and the errors of requests.
+    fn publish(&mut self, local: &LocalGroups, groups: Assessment, health: &Health) {
+        self.gauges.set(health, groups.asleep);
+        // A node that is starting quotes the errors of its own requests, so those must not quote it.
+        let concerns: Vec<_> = health.concerns().map(Reason::to_string).collect();
+        local.concerns.set(concerns.join("; and "));
+        let labels = |health: &Health| health.concerns().map(Reason::label).collect::<Vec<_>>();
+        let is_stopping = health.reasons.contains(&Reason::Stopping);
+        if labels(health) != labels(&self.health) && !is_stopping {
+            let reasons = health.concerns().cloned().collect();
+            local.raise(Event::HealthChanged { reasons });
+        }
+        self.was_ready = health.is_ready();
+        self.has_served |= self.was_ready;
+        (self.groups, self.health) = (groups, health.clone());
+    }
+}
+
+/// Returns whether less than half of the reserve is left. Until then, a node that is low on space
+/// keeps storing entries, because they may be the deletes that free its disk.
+fn is_almost_full(disk: &DiskWatch) -> bool {
+    let level = disk.level();
+    level.is_some_and(|level| level.free < level.reserve / 2)
+}
+
+fn is_stalled(health: &Health) -> bool {
+    let mut reasons = health.reasons.iter();
+    reasons.any(|reason| matches!(reason, Reason::DiskStalled { .. }))
+}
+
+/// Returns the reason why this node as a whole cannot serve, if there is one. `running` is the number
+/// of its groups.
+fn membership(directory: &Directory, running: usize) -> Option<Reason> {
+    let starting = |detail: String| Reason::Starting { detail };
+    let excluded = |detail: String| Reason::Excluded { detail };
+    let Some(cluster) = directory.cluster() else {
+        return (running == 0).then(|| starting("no group is running".to_owned()));
+    };
+    let (me, state) = (directory.local.me(), cluster.meta.state());
+    match (cluster.node_state(&state, me), state.standing(me)) {
+        (FormationState::Failed(cause), _) => Some(excluded(cause)),
+        (_, Some(NodeStanding::Removed)) => Some(excluded("it was removed".to_owned())),
+        (_, Some(NodeStanding::Leaving)) => Some(excluded("it is being removed".to_owned())),
+        (FormationState::Pending(cause), _) => {
+            let peers = cluster.awaited_peers().into_iter();
+            let peers = peers.map(|(node, why)| format!("; node {node}: {why}"));
+            Some(starting(peers.fold(cause, |all, peer| all + &peer)))
+        }
+        (FormationState::Done, _) => None,
+    }
+}
+
+/// Returns the first `count` groups whose formation is incomplete and that are not exempt, each with
+/// the cause.
+fn pending_groups(
+    directory: &Directory,
+    is_exempt: impl Fn(&GroupName) -> bool,
+    count: usize,
+) -> BTreeMap<GroupName, String> {
+    let Some(cluster) = directory.cluster() else {
+        return BTreeMap::new();
+    };
+    let state = cluster.meta.state();
+    let groups = cluster
+        .group_states(&state)
+        .filter(|(name, _)| !is_exempt(name));
+    let pending = groups.filter_map(|(name, state)| match state {
+        FormationState::Done => None,
+        FormationState::Pending(cause) | FormationState::Failed(cause) => {
+            Some((name.clone(), cause))
+        }
+    });
+    pending.take(count).collect()
+}

@@ -1,0 +1,33 @@
+//! The state that the Raft networks of all groups on a node share.
+
+use std::sync::Arc;
+
+use super::append::OwnLogs;
+use super::heartbeat::Heartbeats;
+use crate::TransportHandle;
+use crate::link::LocalNode;
+
+/// The shared state. Every [`TransportHandle`] holds it.
+pub(crate) struct NodeState {
+    /// Batches the heartbeats of all groups.
+    pub(super) heartbeats: Arc<Heartbeats>,
+    /// The logs of the groups that this transport serves.
+    pub(super) own_logs: Arc<OwnLogs>,
+}
+
+impl NodeState {
+    /// Creates the state of a new transport, and registers the service that receives heartbeats.
+    pub(crate) fn start(local: &Arc<LocalNode>) -> Self {
+        Self {
+            heartbeats: Heartbeats::start(local),
+            own_logs: Arc::default(),
+        }
+    }
+
+    /// Returns the state of a transport.
+    #[expect(clippy::expect_used, reason = "every transport starts with this type")]
+    pub(super) fn of(handle: &TransportHandle) -> &Self {
+        let state = handle.network.downcast_ref();
+        state.expect("the handle holds the network's state")
+    }
+}
