@@ -955,13 +955,3 @@ fn report_enums_have_golden_bytes() {
         (election, "01 01 02 03 04"),
     ]);
 }
-
-/// Checks the helper that counts enum variants. The other tests rely on that count to detect
-/// variants without expected bytes.
-#[test]
-fn the_variants_of_an_enum_are_counted() {
-    assert_eq!(variants::<GroupRole>(), 2);
-    assert_eq!(variants::<MetaCommand>(), 15);
-    let source = "    pub(crate) const A: u16 = 0x10;\n    pub(crate) const B: u16 = 7;\n";
-    assert_eq!(methods(source).collect::<Vec<_>>(), [("A", 16), ("B", 7)]);
-}

@@ -436,46 +436,42 @@ impl<T: Debug + PartialOrd> Setting<T> {
 mod tests {
     use super::*;
 
+    type Change = fn(&mut TransportConfig);
+
+    fn refused(change: Change) -> InvalidSetting {
+        let mut config = TransportConfig::default();
+        change(&mut config);
+        config.validate().unwrap_err()
+    }
+
     #[test]
     fn defaults_are_valid_and_errors_name_the_invalid_setting() {
+        const NS: Duration = Duration::from_nanos(1);
         assert_eq!(TransportConfig::default().validate(), Ok(()));
-        let named = |change: fn(&mut TransportConfig)| {
-            let mut config = TransportConfig::default();
-            change(&mut config);
-            config.validate().unwrap_err().name
-        };
-        assert_eq!(
-            named(|c| c.dial_backoff_min = Duration::ZERO),
-            "dial_backoff_min"
-        );
-        assert_eq!(
-            named(|c| c.dial_backoff_max = Duration::from_millis(1)),
-            "dial_backoff_max"
-        );
-        assert_eq!(
-            named(|c| c.idle_timeout = c.keep_alive * 3 - Duration::from_nanos(1)),
-            "idle_timeout"
-        );
-        assert_eq!(named(|c| c.frame_bytes_max += 1), "frame_bytes_max");
-        assert_eq!(
-            named(|c| c.entry_bytes_max = c.frame_bytes_max / 2 + 1),
-            "entry_bytes_max"
-        );
-        assert_eq!(named(|c| c.entry_bytes_max = 0), "entry_bytes_max");
-        assert_eq!(
-            named(|c| c.datagram_bytes_max = 8_953),
-            "datagram_bytes_max"
-        );
-        assert_eq!(
-            named(|c| c.heartbeat_window = HEARTBEAT_WINDOW_MAX + Duration::from_nanos(1)),
-            "heartbeat_window"
-        );
-        assert_eq!(named(|c| c.snapshots_sent_max = 0), "snapshots_sent_max");
-        assert_eq!(named(|c| c.dials_max = 0), "dials_max");
-        assert_eq!(
-            named(|c| c.idle_link_timeout = Some(Duration::ZERO)),
-            "idle_link_timeout"
-        );
+        let table: [(&str, Change); 11] = [
+            ("dial_backoff_min", |c| c.dial_backoff_min = Duration::ZERO),
+            ("dial_backoff_max", |c| {
+                c.dial_backoff_max = Duration::from_millis(1)
+            }),
+            ("idle_timeout", |c| c.idle_timeout = c.keep_alive * 3 - NS),
+            ("frame_bytes_max", |c| c.frame_bytes_max += 1),
+            ("entry_bytes_max", |c| {
+                c.entry_bytes_max = c.frame_bytes_max / 2 + 1
+            }),
+            ("entry_bytes_max", |c| c.entry_bytes_max = 0),
+            ("datagram_bytes_max", |c| c.datagram_bytes_max = 8_953),
+            ("heartbeat_window", |c| {
+                c.heartbeat_window = HEARTBEAT_WINDOW_MAX + NS
+            }),
+            ("snapshots_sent_max", |c| c.snapshots_sent_max = 0),
+            ("dials_max", |c| c.dials_max = 0),
+            ("idle_link_timeout", |c| {
+                c.idle_link_timeout = Some(Duration::ZERO)
+            }),
+        ];
+        for (name, change) in table {
+            assert_eq!(refused(change).name, name);
+        }
     }
 
     /// Validation must reject very long durations. A duration that overflows the clock would
@@ -516,65 +512,47 @@ mod tests {
 
     #[test]
     fn invalid_handshake_limits_are_reported_with_their_value() {
-        let refused = |change: fn(&mut TransportConfig)| {
-            let mut config = TransportConfig::default();
-            change(&mut config);
-            let refused = config.validate().unwrap_err();
-            (refused.name, refused.value)
-        };
-        let named = |name, value: &str| (name, value.to_owned());
-        for (change, expected) in [
+        type Set = fn(&mut TransportConfig, usize);
+        let counts: [(&str, Set, &[usize]); 6] = [
+            ("handshakes_max", |c, n| c.handshakes_max = n, &[0, 4_097]),
             (
-                (|c| c.handshakes_max = 0) as fn(&mut TransportConfig),
-                named("handshakes_max", "0"),
+                "handshakes_reserved",
+                |c, n| c.handshakes_reserved = n,
+                &[128],
             ),
             (
-                |c| c.handshakes_max = 4_097,
-                named("handshakes_max", "4097"),
+                "handshakes_soft_max",
+                |c, n| c.handshakes_soft_max = n,
+                &[97],
             ),
             (
-                |c| c.handshakes_reserved = c.handshakes_max,
-                named("handshakes_reserved", "128"),
+                "handshakes_per_source_max",
+                |c, n| c.handshakes_per_source_max = n,
+                &[0, 97],
             ),
             (
-                |c| c.handshakes_soft_max = 97,
-                named("handshakes_soft_max", "97"),
+                "hellos_pending_max",
+                |c, n| c.hellos_pending_max = n,
+                &[0, 4_097],
             ),
             (
-                |c| c.handshakes_per_source_max = 0,
-                named("handshakes_per_source_max", "0"),
+                "hellos_per_node_max",
+                |c, n| c.hellos_per_node_max = n,
+                &[0, 257],
             ),
-            (
-                |c| c.handshakes_per_source_max = 97,
-                named("handshakes_per_source_max", "97"),
-            ),
-            (
-                |c| c.hellos_pending_max = 0,
-                named("hellos_pending_max", "0"),
-            ),
-            (
-                |c| c.hellos_pending_max = 4_097,
-                named("hellos_pending_max", "4097"),
-            ),
-            (
-                |c| c.hellos_per_node_max = 0,
-                named("hellos_per_node_max", "0"),
-            ),
-            (
-                |c| c.hellos_per_node_max = 257,
-                named("hellos_per_node_max", "257"),
-            ),
-            (
-                |c| c.handshake_limit = Duration::ZERO,
-                named("handshake_limit", "0ns"),
-            ),
-            (
-                |c| c.hello_limit = Duration::from_millis(30_001),
-                named("hello_limit", "30.001s"),
-            ),
-        ] {
-            assert_eq!(refused(change), expected);
+        ];
+        for (name, set, values) in counts {
+            for &value in values {
+                let mut config = TransportConfig::default();
+                set(&mut config, value);
+                let error = config.validate().unwrap_err();
+                assert_eq!((error.name, error.value), (name, value.to_string()));
+            }
         }
+        let error = refused(|c| c.handshake_limit = Duration::ZERO);
+        assert_eq!((error.name, &*error.value), ("handshake_limit", "0ns"));
+        let error = refused(|c| c.hello_limit = Duration::from_millis(30_001));
+        assert_eq!((error.name, &*error.value), ("hello_limit", "30.001s"));
     }
 
     /// Setting only `handshakes_max` produces a valid configuration. Default limits that already

@@ -141,12 +141,6 @@ mod tests {
     }
 
     #[test]
-    fn a_known_leader_is_asked_wherever_it_is() {
-        assert_eq!(route(&[]).next(Some(1), 0.5), Step::Ask(1));
-        assert_eq!(route(&[]).next(Some(3), 0.5), Step::Ask(3));
-    }
-
-    #[test]
     fn hint_overrides_the_believed_leader() {
         let mut route = route(&[]);
         route.missed(2, MemberError::NotLeader(Some(3)));

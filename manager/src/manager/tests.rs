@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft_memstore::{ClientRequest, new_mem_store};
+use openraft_memstore::{ClientRequest, MemStateMachine, TypeConfig, new_mem_store};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_transport::openraft_010::MemorySnapshots;
 use quicraft_transport::{Roster, Transport};
@@ -25,16 +25,20 @@ fn transport() -> Transport {
         .unwrap()
 }
 
+async fn start(manager: &RaftManager, id: u64) -> Group<TypeConfig, Arc<MemStateMachine>> {
+    let (log, machine) = new_mem_store();
+    let name = GroupName::parse(&format!("orders/{id}")).unwrap();
+    let (id, settings) = (GroupId::new(id), Arc::new(raft_config::lan()));
+    let spec = GroupSpec::new(name, id, settings, log, machine, MemorySnapshots::new());
+    manager.start_group(spec).await.unwrap()
+}
+
 /// The background tasks of a group do not keep the group alive after its last handle is dropped.
 #[tokio::test]
 async fn groups_end_with_the_last_handle() {
     let transport = transport();
     let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default()).unwrap();
-    let (log, machine) = new_mem_store();
-    let (name, id) = (GroupName::parse("orders/0").unwrap(), GroupId::new(7));
-    let settings = Arc::new(raft_config::lan());
-    let spec = GroupSpec::new(name, id, settings, log, machine, MemorySnapshots::new());
-    let group = manager.start_group(spec).await.unwrap();
+    let group = start(&manager, 7).await;
     let members = BTreeMap::from([(1, ())]);
     group.raft().initialize(members).await.unwrap();
     let mut metrics = group.raft().metrics();
@@ -71,18 +75,7 @@ async fn a_manager_is_watched_until_it_is_dropped() {
 async fn sleeping_group_is_not_polled_until_it_is_used() {
     let transport = transport();
     let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive()).unwrap();
-    let (log, machine) = new_mem_store();
-    let (name, id) = (GroupName::parse("orders/0").unwrap(), GroupId::new(7));
-    let settings = Arc::new(raft_config::lan());
-    let spec = GroupSpec::new(
-        name.clone(),
-        id,
-        settings,
-        log,
-        machine,
-        MemorySnapshots::new(),
-    );
-    let group = manager.start_group(spec).await.unwrap();
+    let group = start(&manager, 7).await;
     let members = BTreeMap::from([(1, ())]);
     group.raft().initialize(members).await.unwrap();
     let counts = |all, resting| GroupCounts {
@@ -107,7 +100,7 @@ async fn sleeping_group_is_not_polled_until_it_is_used() {
         assert_eq!(manager.local().table.counts(), counts(1, 0));
     }
     sleep(Duration::from_secs(5)).await;
-    manager.stop_group(&name).await.unwrap();
+    manager.stop_group(group.name()).await.unwrap();
     assert_eq!(manager.local().table.counts(), counts(0, 0));
 }
 
@@ -116,19 +109,12 @@ async fn health_report_is_reused_briefly_and_only_with_many_groups() {
     let transport = transport();
     let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default()).unwrap();
     // These groups are never initialized, so they have no leader.
-    let start = async |id: u64| {
-        let (log, machine) = new_mem_store();
-        let name = GroupName::parse(&format!("orders/{id}")).unwrap();
-        let (id, settings) = (GroupId::new(id), Arc::new(raft_config::lan()));
-        let spec = GroupSpec::new(name, id, settings, log, machine, MemorySnapshots::new());
-        manager.start_group(spec).await.unwrap();
-    };
     let without_leader = || manager.health().groups_without_leader.len() as u64;
     for id in 1..=64 {
-        start(id).await;
+        start(&manager, id).await;
         assert_eq!(without_leader(), id);
     }
-    start(65).await;
+    start(&manager, 65).await;
     assert_eq!(without_leader(), 64);
     sleep(Duration::from_millis(20)).await;
     assert_eq!(without_leader(), 65);

@@ -319,7 +319,7 @@ impl StoreBuilder<Types, GroupLog<Types>, Machine<Types, Text>, TempDir> for Bui
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn passes_the_openraft_suite() {
     Suite::test_all(Builder).await.unwrap();
 }

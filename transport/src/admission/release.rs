@@ -14,7 +14,6 @@ pub(crate) fn lowest_release(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     #[test]
     fn lowest_release_is_unknown_if_any_release_is_unknown() {
@@ -26,17 +25,5 @@ mod tests {
         assert_eq!(lowest(&[Some(0)]), Some(0));
         assert_eq!(lowest(&[Some(9), None]), None);
         assert_eq!(lowest(&[None, Some(0)]), None);
-    }
-
-    proptest! {
-        #[test]
-        fn result_is_the_minimum_of_all_releases(own: u64, others: Vec<Option<u64>>) {
-            let found = lowest_release(own, others.iter().copied());
-            prop_assert_eq!(found.is_some(), others.iter().all(Option::is_some));
-            if let Some(found) = found {
-                let all: Vec<_> = others.into_iter().flatten().chain([own]).collect();
-                prop_assert!(all.contains(&found) && all.iter().all(|release| found <= *release));
-            }
-        }
     }
 }

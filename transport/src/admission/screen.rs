@@ -285,20 +285,23 @@ mod tests {
 
     const MEMBER: Standing = Standing::Member { pin: None };
 
-    fn verdict(
-        standing: Standing,
-        change: impl FnOnce(&mut PeerFacts<'_>, &mut Introduction),
-    ) -> Result<AuthenticatedNode, CloseCode> {
-        let template = introduction();
-        let mut intro = introduction();
-        let mut facts = PeerFacts {
+    fn facts(versions: (u16, u16), introduction: &Introduction) -> PeerFacts<'_> {
+        PeerFacts {
             certified: id(2),
             key_hash: [9; 32],
             addressed: id(1),
             wanted: None,
-            versions: (PROTOCOL_VERSION, PROTOCOL_VERSION),
-            introduction: &template,
-        };
+            versions,
+            introduction,
+        }
+    }
+
+    type Change = fn(&mut PeerFacts<'_>, &mut Introduction);
+
+    fn verdict(standing: Standing, change: Change) -> Result<AuthenticatedNode, CloseCode> {
+        let template = introduction();
+        let mut intro = introduction();
+        let mut facts = facts((PROTOCOL_VERSION, PROTOCOL_VERSION), &template);
         change(&mut facts, &mut intro);
         let facts = PeerFacts {
             introduction: &intro,
@@ -314,74 +317,44 @@ mod tests {
     /// code.
     #[test]
     fn each_rule_has_its_code() {
+        use CloseCode::*;
         let pinned = |pin| Standing::Member { pin: Some(pin) };
         for standing in [MEMBER, pinned([9; 32])] {
             let admitted = verdict(standing, |_, _| ()).map(AuthenticatedNode::node);
             assert_eq!(admitted, Ok(id(2)));
         }
-        let table: Vec<(CloseCode, Result<AuthenticatedNode, CloseCode>)> = vec![
-            (
-                CloseCode::VersionMismatch,
-                verdict(MEMBER, |f, _| f.versions = (PROTOCOL_VERSION + 1, u16::MAX)),
-            ),
-            (
-                CloseCode::VersionMismatch,
-                verdict(MEMBER, |f, _| f.versions = (1, Versions::SPOKEN.min() - 1)),
-            ),
-            (
-                CloseCode::VersionMismatch,
-                verdict(MEMBER, |f, _| f.versions = (PROTOCOL_VERSION, 0)),
-            ),
-            (
-                CloseCode::WrongCluster,
-                verdict(MEMBER, |_, i| {
-                    i.cluster = ClusterName::new("other.example").unwrap()
-                }),
-            ),
-            (
-                CloseCode::WrongCluster,
-                verdict(MEMBER, |_, i| i.cluster_uid = 8),
-            ),
-            (
-                CloseCode::CodecMismatch,
-                verdict(MEMBER, |_, i| i.codec = 2),
-            ),
-            (
-                CloseCode::RaftWireMismatch,
-                verdict(MEMBER, |_, i| i.raft_wire = 2),
-            ),
-            (
-                CloseCode::SelfId,
-                verdict(MEMBER, |f, _| f.certified = id(1)),
-            ),
-            (
-                CloseCode::IdMismatch,
-                verdict(MEMBER, |_, i| i.from = id(3)),
-            ),
-            (
-                CloseCode::WrongTarget,
-                verdict(MEMBER, |f, _| f.addressed = id(3)),
-            ),
-            (
-                CloseCode::WrongTarget,
-                verdict(MEMBER, |f, _| f.wanted = Some(id(3))),
-            ),
-            (
-                CloseCode::IdMismatch,
-                verdict(MEMBER, |f, _| {
-                    (f.wanted, f.addressed) = (Some(id(2)), id(3))
-                }),
-            ),
-            (CloseCode::NotMember, verdict(Standing::Unknown, |_, _| ())),
-            (CloseCode::Removed, verdict(Standing::Removed, |_, _| ())),
-            (
-                CloseCode::Suspended,
-                verdict(Standing::Suspended, |_, _| ()),
-            ),
-            (CloseCode::KeyNotPinned, verdict(pinned([8; 32]), |_, _| ())),
+        let table: [(CloseCode, Change); 12] = [
+            (VersionMismatch, |f, _| {
+                f.versions = (PROTOCOL_VERSION + 1, u16::MAX)
+            }),
+            (VersionMismatch, |f, _| {
+                f.versions = (1, Versions::SPOKEN.min() - 1)
+            }),
+            (VersionMismatch, |f, _| f.versions = (PROTOCOL_VERSION, 0)),
+            (WrongCluster, |_, i| {
+                i.cluster = ClusterName::new("other.example").unwrap()
+            }),
+            (WrongCluster, |_, i| i.cluster_uid = 8),
+            (CodecMismatch, |_, i| i.codec = 2),
+            (RaftWireMismatch, |_, i| i.raft_wire = 2),
+            (SelfId, |f, _| f.certified = id(1)),
+            (IdMismatch, |_, i| i.from = id(3)),
+            (WrongTarget, |f, _| f.addressed = id(3)),
+            (WrongTarget, |f, _| f.wanted = Some(id(3))),
+            (IdMismatch, |f, _| {
+                (f.wanted, f.addressed) = (Some(id(2)), id(3))
+            }),
         ];
-        for (row, (expected, found)) in table.into_iter().enumerate() {
-            assert_eq!(found.err(), Some(expected), "row {row}");
+        for (row, (code, change)) in table.into_iter().enumerate() {
+            assert_eq!(verdict(MEMBER, change).err(), Some(code), "row {row}");
+        }
+        for (code, standing) in [
+            (NotMember, Standing::Unknown),
+            (Removed, Standing::Removed),
+            (Suspended, Standing::Suspended),
+            (KeyNotPinned, pinned([8; 32])),
+        ] {
+            assert_eq!(verdict(standing, |_, _| ()).err(), Some(code));
         }
     }
 
@@ -404,14 +377,7 @@ mod tests {
                 raft_wire,
                 ..introduction()
             };
-            let facts = PeerFacts {
-                certified: id(2),
-                key_hash: [9; 32],
-                addressed: id(1),
-                wanted: None,
-                versions,
-                introduction: &intro,
-            };
+            let facts = facts(versions, &intro);
             screen(&me, &facts, MEMBER)
                 .map(|screened| screened.version)
                 .map_err(|refusal| refusal.code)
@@ -444,14 +410,7 @@ mod tests {
         let mut me = me();
         me.versions = Versions::new(4, 5).unwrap();
         let intro = introduction();
-        let facts = PeerFacts {
-            certified: id(2),
-            key_hash: [9; 32],
-            addressed: id(1),
-            wanted: None,
-            versions: (2, 3),
-            introduction: &intro,
-        };
+        let facts = facts((2, 3), &intro);
         let refused = screen(&me, &facts, MEMBER).unwrap_err();
         assert_eq!(
             refused.to_string(),

@@ -136,7 +136,7 @@ fn lane_numbers_and_names_are_stable() {
     assert_eq!(lanes, expected);
 }
 
-fn introduction() -> Introduction {
+pub(super) fn introduction() -> Introduction {
     Introduction {
         cluster: ClusterName::new("prod.example").unwrap(),
         cluster_uid: 1,

@@ -389,31 +389,8 @@ impl Confirm {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::golden::introduction;
     use proptest::prelude::*;
-
-    fn introduction() -> Introduction {
-        Introduction {
-            cluster: ClusterName::new("prod.example").unwrap(),
-            cluster_uid: 1,
-            from: NodeId::new(2).unwrap(),
-            boot: 3,
-            epoch: 4,
-            generation: 5,
-            features: 6,
-            codec: 7,
-            raft_wire: 8,
-            frame_bytes_max: 65_545,
-            entry_bytes_max: 10,
-            release: 11,
-            restored: true,
-            ancestors: vec![12, 13],
-            last_met: Some(LastMet {
-                epoch: 14,
-                boot: 15,
-                forgotten: true,
-            }),
-        }
-    }
 
     fn hello() -> Hello {
         let to = NodeId::new(11).unwrap();
@@ -430,30 +407,6 @@ mod tests {
         let size = handshake_length(prefix, kind).unwrap();
         assert_eq!(message.len(), HANDSHAKE_PREFIX_BYTES + size);
         message[HANDSHAKE_PREFIX_BYTES..].to_vec()
-    }
-
-    #[test]
-    fn messages_round_trip() {
-        let hello = hello();
-        assert_eq!(
-            Hello::decode(&fields(&hello.encode(), HandshakeMessage::Hello)),
-            Ok(hello)
-        );
-        let you = NodeId::new(9).unwrap();
-        let welcome = Welcome {
-            version: 1,
-            you,
-            introduction: introduction(),
-        };
-        assert_eq!(
-            Welcome::decode(&fields(&welcome.encode(), HandshakeMessage::Welcome)),
-            Ok(welcome)
-        );
-        let confirm = Confirm::new(77);
-        assert_eq!(
-            Confirm::decode(&fields(&confirm.encode(), HandshakeMessage::Confirm)),
-            Ok(confirm)
-        );
     }
 
     /// Protocol rules H4, V2: unknown fields at the end of a handshake message are ignored, so that

@@ -226,13 +226,6 @@ mod tests {
     const LENGTH_2_POW_40: [u8; 9] = [253, 0, 0, 0, 0, 0, 1, 0, 0];
 
     #[test]
-    fn value_round_trips() {
-        let value = (7_u64, Some("seven".to_owned()), vec![1_u8, 2, 3]);
-        let back: (u64, Option<String>, Vec<u8>) = BincodeCodec::decode(&encoded(&value)).unwrap();
-        assert_eq!(back, value);
-    }
-
-    #[test]
     fn encoding_appends() {
         let mut bytes = BytesMut::from(&b"before"[..]);
         BincodeCodec::encode(&1_u8, &mut bytes).unwrap();

@@ -7,17 +7,11 @@ use super::*;
 #[tokio::test]
 async fn shutdown_releases_the_data_directory_to_the_next_incarnation() {
     let dir = tempfile::tempdir().unwrap();
-    let name = ClusterName::new("restart.test").unwrap();
-    let authority = Authority::new(name).unwrap();
+    let authority = authority();
     let start = || {
-        let issued = authority.issue(NodeId::new(1).unwrap()).unwrap();
-        let store = CredentialStore::new(issued.credentials(&authority).unwrap());
         let incarnation = Incarnation::persisted(dir.path()).unwrap();
-        let builder = Transport::builder(store).incarnation(incarnation);
-        builder
-            .bind("127.0.0.1:0".parse().unwrap())
-            .start()
-            .unwrap()
+        let builder = builder(&authority, 1).incarnation(incarnation);
+        builder.start().unwrap()
     };
     let first = start();
     let old_handle = first.handle();

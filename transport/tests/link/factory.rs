@@ -5,8 +5,6 @@ use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory};
 
 use super::*;
 
-openraft::declare_raft_types!(Config: D = String, R = String);
-
 /// Returns the roster's addresses for node 2.
 fn known(transport: &Transport) -> Vec<String> {
     let entry = transport.roster().get(id(2));
@@ -16,7 +14,7 @@ fn known(transport: &Transport) -> Vec<String> {
 
 #[tokio::test]
 async fn creating_a_client_adds_the_peers_address_to_the_roster() {
-    let authority = Authority::new(ClusterName::new("link.test").unwrap()).unwrap();
+    let authority = authority();
     let one = start(&authority, 1);
     let mut bare: RaftFactory<Config, MemorySnapshots> =
         RaftFactory::new(&one.handle(), GROUP, MemorySnapshots::new());

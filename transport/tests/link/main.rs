@@ -9,6 +9,7 @@
 mod answers;
 mod data_folder;
 mod factory;
+mod heartbeats;
 mod refusals;
 mod requests;
 // Other systems have only one loopback address by default.
@@ -44,6 +45,8 @@ use tokio::time::{Instant, timeout};
 const GROUP: GroupId = GroupId::new(7);
 const OTHER_GROUP: GroupId = GroupId::new(8);
 const LIMIT: Duration = Duration::from_secs(10);
+
+openraft::declare_raft_types!(Config: D = String, R = String);
 
 /// A service that echoes, refuses, panics or hangs, depending on the method number.
 struct Echo;
@@ -126,6 +129,10 @@ fn id(node: u64) -> NodeId {
     NodeId::new(node).unwrap()
 }
 
+fn authority() -> Authority {
+    Authority::new(ClusterName::new("test.example").unwrap()).unwrap()
+}
+
 fn start(authority: &Authority, node: u64) -> Transport {
     start_with(authority, node, TransportConfig::default())
 }
@@ -152,18 +159,20 @@ fn introduce(to: &Transport, other: &Transport) {
         .unwrap();
 }
 
-async fn up(transport: &Transport, peer: u64) {
+async fn until(transport: &Transport, peer: u64, state: impl Fn(&LinkState) -> bool) {
     let mut events = transport.events();
-    while transport.peer(id(peer)).status().state != LinkState::Up {
-        timeout(LIMIT, events.recv())
-            .await
-            .expect("an event")
-            .expect("events");
+    while !state(&transport.peer(id(peer)).status().state) {
+        let event = timeout(LIMIT, events.recv()).await;
+        event.expect("an event").expect("events");
     }
 }
 
+async fn up(transport: &Transport, peer: u64) {
+    until(transport, peer, |state| *state == LinkState::Up).await;
+}
+
 async fn pair() -> Pair {
-    let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
+    let authority = authority();
     let (one, two) = (start(&authority, 1), start(&authority, 2));
     let serving = [
         one.register(GROUP, Arc::new(Echo)).unwrap(),
@@ -209,18 +218,10 @@ async fn calls_flow_both_ways_on_one_link() {
     for lane in [CallLane::Control, CallLane::Call] {
         for method in [0, 5] {
             let body = Bytes::from(vec![7; 10_000]);
-            assert_eq!(
-                call(&pair.one, 2, lane, method, body.clone())
-                    .await
-                    .unwrap(),
-                body
-            );
-            assert_eq!(
-                call(&pair.two, 1, lane, method, body.clone())
-                    .await
-                    .unwrap(),
-                body
-            );
+            let response = call(&pair.one, 2, lane, method, body.clone()).await;
+            assert_eq!(response.unwrap(), body);
+            let response = call(&pair.two, 1, lane, method, body.clone()).await;
+            assert_eq!(response.unwrap(), body);
         }
     }
     assert!(pair.one.peer(id(2)).status().dialled);
@@ -254,10 +255,8 @@ async fn refusals_are_typed_and_keep_the_link_up() {
             .await
             .unwrap_err();
         refused(RefusalCode::UnknownGroup, error);
-        assert_eq!(
-            call(&pair.one, 2, lane, 0, body.clone()).await.unwrap(),
-            body
-        );
+        let response = call(&pair.one, 2, lane, 0, body.clone()).await;
+        assert_eq!(response.unwrap(), body);
     }
     assert_eq!(pair.one.peer(id(2)).status().links_total, 1);
 }
@@ -271,11 +270,8 @@ async fn body_at_the_limit_passes_and_a_larger_one_fails_locally() {
         (CallLane::Call, 8 * 1024 * 1024),
     ] {
         let body = Bytes::from(vec![1; limit]);
-        assert_eq!(
-            call(&pair.one, 2, lane, 0, body.clone()).await.unwrap(),
-            body,
-            "{lane:?}"
-        );
+        let response = call(&pair.one, 2, lane, 0, body.clone()).await;
+        assert_eq!(response.unwrap(), body, "{lane:?}");
         let error = call(&pair.one, 2, lane, 0, Bytes::from(vec![1; limit + 1]))
             .await
             .unwrap_err();
@@ -350,13 +346,7 @@ async fn shutdown_notifies_the_peer() {
     let Pair { one, two, _serving } = pair().await;
     let report = two.shutdown(LIMIT).await;
     assert!(report.tasks_ended, "{report:?}");
-    let mut events = one.events();
-    while one.peer(id(2)).status().state == LinkState::Up {
-        timeout(LIMIT, events.recv())
-            .await
-            .expect("an event")
-            .expect("events");
-    }
+    until(&one, 2, |state| *state != LinkState::Up).await;
     // Redialing starts immediately, so the call may either wait for the dial or find the peer down.
     let error = call(&one, 2, CallLane::Control, 0, Bytes::new())
         .await
@@ -385,7 +375,7 @@ async fn call_to_self_or_an_unknown_node_is_unreachable() {
 /// has not seen the new peer yet.
 #[tokio::test]
 async fn peer_can_be_called_right_after_its_roster_insert() {
-    let authority = Authority::new(ClusterName::new("link.test").unwrap()).unwrap();
+    let authority = authority();
     let (one, two) = (start(&authority, 1), start(&authority, 2));
     let _serving = two.register(GROUP, Arc::new(Echo)).unwrap();
     introduce(&two, &one);
@@ -505,7 +495,7 @@ async fn a_session_takes_as_many_requests_as_its_window_and_not_one_more() {
 /// A peer that does not read its snapshots delays only its own transfers.
 #[tokio::test]
 async fn transfers_waiting_for_a_link_hold_no_node_slot() {
-    let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
+    let authority = authority();
     let mut config = TransportConfig::default();
     config.snapshots_sent_max = SNAPSHOT_STREAMS_MAX + 1;
     let one = start_with(&authority, 1, config);
@@ -540,7 +530,7 @@ async fn transfers_waiting_for_a_link_hold_no_node_slot() {
 /// an unresponsive peer.
 #[tokio::test]
 async fn the_port_is_free_after_a_shutdown() {
-    let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
+    let authority = authority();
     let mut config = TransportConfig::default();
     // Without a measured round trip, quinn drains a closed connection for nine times this value.
     config.initial_rtt = Duration::from_secs(2);
@@ -574,7 +564,7 @@ async fn a_resolver_that_panics_fails_only_its_dial() {
             std::future::ready(Ok(vec![self.1])).boxed()
         }
     }
-    let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
+    let authority = authority();
     let two = start(&authority, 2);
     let resolver = PanicsOnce(AtomicBool::new(false), two.local_addr().unwrap());
     let one = builder(&authority, 1).resolver(Arc::new(resolver));

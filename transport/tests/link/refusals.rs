@@ -39,7 +39,7 @@ fn dialer_always_receives_the_close_code() {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let builder = builder.worker_threads(4).on_thread_start(log_slowly);
     builder.enable_all().build().unwrap().block_on(async {
-        let authority = Authority::new(ClusterName::new("refusals.example").unwrap()).unwrap();
+        let authority = authority();
         // The node with the smaller ID dials without a delay.
         let acceptor = start(&authority, 300);
         for node in 1..300 {

@@ -24,7 +24,7 @@ async fn relay(socket: UdpSocket, server: SocketAddr, stale: SocketAddr) {
 
 #[tokio::test]
 async fn node_connects_from_a_spare_port_and_releases_it() {
-    let authority = Authority::new(ClusterName::new("link.test").unwrap()).unwrap();
+    let authority = authority();
     let (one, two) = (start(&authority, 1), start(&authority, 2));
     let _serving = two.register(GROUP, Arc::new(Echo)).unwrap();
     let nat = UdpSocket::bind("127.0.0.2:0").await.unwrap();

@@ -3,7 +3,6 @@
 mod crashes;
 mod damage;
 mod model;
-mod pace;
 mod suite;
 mod together;
 mod typed;

@@ -1,4 +1,7 @@
 //! Runs openraft's test suite for log storage implementations.
+//!
+//! The suite sleeps for a second after each purge, in case a store purges in the background. This
+//! store hides purged entries immediately, so the tests skip those sleeps with a paused clock.
 
 use std::sync::Arc;
 
@@ -25,7 +28,7 @@ impl StoreBuilder<TypeConfig, GroupLog<TypeConfig>, Arc<MemStateMachine>, TempDi
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn passes_the_openraft_suite() {
     Suite::test_all(Builder(LogStoreOptions::default()))
         .await
@@ -33,7 +36,7 @@ async fn passes_the_openraft_suite() {
 }
 
 /// Without a cache, every entry is read from disk.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn passes_the_openraft_suite_without_a_cache() {
     let options = LogStoreOptions {
         cache_bytes: 0,

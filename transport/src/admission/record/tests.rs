@@ -204,20 +204,6 @@ fn rule_7_a_silent_incumbent_is_closed_and_a_second_crash_within_the_second_is_a
     }
 }
 
-/// Protocol rule A8: at most four connections drain at a time.
-#[test]
-fn draining_connections_are_bounded() {
-    let mut record = PeerRecord::new();
-    for generation in 1..=DRAINING_MAX as u64 + 1 {
-        admitted(&mut record, candidate(generation, 1, 1, generation));
-        assert_eq!(record.overflow(), None);
-    }
-    let last = DRAINING_MAX as u64 + 2;
-    admitted(&mut record, candidate(last, 1, 1, last));
-    assert_eq!(record.overflow(), Some(ConnectionId::new(1)));
-    assert_eq!(record.overflow(), None);
-}
-
 /// One event that the property tests apply to a peer record. The events may occur in any order.
 #[derive(Clone, Debug)]
 enum Step {

@@ -16,20 +16,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::openraft_010::dispatcher::AnyRaftService;
-use crate::openraft_010::testing::{Machine, TestRaft, WiredFactory, Wiring, raft, service};
-use crate::raft_common::host_value::ValueForm;
+use crate::openraft_010::testing::{
+    Machine, TestRaft, WIDE, WiredFactory, Wiring, limits, raft, service,
+};
 use crate::raft_common::snapshot::MemorySnapshots;
 use crate::raft_common::wire::FrameLimits;
 use crate::raft_limits::APPEND_HOLD_LIMIT;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};
 use crate::{Refusal, RefusalCode};
-
-/// Limits that these tests never reach.
-const WIDE: FrameLimits = FrameLimits {
-    frame_bytes: 1 << 20,
-    entry_bytes: 1 << 20,
-    encoder: ValueForm::Positional.encoder(),
-};
 
 const MS: Duration = Duration::from_millis(1);
 /// A timeout longer than any operation in these tests.
@@ -107,12 +101,7 @@ async fn write(leader: &TestRaft, line: String) {
 #[tokio::test(start_paused = true)]
 async fn three_rafts_elect_replicate_and_catch_up_with_small_frames() {
     // With frames this small, nearly every request is split.
-    let cluster = Cluster::start(FrameLimits {
-        frame_bytes: 200,
-        entry_bytes: 150,
-        encoder: ValueForm::Positional.encoder(),
-    })
-    .await;
+    let cluster = Cluster::start(limits(200, 150)).await;
     let leader = cluster.leader().await;
 
     let writes = (0..200).map(|line| write(&leader, format!("line {line}")));
@@ -132,12 +121,7 @@ async fn three_rafts_elect_replicate_and_catch_up_with_small_frames() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_far_behind_gets_a_snapshot() {
-    let cluster = Cluster::start(FrameLimits {
-        frame_bytes: 1 << 20,
-        entry_bytes: 1 << 20,
-        encoder: ValueForm::Positional.encoder(),
-    })
-    .await;
+    let cluster = Cluster::start(WIDE).await;
     let leader = cluster.leader().await;
     for line in 0..50 {
         write(&leader, format!("line {line}")).await;

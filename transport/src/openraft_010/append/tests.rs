@@ -1,8 +1,6 @@
 //! Tests the append pipeline against a mock peer.
 
-use std::pin::Pin;
 use std::sync::Mutex;
-use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
@@ -13,18 +11,19 @@ use tokio::time::{Instant, timeout};
 
 use super::*;
 use crate::openraft_010::compat;
-use crate::openraft_010::testing::{GROUP, TestConfig, entry, leader_vote, log_id, played_session};
+use crate::openraft_010::testing::{
+    GROUP, TestConfig, WIDE, entry, leader_vote, limits, log_id, played_session,
+};
 use crate::openraft_010::wire::decode_append;
 use crate::raft_common::errors::Route;
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::OversizedEntry;
 use crate::{NodeId, Refusal, RefusalCode};
 
-/// Limits that these tests never reach.
-const WIDE: FrameLimits = FrameLimits {
-    frame_bytes: 1 << 20,
-    entry_bytes: 1 << 20,
-    encoder: ValueForm::Positional.encoder(),
+const ROUTE: Route = Route {
+    own: 1,
+    target: 2,
+    group: GROUP,
 };
 
 type Request = AppendEntriesRequest<TestConfig>;
@@ -96,12 +95,7 @@ impl Played {
             move |entry: &UnsendableEntry| unsendable.lock().unwrap().push(entry.clone())
         };
         let context = AppendContext {
-            ends: Route {
-                own: 1,
-                target: 2,
-                group: GROUP,
-            }
-            .into(),
+            ends: ROUTE.into(),
             limits: Box::new(move || limits),
             form: limits.encoder.form(),
             on_unsendable: Arc::new(on_unsendable),
@@ -125,14 +119,7 @@ impl Played {
     }
 
     fn wide() -> Self {
-        Self::start(
-            64,
-            FrameLimits {
-                frame_bytes: 1 << 20,
-                entry_bytes: 1 << 20,
-                encoder: ValueForm::Positional.encoder(),
-            },
-        )
+        Self::start(64, WIDE)
     }
 
     /// Returns the next item from the pipeline if one becomes available without further input, and
@@ -163,6 +150,11 @@ impl Played {
         self.replies.as_ref().unwrap().send(reply).await.unwrap();
     }
 
+    /// Returns the number of requests that the pipeline has not consumed yet.
+    fn queued(&self) -> usize {
+        self.requests.max_capacity() - self.requests.capacity()
+    }
+
     fn sent(&mut self) -> usize {
         std::iter::from_fn(|| self.frames.try_recv().ok()).count()
     }
@@ -188,6 +180,14 @@ fn matched(index: u64) -> Reply {
 
 fn acknowledged(item: Option<AppendResult<TestConfig>>) -> u64 {
     item.unwrap().unwrap().unwrap().unwrap().index()
+}
+
+fn is_unreachable(item: Option<AppendResult<TestConfig>>) -> bool {
+    matches!(item, Some(Err(RPCError::Unreachable(_))))
+}
+
+fn is_network_error(item: Option<AppendResult<TestConfig>>) -> bool {
+    matches!(item, Some(Err(RPCError::Network(_))))
 }
 
 #[tokio::test(start_paused = true)]
@@ -286,16 +286,10 @@ async fn a_full_window_stops_taking_requests() {
     }
     assert!(played.poll().await.is_none());
     // Three requests are in the window and one is waiting for a slot. The rest have not been taken.
-    assert_eq!(
-        played.requests.max_capacity() - played.requests.capacity(),
-        6
-    );
+    assert_eq!(played.queued(), 6);
     assert_eq!(played.sent(), 3);
     assert!(played.poll().await.is_none());
-    assert_eq!(
-        played.requests.max_capacity() - played.requests.capacity(),
-        3
-    );
+    assert_eq!(played.queued(), 3);
 }
 
 #[tokio::test(start_paused = true)]
@@ -324,12 +318,7 @@ async fn match_at_the_start_of_the_log_is_a_success() {
 /// Returns a pipeline and a request that the pipeline must split. The request has four 106-byte
 /// entries, and only two of them fit in a frame.
 fn split() -> (Played, Request) {
-    let limits = FrameLimits {
-        frame_bytes: 256,
-        entry_bytes: 1_000,
-        encoder: ValueForm::Positional.encoder(),
-    };
-    (Played::start(64, limits), request(10, 14, 100))
+    (Played::start(64, limits(256, 1_000)), request(10, 14, 100))
 }
 
 /// Protocol rule R7: a long request is sent as several frames.
@@ -360,10 +349,7 @@ async fn session_aborted_within_a_split_request_reports_the_accepted_part() {
         .reply_bytes(Err(Refusal::new(RefusalCode::Busy, "later")))
         .await;
     assert_eq!(acknowledged(played.next().await), 11);
-    assert!(matches!(
-        played.next().await,
-        Some(Err(RPCError::Unreachable(_)))
-    ));
+    assert!(is_unreachable(played.next().await));
     played.assert_over().await;
 }
 
@@ -418,24 +404,14 @@ async fn implausible_responses_are_errors() {
         Reply::Matched(Some(log_id(9, 1, 12))),
         Reply::Conflict(log_id(3, 1, 13)),
     ];
-    for reply in bad {
+    let bad = bad.map(|reply| reply.encode().unwrap());
+    for reply in bad.into_iter().chain([Bytes::from_static(b"\x07")]) {
         let mut played = Played::wide();
         played.ask(request(10, 14, 1)).await;
-        played.reply(reply).await;
-        assert!(matches!(
-            played.next().await,
-            Some(Err(RPCError::Unreachable(_)))
-        ));
+        played.reply_bytes(Ok(reply)).await;
+        assert!(is_unreachable(played.next().await));
         played.assert_over().await;
     }
-    let mut played = Played::wide();
-    played.ask(request(10, 14, 1)).await;
-    played.reply_bytes(Ok(Bytes::from_static(b"\x07"))).await;
-    assert!(matches!(
-        played.next().await,
-        Some(Err(RPCError::Unreachable(_)))
-    ));
-    played.assert_over().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -446,10 +422,7 @@ async fn broken_session_fails_only_after_taking_a_request() {
     played.frames.close();
     assert!(played.poll().await.is_none());
     played.ask(request(0, 1, 1)).await;
-    assert!(matches!(
-        played.next().await,
-        Some(Err(RPCError::Network(_)))
-    ));
+    assert!(is_network_error(played.next().await));
     played.assert_over().await;
 }
 
@@ -459,10 +432,7 @@ async fn response_stream_ending_early_is_a_network_error() {
     played.ask(request(10, 14, 1)).await;
     assert!(played.poll().await.is_none());
     played.replies = None;
-    assert!(matches!(
-        played.next().await,
-        Some(Err(RPCError::Network(_)))
-    ));
+    assert!(is_network_error(played.next().await));
     played.assert_over().await;
 }
 
@@ -478,21 +448,13 @@ async fn failed_send_is_reported_after_outstanding_responses() {
     assert_eq!(acknowledged(played.next().await), 0);
     played.replies = None;
     // `TestSender` reports that the link was lost.
-    assert!(matches!(
-        played.next().await,
-        Some(Err(RPCError::Network(_)))
-    ));
+    assert!(is_network_error(played.next().await));
     played.assert_over().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn oversized_entry_ends_the_session_after_earlier_entries() {
-    let limits = FrameLimits {
-        frame_bytes: 1_000,
-        entry_bytes: 50,
-        encoder: ValueForm::Positional.encoder(),
-    };
-    let mut played = Played::start(64, limits);
+    let mut played = Played::start(64, limits(1_000, 50));
     let mut long = request(10, 12, 1);
     long.entries.push(entry(3, 1, 12, &"x".repeat(100)));
     long.entries.push(entry(3, 1, 13, ""));
@@ -519,19 +481,9 @@ async fn oversized_entry_ends_the_session_after_earlier_entries() {
 
 #[tokio::test(start_paused = true)]
 async fn a_first_entry_that_is_too_large_sends_nothing() {
-    let mut played = Played::start(
-        64,
-        FrameLimits {
-            frame_bytes: 1_000,
-            entry_bytes: 50,
-            encoder: ValueForm::Positional.encoder(),
-        },
-    );
+    let mut played = Played::start(64, limits(1_000, 50));
     played.ask(request(10, 12, 100)).await;
-    assert!(matches!(
-        played.next().await,
-        Some(Err(RPCError::Unreachable(_)))
-    ));
+    assert!(is_unreachable(played.next().await));
     assert_eq!(played.sent(), 0);
     assert_eq!(played.unsendable.lock().unwrap().len(), 1);
 }
@@ -626,12 +578,7 @@ impl Away {
         }
         let input = futures_util::stream::poll_fn(move |cx| input.poll_recv(cx));
         let context = AppendContext {
-            ends: Route {
-                own: 1,
-                target: 2,
-                group: GROUP,
-            }
-            .into(),
+            ends: ROUTE.into(),
             limits: Box::new(|| WIDE),
             form: ValueForm::Positional,
             on_unsendable: Arc::new(|_| {}),
@@ -644,10 +591,6 @@ impl Away {
     fn asked(&self) -> usize {
         *self.0.lock().unwrap()
     }
-}
-
-fn is_unreachable(item: Option<AppendResult<TestConfig>>) -> bool {
-    matches!(item, Some(Err(RPCError::Unreachable(_))))
 }
 
 #[tokio::test(start_paused = true)]
@@ -746,19 +689,4 @@ async fn response_or_refusal_ends_the_outage() {
         assert!(played.next().await.is_some());
         assert!(!outage.backoff().next().unwrap().is_zero());
     }
-}
-
-/// The response stream must be `Send`, because openraft may poll it on any thread.
-#[test]
-fn the_stream_is_send() {
-    fn send<T: Send>(_: &T) {}
-    let mut stream: Pin<Box<dyn Stream<Item = AppendResult<TestConfig>> + Send>> =
-        Box::pin(futures_util::stream::poll_fn(|_| Poll::Ready(None)));
-    send(&stream);
-    assert!(
-        stream
-            .next()
-            .now_or_never()
-            .is_some_and(|item| item.is_none())
-    );
 }

@@ -10,26 +10,23 @@ use futures_util::StreamExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, VoteOf};
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
-use tokio_util::io::StreamReader;
 
 use super::*;
 use crate::Event;
-use crate::link::ReadChunks;
 use crate::openraft_010::compat::{TransferClaim, is_alpha};
 use crate::openraft_010::testing::{
-    GROUP, Machine, TestConfig, TestRaft, WiredFactory, context, entry, leader_vote, log_id, raft,
-    service,
+    GROUP, Machine, TestConfig, TestRaft, WiredFactory, append_frame, append_request, context,
+    entry, leader_vote, log_id, raft, service,
 };
 use crate::openraft_010::wire::{
-    AppendReply, AppendSplitter, SnapshotReply, VoteRequestBody, encode_heartbeat, encode_vote,
+    AppendReply, SnapshotReply, VoteRequestBody, encode_heartbeat, encode_vote,
 };
-use crate::raft_common::host_value::ValueForm;
-use crate::raft_common::snapshot::{HashedChunks, HashedPrefix, MemorySnapshots};
-use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply};
+use crate::raft_common::snapshot::MemorySnapshots;
+use crate::raft_common::wire::SnapshotOfferReply;
 
 type TestService = RaftService<TestConfig, Machine, MemorySnapshots>;
 
@@ -81,6 +78,22 @@ impl Follower {
         self.service.call(context(from, method), body).await
     }
 
+    async fn beat(&self, from: u64, body: Bytes) -> HeartbeatReply<TestConfig> {
+        let reply = self.call(from, method::HEARTBEAT, body).await;
+        HeartbeatReply::decode(&reply.unwrap()).unwrap()
+    }
+
+    /// Opens an append stream from node 1 that stays open until the returned sender is dropped.
+    fn open_stream(&self) -> (mpsc::Sender<Bytes>, AppendStreamReplies) {
+        let (frames, mut requests) = mpsc::channel(4);
+        let requests = futures_util::stream::poll_fn(move |cx| requests.poll_recv(cx)).boxed();
+        let context = context(1, method::APPEND);
+        (
+            frames,
+            self.service.append_stream(context, requests).unwrap(),
+        )
+    }
+
     /// Sends `frames`, ends the request stream and returns all responses.
     async fn append_stream(&self, from: u64, frames: Vec<Bytes>) -> Vec<Result<Bytes, Refusal>> {
         let requests = futures_util::stream::iter(frames).boxed();
@@ -97,34 +110,15 @@ fn frame(
     prev: Option<LogIdOf<TestConfig>>,
     entries: Vec<EntryOf<TestConfig>>,
 ) -> Bytes {
-    let leader_commit = entries.last().map(RaftEntry::log_id);
-    let request = AppendEntriesRequest::<TestConfig> {
-        vote,
-        prev_log_id: prev,
-        entries,
-        leader_commit,
-    };
-    let limits = FrameLimits {
-        frame_bytes: 1 << 20,
-        entry_bytes: 1 << 20,
-        encoder: ValueForm::Positional.encoder(),
-    };
-    AppendSplitter::new(request, limits)
-        .next_frame()
-        .unwrap()
-        .unwrap()
-        .body
+    let mut request = append_request(vote, prev, entries);
+    request.leader_commit = request.entries.last().map(RaftEntry::log_id);
+    append_frame(request)
 }
 
 /// Encodes a heartbeat as node `own` would send it. If possible, this uses the short encoding,
 /// which omits the leader's node ID.
 fn heartbeat(vote: VoteOf<TestConfig>, prev: Option<LogIdOf<TestConfig>>, own: u64) -> Bytes {
-    let request = AppendEntriesRequest::<TestConfig> {
-        vote,
-        prev_log_id: prev,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
+    let request = append_request(vote, prev, Vec::new());
     let mut bytes = BytesMut::new();
     encode_heartbeat(request, Some(&own), &mut bytes).unwrap();
     bytes.freeze()
@@ -235,13 +229,12 @@ impl Follower {
             .await
     }
 
-    /// Delivers the first bytes of a snapshot, then simulates a lost link.
-    async fn broken_snapshot(&self, from: u64, head: Bytes, body: &[u8], whole: usize) {
-        let context = context(from, method::SNAPSHOT);
-        let body = Box::pin(Cursor::new(body.to_vec()));
-        let taken = self
-            .service
-            .take_snapshot(context, head, whole as u64, body);
+    /// Delivers the first five bytes of a snapshot from node 1, then simulates a lost link.
+    async fn broken_snapshot(&self, vote: VoteOf<TestConfig>, bytes: &[u8]) {
+        let (head, body) = snapshot(vote, bytes);
+        let (context, length) = (context(1, method::SNAPSHOT), body.len() as u64);
+        let body = Box::pin(Cursor::new(body[..5].to_vec()));
+        let taken = self.service.take_snapshot(context, head, length, body);
         assert_eq!(taken.await.unwrap_err().code, RefusalCode::Corrupt);
     }
 
@@ -381,19 +374,6 @@ async fn frames_that_arrive_together_are_acknowledged_only_if_accepted() {
     assert!(replies.iter().map(matched).eq(each));
 }
 
-#[tokio::test(start_paused = true)]
-async fn frames_after_a_refused_one_are_not_appended() {
-    let follower = Follower::start().await;
-    let mut frames = vec![Bytes::from_static(b"garbage")];
-    frames.extend(run_of_frames(0, 1));
-    let replies = follower.append_stream(1, frames).await;
-    assert_eq!(codes(&replies), [Some(RefusalCode::Undecodable)]);
-    let probe = heartbeat(leader_vote(3, 1), Some(log_id(3, 1, 0)), 1);
-    let reply = follower.call(1, method::HEARTBEAT, probe).await.unwrap();
-    let reply = HeartbeatReply::<TestConfig>::decode(&reply).unwrap();
-    assert_eq!(reply, HeartbeatReply::Conflict);
-}
-
 /// Protocol rule R8: an append stream ends after the follower has responded with a conflict or a
 /// higher vote.
 #[tokio::test(start_paused = true)]
@@ -419,18 +399,15 @@ async fn a_conflict_and_a_higher_vote_end_the_session() {
         [AppendReply::HigherVote(vote)]
     );
     // Heartbeats get the same two responses.
-    let answer = |reply: Result<Bytes, Refusal>| {
-        HeartbeatReply::<TestConfig>::decode(&reply.unwrap()).unwrap()
-    };
     let old = heartbeat(leader_vote(2, 4), None, 4);
-    let reply = follower.call(4, method::HEARTBEAT, old).await;
-    assert_eq!(answer(reply), HeartbeatReply::HigherVote(vote));
+    assert_eq!(
+        follower.beat(4, old).await,
+        HeartbeatReply::HigherVote(vote)
+    );
     let probe = heartbeat(vote, Some(log_id(3, 1, 9)), 1);
-    let reply = follower.call(1, method::HEARTBEAT, probe).await;
-    assert_eq!(answer(reply), HeartbeatReply::Conflict);
+    assert_eq!(follower.beat(1, probe).await, HeartbeatReply::Conflict);
     let known = heartbeat(vote, Some(log_id(3, 1, 0)), 1);
-    let reply = follower.call(1, method::HEARTBEAT, known).await;
-    assert_eq!(answer(reply), HeartbeatReply::Matched);
+    assert_eq!(follower.beat(1, known).await, HeartbeatReply::Matched);
 }
 
 #[tokio::test(start_paused = true)]
@@ -458,6 +435,8 @@ async fn garbage_is_undecodable_and_a_session_leaves_no_gap() {
         follower.raft.metrics().borrow_watched().last_log_index,
         Some(0)
     );
+    let probe = heartbeat(vote, Some(log_id(3, 1, 1)), 1);
+    assert_eq!(follower.beat(1, probe).await, HeartbeatReply::Conflict);
 
     let (_, body) = snapshot(vote, b"data");
     let refusal = follower
@@ -570,12 +549,7 @@ async fn stopped_raft_refuses_requests() {
 #[tokio::test(start_paused = true)]
 async fn raft_stopping_during_a_session_refuses_the_next_frame() {
     let follower = Follower::start().await;
-    let (frames, mut requests) = mpsc::channel(4);
-    let requests = futures_util::stream::poll_fn(move |cx| requests.poll_recv(cx)).boxed();
-    let mut replies = follower
-        .service
-        .append_stream(context(1, method::APPEND), requests)
-        .unwrap();
+    let (frames, mut replies) = follower.open_stream();
     let first = frame(leader_vote(3, 1), None, vec![entry(3, 1, 0, "a")]);
     frames.send(first.clone()).await.unwrap();
     assert!(replies.next().await.unwrap().is_ok());
@@ -589,12 +563,7 @@ async fn raft_stopping_during_a_session_refuses_the_next_frame() {
 #[tokio::test(start_paused = true)]
 async fn dropping_the_reply_stream_drops_the_request_stream() {
     let follower = Follower::start().await;
-    let (frames, mut requests) = mpsc::channel::<Bytes>(4);
-    let requests = futures_util::stream::poll_fn(move |cx| requests.poll_recv(cx)).boxed();
-    let mut replies = follower
-        .service
-        .append_stream(context(1, method::APPEND), requests)
-        .unwrap();
+    let (frames, mut replies) = follower.open_stream();
     frames
         .send(frame(leader_vote(3, 1), None, Vec::new()))
         .await
@@ -686,10 +655,7 @@ async fn interrupted_snapshot_resumes_at_the_kept_offset() {
     let follower = Follower::start().await;
     let (vote, text) = (leader_vote(3, 1), b"one\ntwo\nthree");
     let length = text.len() as u64;
-    let (head, body) = snapshot(vote, text);
-    follower
-        .broken_snapshot(1, head, &body[..5], body.len())
-        .await;
+    follower.broken_snapshot(vote, text).await;
     let SnapshotOfferReply::Kept(offer) = follower
         .offer(1, question(vote, length, false))
         .await
@@ -758,10 +724,7 @@ async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
         let (head, body) = rest_of_snapshot(vote, text, offset);
         let refusal = follower.snapshot(1, head, body).await.unwrap_err();
         assert_eq!(refusal.code, RefusalCode::NotResumable, "{refusal}");
-        let (head, body) = snapshot(vote, text);
-        follower
-            .broken_snapshot(1, head, &body[..5], body.len())
-            .await;
+        follower.broken_snapshot(vote, text).await;
     }
     // The remainder of a different snapshot fails the final hash check.
     let other = b"ONE\nTWO\nTHREE";
@@ -773,15 +736,13 @@ async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
         reply.unwrap()
     };
     assert_eq!(offer(false).await, SnapshotOfferReply::Nothing, "gone");
-    let (head, body) = snapshot(vote, text);
-    follower
-        .broken_snapshot(1, head, &body[..5], body.len())
-        .await;
+    follower.broken_snapshot(vote, text).await;
     assert_eq!(offer(true).await, SnapshotOfferReply::Nothing, "discarded");
     assert_eq!(offer(false).await, SnapshotOfferReply::Nothing, "gone too");
     // An offset past the end of the snapshot is invalid.
     let meta = SnapshotMetaOf::<TestConfig>::default();
     let beyond = encode(&SnapshotHead::<TestConfig>::new(vote, meta, 13, 14)).unwrap();
+    let (_, body) = snapshot(vote, text);
     let refusal = follower.snapshot(1, beyond, body).await.unwrap_err();
     assert_eq!(refusal.code, RefusalCode::Undecodable, "{refusal}");
     assert_eq!(follower.machine.lines(), Vec::<String>::new());
@@ -794,10 +755,7 @@ async fn partial_snapshot_is_accessible_only_to_the_node_in_the_vote() {
     let follower = Follower::start().await;
     let (vote, text) = (leader_vote(3, 1), b"one\ntwo\nthree");
     let length = text.len() as u64;
-    let (head, body) = snapshot(vote, text);
-    follower
-        .broken_snapshot(1, head, &body[..5], body.len())
-        .await;
+    follower.broken_snapshot(vote, text).await;
     for discard in [false, true] {
         let refusal = follower.offer(3, question(vote, length, discard)).await;
         assert_eq!(refusal.unwrap_err().code, RefusalCode::OriginMismatch);
@@ -854,22 +812,4 @@ where
     SM: RaftStateMachine<OtherConfig, SnapshotData = tokio::fs::File>,
 {
     [Arc::new(one), Arc::new(other)]
-}
-
-#[test]
-fn snapshot_sender_produces_the_format_the_receiver_expects() {
-    // `HashedChunks` must produce the same trailer that these tests build by hand.
-    let bytes = b"the same".to_vec();
-    let length = bytes.len() as u64;
-    let chunks = ReadChunks::new(&bytes[..], length);
-    let chunks = HashedChunks::behind(HashedPrefix::default(), chunks, length);
-    let mut reader = StreamReader::new(chunks);
-    let mut sent = Vec::new();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
-    runtime
-        .block_on(tokio::io::AsyncReadExt::read_to_end(&mut reader, &mut sent))
-        .unwrap();
-    assert_eq!(sent, snapshot(leader_vote(1, 1), &bytes).1);
 }

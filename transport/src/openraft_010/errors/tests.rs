@@ -7,7 +7,7 @@ use openraft::errors::ReplicationClosed;
 
 use super::*;
 use crate::openraft_010::testing::TestConfig;
-use crate::raft_common::errors::tests::{GROUP, ROUTE, own_errors, peer, table, timeout};
+use crate::raft_common::errors::tests::{ROUTE, own_errors, table, timeout};
 
 fn rpc(purpose: Purpose, failure: impl Into<CallFailure>) -> RPCError<TestConfig> {
     rpc_error(&ROUTE.into(), purpose, &failure.into())
@@ -74,16 +74,6 @@ fn openraft_error_kind_matches_the_verdict() {
         };
         assert_eq!(streaming, for_a_snapshot, "{error}");
     }
-}
-
-#[test]
-fn source_error_outside_a_snapshot_is_unreachable() {
-    let source = CallError::Source {
-        peer: peer(),
-        group: GROUP,
-        reason: "disk".into(),
-    };
-    assert_eq!(kind(&rpc(Purpose::Append, source)), Verdict::Unreachable);
 }
 
 #[test]

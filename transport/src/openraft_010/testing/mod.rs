@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_adv::LeaderId;
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{
     EntryResponder, IOFlushed, LogState, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder,
     RaftStateMachine,
@@ -29,12 +30,15 @@ pub(crate) use self::wiring::{WiredFactory, Wiring};
 
 use super::append::{FrameSender, ReplyReceiver};
 use super::dispatcher::RaftService;
+use super::wire::AppendSplitter;
 use crate::admission::AuthenticatedNode;
 use crate::frame::PROTOCOL_VERSION;
 use crate::raft_common::dispatcher::Dispatcher;
+use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::snapshot::{SnapshotIo, Spawn};
 use crate::raft_common::snapshot_watch::EventSink;
+use crate::raft_common::wire::FrameLimits;
 use crate::service::{AppendStreamReplies, CallContext, Service};
 use crate::{CallError, GroupId, LinkEnd, NodeId, Refusal};
 
@@ -61,6 +65,37 @@ pub(crate) fn entry(term: u64, node: u64, index: u64, text: &str) -> EntryOf<Tes
         log_id(term, node, index),
         EntryPayload::Normal(text.to_owned()),
     )
+}
+
+/// Limits that the tests never reach.
+pub(crate) const WIDE: FrameLimits = limits(1 << 20, 1 << 20);
+
+pub(crate) const fn limits(frame_bytes: usize, entry_bytes: usize) -> FrameLimits {
+    FrameLimits {
+        frame_bytes,
+        entry_bytes,
+        encoder: ValueForm::Positional.encoder(),
+    }
+}
+
+/// Builds an append request that commits nothing.
+pub(crate) fn append_request(
+    vote: VoteOf<TestConfig>,
+    prev_log_id: Option<LogIdOf<TestConfig>>,
+    entries: Vec<EntryOf<TestConfig>>,
+) -> AppendEntriesRequest<TestConfig> {
+    AppendEntriesRequest {
+        vote,
+        prev_log_id,
+        entries,
+        leader_commit: None,
+    }
+}
+
+/// Encodes an append request that fits in one frame.
+pub(crate) fn append_frame(request: AppendEntriesRequest<TestConfig>) -> Bytes {
+    let frame = AppendSplitter::new(request, WIDE).next_frame();
+    frame.unwrap().unwrap().body
 }
 
 /// Returns the context of a call from node `from` with a ten-second deadline.

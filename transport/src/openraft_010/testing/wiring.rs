@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout_at;
 use tokio_util::io::StreamReader;
 
-use super::{GROUP, TestConfig, TestReceiver, TestSender, append_stream, context, cut};
+use super::{GROUP, TestConfig, TestReceiver, TestSender, WIDE, append_stream, context, cut};
 use crate::link::ReadChunks;
 use crate::openraft_010::append::{
     AppendContext, AppendResult, FrameSender, Outage, ReplyReceiver, pipeline,
@@ -165,15 +165,10 @@ pub(crate) struct WiredFactory {
 impl WiredFactory {
     /// Creates a factory for a node that cannot reach any peer.
     pub(crate) fn alone(own: u64) -> Self {
-        let limits = FrameLimits {
-            frame_bytes: 1 << 20,
-            entry_bytes: 1 << 20,
-            encoder: ValueForm::Positional.encoder(),
-        };
         Self {
             own,
             wiring: Wiring::default(),
-            limits,
+            limits: WIDE,
         }
     }
 }

@@ -14,13 +14,15 @@ use openraft::{BasicNode, Membership};
 use super::*;
 use crate::openraft_010::compat::{TransferClaim, conflict, is_alpha};
 use crate::openraft_010::heartbeat::HEARTBEATS;
-use crate::openraft_010::testing::{TestConfig, entry, leader_vote, log_id};
+use crate::openraft_010::testing::{
+    self, TestConfig, WIDE, append_request, entry, leader_vote, limits, log_id,
+};
 use crate::openraft_010::{CODEC_ID, RAFT_WIRE_VERSION};
 use crate::raft_common::codec::{Codec, RaftCodec};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::snapshot::Offer;
 use crate::raft_common::wire::{
-    FrameLimits, OversizedEntry, SnapshotOfferReply, UnsendableEntry, encode, transfer_length,
+    OversizedEntry, SnapshotOfferReply, UnsendableEntry, encode, transfer_length,
 };
 use crate::raft_limits::CONFLICT_HINT_IDS_MAX;
 
@@ -35,11 +37,9 @@ fn candidate(term: u64, node: u64) -> VoteOf<TestConfig> {
     VoteOf::<TestConfig>::new(term, node)
 }
 
-const LIMITS: FrameLimits = FrameLimits {
-    frame_bytes: 1 << 20,
-    entry_bytes: 1 << 20,
-    encoder: ValueForm::Positional.encoder(),
-};
+fn decoded(frame: &[u8]) -> Result<AppendEntriesRequest<TestConfig>, WireError> {
+    decode_append(frame, ValueForm::Positional)
+}
 
 /// Protocol rules R4, V1: the version numbers and method numbers have the specified values.
 #[test]
@@ -71,7 +71,7 @@ fn append_frame() {
         entries: vec![entry(3, 1, 301, "ab"), entry(3, 1, 302, "")],
         leader_commit: Some(log_id(2, 1, 299)),
     };
-    let mut frames = AppendSplitter::new(request, LIMITS);
+    let mut frames = AppendSplitter::new(request, WIDE);
     let frame = frames.next_frame().unwrap().unwrap();
     assert!(frames.next_frame().unwrap().is_none());
     assert!(frame.closes);
@@ -88,7 +88,7 @@ fn append_frame() {
          0301fb2e01\
          0100"
     );
-    let back = decode_append::<TestConfig>(&frame.body, ValueForm::Positional).unwrap();
+    let back = decoded(&frame.body).unwrap();
     assert_eq!(back.vote, leader_vote(3, 1));
     assert_eq!(back.prev_log_id, Some(log_id(2, 1, 300)));
     assert_eq!(back.leader_commit, Some(log_id(2, 1, 299)));
@@ -164,23 +164,12 @@ fn conflict_hint_is_validated() {
 #[test]
 fn votes() {
     let request = VoteRequest::<TestConfig>::new(candidate(4, 2), Some(log_id(3, 1, 9)));
+    let (none, anonymous) = (|| TransferClaim::None, || TransferClaim::Anonymous);
     let named = || TransferClaim::From(leader_vote(3, 1));
     for (claim, version, method, golden, decoded) in [
-        (
-            TransferClaim::None,
-            5,
-            3,
-            "0402000103010900",
-            TransferClaim::None,
-        ),
-        (
-            TransferClaim::Anonymous,
-            5,
-            3,
-            "0402000103010901",
-            TransferClaim::Anonymous,
-        ),
-        (named(), 4, 3, "0402000103010901", TransferClaim::Anonymous),
+        (none(), 5, 3, "0402000103010900", none()),
+        (anonymous(), 5, 3, "0402000103010901", anonymous()),
+        (named(), 4, 3, "0402000103010901", anonymous()),
         (named(), 5, 10, "04020001030109030101", named()),
     ] {
         let (sent_as, bytes) = encode_vote(request.clone(), claim, Some(version));
@@ -315,44 +304,24 @@ fn snapshot_offer() {
 #[test]
 fn implausible_messages_are_refused() {
     // A candidate's vote in a leader's message, and vice versa.
-    let request = |vote, prev, entries| {
-        let request = AppendEntriesRequest::<TestConfig> {
-            vote,
-            prev_log_id: prev,
-            entries,
-            leader_commit: None,
-        };
-        AppendSplitter::new(request, LIMITS)
-            .next_frame()
-            .unwrap()
-            .unwrap()
-            .body
-    };
     let implausible = |result: Result<(), WireError>| {
         assert!(
             matches!(result, Err(WireError::Implausible(_))),
             "{result:?}"
         );
     };
-    let append = |bytes: &[u8]| decode_append::<TestConfig>(bytes, ValueForm::Positional).map(drop);
-    implausible(append(&request(candidate(3, 1), None, Vec::new())));
-    implausible(append(&request(
-        leader_vote(3, 1),
-        None,
-        vec![entry(3, 1, 1, "")],
-    )));
-    let gap = vec![entry(3, 1, 5, ""), entry(3, 1, 7, "")];
-    implausible(append(&request(
-        leader_vote(3, 1),
-        Some(log_id(1, 1, 4)),
-        gap,
-    )));
-    let beyond = Some(log_id(1, 1, u64::MAX));
-    implausible(append(&request(
-        leader_vote(3, 1),
-        beyond,
-        vec![entry(3, 1, 0, "")],
-    )));
+    let (leader, at) = (leader_vote(3, 1), |index| Some(log_id(1, 1, index)));
+    for (vote, prev, indexes) in [
+        (candidate(3, 1), None, &[][..]),
+        // The entries do not follow the previous log ID, or each other.
+        (leader, None, &[1]),
+        (leader, at(4), &[5, 7]),
+        (leader, at(u64::MAX), &[0]),
+    ] {
+        let entries = indexes.iter().map(|&index| entry(3, 1, index, ""));
+        let request = append_request(vote, prev, entries.collect());
+        implausible(decoded(&testing::append_frame(request)).map(drop));
+    }
 
     let vote = VoteRequest::<TestConfig>::new(leader_vote(3, 1), None);
     let vote = encode(&VoteRequestBody::from(vote)).unwrap();
@@ -395,7 +364,7 @@ fn invalid_membership_is_refused() {
         let entry = format!("03010002{membership}");
         let head = "050000000301010000";
         let frame = format!("{head}{:02x}000000{entry}", entry.len() / 2);
-        decode_append::<TestConfig>(&bytes(&frame), ValueForm::Positional).map(drop)
+        decoded(&bytes(&frame)).map(drop)
     };
     let snapshot = |membership: &str| {
         let head = format!("0301010103010901010100{membership}fbe80300");
@@ -437,35 +406,24 @@ fn invalid_membership_is_refused() {
 
 #[test]
 fn truncated_and_malformed_frames_are_refused() {
-    let request = AppendEntriesRequest::<TestConfig> {
-        vote: leader_vote(3, 1),
-        prev_log_id: None,
-        entries: vec![entry(3, 1, 0, "abc"), entry(3, 1, 1, "def")],
-        leader_commit: None,
-    };
-    let body = AppendSplitter::new(request, LIMITS)
-        .next_frame()
-        .unwrap()
-        .unwrap()
-        .body;
-    let whole = decode_append::<TestConfig>(&body, ValueForm::Positional)
-        .unwrap()
-        .entries
-        .len();
+    let request = append_request(
+        leader_vote(3, 1),
+        None,
+        vec![entry(3, 1, 0, "abc"), entry(3, 1, 1, "def")],
+    );
+    let body = testing::append_frame(request);
+    let whole = decoded(&body).unwrap().entries.len();
     assert_eq!(whole, 2);
     // A frame may end only at an entry boundary.
     let ends: Vec<_> = (0..body.len())
-        .filter(|end| decode_append::<TestConfig>(&body[..*end], ValueForm::Positional).is_ok())
+        .filter(|end| decoded(&body[..*end]).is_ok())
         .collect();
     assert_eq!(ends.len(), 2, "{ends:?}");
 
     // A frame of a few bytes claims a length of 4 GiB.
     let mut long = body.to_vec();
     long[..4].fill(0xff);
-    assert!(matches!(
-        decode_append::<TestConfig>(&long, ValueForm::Positional),
-        Err(WireError::Malformed(_))
-    ));
+    assert!(matches!(decoded(&long), Err(WireError::Malformed(_))));
     for reply in [&[][..], &[0], &[9, 0]] {
         assert!(AppendReply::<TestConfig>::decode(reply).is_err());
         assert!(TransferReply::decode::<TestConfig>(reply).is_err());
@@ -476,7 +434,7 @@ fn truncated_and_malformed_frames_are_refused() {
 proptest::proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-        drop(decode_append::<TestConfig>(&bytes, ValueForm::Positional));
+        drop(decoded(&bytes));
         drop(AppendReply::<TestConfig>::decode(&bytes));
         drop(decode_vote::<TestConfig>(method::VOTE, &bytes));
         drop(decode_vote::<TestConfig>(method::TRANSFER_VOTE, &bytes));
@@ -503,17 +461,16 @@ proptest::proptest! {
             entries: entries.clone(),
             leader_commit: Some(log_id(2, 1, 8)),
         };
-        let limits = FrameLimits { frame_bytes: frame, entry_bytes: 1_000, ..LIMITS };
-        let mut frames = AppendSplitter::new(request, limits);
+                let mut frames = AppendSplitter::new(request, limits(frame, 1_000));
         let mut prev = Some(log_id(2, 1, 9));
         let mut got = Vec::new();
         let mut closed = false;
         while let Some(part) = frames.next_frame().unwrap() {
             assert!(!closed && part.body.len() <= frame);
-            let decoded = decode_append::<TestConfig>(&part.body, ValueForm::Positional).unwrap();
-            assert_eq!((&decoded.prev_log_id, &part.prev), (&prev, &prev));
-            assert_eq!(decoded.leader_commit, Some(log_id(2, 1, 8)));
-            got.extend(decoded.entries);
+            let back = decoded(&part.body).unwrap();
+            assert_eq!((&back.prev_log_id, &part.prev), (&prev, &prev));
+            assert_eq!(back.leader_commit, Some(log_id(2, 1, 8)));
+            got.extend(back.entries);
             prev = part.last;
             closed = part.closes;
         }
@@ -522,24 +479,25 @@ proptest::proptest! {
     }
 }
 
+fn too_large(index: u64, size: usize, limit: usize) -> UnsendableEntry {
+    UnsendableEntry::TooLarge(OversizedEntry { index, size, limit })
+}
+
 #[test]
 fn entry_at_the_limit_is_sent_and_a_larger_one_stops_the_frames() {
     // An entry with n < 251 bytes of text encodes to n + 6 bytes here.
-    let request = |last: usize| AppendEntriesRequest::<TestConfig> {
-        vote: leader_vote(3, 1),
-        prev_log_id: None,
-        entries: vec![
-            entry(3, 1, 0, "ok"),
-            entry(3, 1, 1, &"x".repeat(last)),
-            entry(3, 1, 2, ""),
-        ],
-        leader_commit: None,
+    let request = |last: usize| {
+        append_request(
+            leader_vote(3, 1),
+            None,
+            vec![
+                entry(3, 1, 0, "ok"),
+                entry(3, 1, 1, &"x".repeat(last)),
+                entry(3, 1, 2, ""),
+            ],
+        )
     };
-    let limits = FrameLimits {
-        frame_bytes: 1_000,
-        entry_bytes: 105,
-        encoder: ValueForm::Positional.encoder(),
-    };
+    let limits = limits(1_000, 105);
     let mut frames = AppendSplitter::new(request(100), limits);
     let frame = frames.next_frame().unwrap().unwrap();
     assert!(frame.closes && frames.next_frame().unwrap().is_none());
@@ -555,47 +513,22 @@ fn entry_at_the_limit_is_sent_and_a_larger_one_stops_the_frames() {
         Some(log_id(3, 1, 0)),
         "earlier entries are still sent"
     );
-    assert_eq!(
-        frames.unsendable().cloned(),
-        Some(UnsendableEntry::TooLarge(OversizedEntry {
-            index: 1,
-            size: 106,
-            limit: 105
-        }))
-    );
+    assert_eq!(frames.unsendable(), Some(&too_large(1, 106, 105)));
     assert!(frames.next_frame().unwrap().is_none());
 }
 
 #[test]
 fn an_entry_that_no_frame_can_hold_stops_the_frames() {
-    let request = AppendEntriesRequest::<TestConfig> {
-        vote: leader_vote(3, 1),
-        prev_log_id: Some(log_id(3, 1, 3)),
-        entries: vec![entry(3, 1, 4, &"x".repeat(100))],
-        leader_commit: None,
-    };
+    let request = append_request(
+        leader_vote(3, 1),
+        Some(log_id(3, 1, 3)),
+        vec![entry(3, 1, 4, &"x".repeat(100))],
+    );
     // The header takes 4 + 8 bytes, and the entry 4 + 105.
-    let limits = FrameLimits {
-        frame_bytes: 121,
-        entry_bytes: 1_000,
-        encoder: ValueForm::Positional.encoder(),
-    };
-    let mut frames = AppendSplitter::new(request.clone(), limits);
+    let mut frames = AppendSplitter::new(request.clone(), limits(121, 1_000));
     assert_eq!(frames.next_frame().unwrap().unwrap().body.len(), 121);
 
-    let limits = FrameLimits {
-        frame_bytes: 120,
-        entry_bytes: 1_000,
-        encoder: ValueForm::Positional.encoder(),
-    };
-    let mut frames = AppendSplitter::new(request, limits);
+    let mut frames = AppendSplitter::new(request, limits(120, 1_000));
     assert!(frames.next_frame().unwrap().is_none());
-    assert_eq!(
-        frames.unsendable().cloned(),
-        Some(UnsendableEntry::TooLarge(OversizedEntry {
-            index: 4,
-            size: 105,
-            limit: 104
-        }))
-    );
+    assert_eq!(frames.unsendable(), Some(&too_large(4, 105, 104)));
 }

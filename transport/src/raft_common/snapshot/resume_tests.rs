@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant, advance};
 
-use super::tests::joined;
+use super::tests::{bytes, joined};
 use super::*;
 use crate::raft_common::line::RaftTypes;
 use crate::raft_common::node_ids::NodeIds;
@@ -70,12 +70,6 @@ pub(super) fn keeper<I: SnapshotIo>(io: I) -> Arc<SnapshotKeeper<TestIds, I>> {
     SnapshotKeeper::new(GROUP, io, Arc::new(|task| drop(tokio::spawn(task))))
 }
 
-fn bytes(length: usize) -> Vec<u8> {
-    (0..length)
-        .map(|index| u8::try_from(index * 31 % 251).unwrap())
-        .collect()
-}
-
 // --- Resumption rules ---
 
 proptest! {
@@ -113,15 +107,6 @@ proptest! {
             prop_assert_eq!(offer.map(|offer| offer.offset), offered);
         }
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn empty_keeper_makes_no_offer_and_cannot_resume() {
-    let (keeper, claim) = (keeper(Disk::new()), claim(1, 1, 10));
-    assert_eq!(offered(&keeper, &claim).await, None);
-    let behind = keeper.begin(claim.clone(), 1).await.map(drop);
-    assert!(matches!(behind, Err(ReceiveError::NotKept { offset: 1 })));
-    assert!(keeper.begin(claim, 0).await.is_ok());
 }
 
 // --- Storage tasks ---

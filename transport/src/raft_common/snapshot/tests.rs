@@ -12,7 +12,7 @@ use super::resume_tests::{TestIds, claim, keeper};
 use super::*;
 use crate::raft_limits::SNAPSHOT_CHUNK_BYTES;
 
-fn bytes(length: usize) -> Vec<u8> {
+pub(super) fn bytes(length: usize) -> Vec<u8> {
     (0..length)
         .map(|index| u8::try_from(index * 31 % 251).unwrap())
         .collect()

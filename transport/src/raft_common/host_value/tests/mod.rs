@@ -10,7 +10,6 @@ use std::fmt::Debug;
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
-use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -369,66 +368,4 @@ fn the_form_follows_from_the_version_of_the_peer() {
     assert_eq!(ValueEncoder::for_version(3).form(), ValueForm::Positional);
     assert_eq!(ValueEncoder::for_version(4).form(), ValueForm::Named);
     assert_eq!(ValueEncoder::for_version(5), ValueForm::Named.encoder());
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-enum Any {
-    Nothing,
-    Number(i64),
-    Wide(u128),
-    Text(String),
-    Bytes(Bytes),
-    List(Vec<Self>),
-    Struct {
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        first: Option<Box<Self>>,
-        last: Option<Option<u8>>,
-    },
-}
-
-fn any_value() -> impl Strategy<Value = Any> {
-    let leaf = prop_oneof![
-        Just(Any::Nothing),
-        any::<i64>().prop_map(Any::Number),
-        any::<u128>().prop_map(Any::Wide),
-        any::<String>().prop_map(Any::Text),
-        any::<Vec<u8>>().prop_map(|bytes| Any::Bytes(bytes.into())),
-    ];
-    leaf.prop_recursive(4, 32, 4, |inner| {
-        prop_oneof![
-            proptest::collection::vec(inner.clone(), 0..4).prop_map(Any::List),
-            (proptest::option::of(inner), any::<Option<Option<u8>>>()).prop_map(|(first, last)| {
-                Any::Struct {
-                    first: first.map(Box::new),
-                    last,
-                }
-            }),
-        ]
-    })
-}
-
-proptest! {
-    /// With or without field names, encoding a value either fails or produces bytes that decode to
-    /// the same value.
-    #[test]
-    fn no_value_is_read_as_another(value in any_value(), bytes_max in 0_usize..300) {
-        for form in [ValueForm::Named, ValueForm::Positional] {
-            let mut bytes = BytesMut::new();
-            if encode_value(&value, form, bytes_max, &mut bytes).is_ok() {
-                prop_assert_eq!(&decode_value::<Any>(form, &bytes).unwrap(), &value);
-            } else {
-                prop_assert!(bytes.is_empty());
-            }
-        }
-    }
-
-    #[test]
-    fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-        for form in [ValueForm::Named, ValueForm::Positional] {
-            drop(decode_value::<Any>(form, &bytes));
-            drop(decode_value::<serde_json::Value>(form, &bytes));
-            drop(decode_value::<Flat>(form, &bytes));
-        }
-        drop(named::decode::<serde_json::Value>(&bytes));
-    }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use proptest::collection::{btree_map, hash_set, vec};
 use proptest::option;
+use proptest::prelude::*;
 
 use super::fallbacks::{All, Millis, present, through_json};
 use super::*;
@@ -188,5 +189,15 @@ proptest! {
                 drop(decode_value::<Shape>(ValueForm::Named, &bytes));
             }
         }
+    }
+
+    #[test]
+    fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
+        for form in [ValueForm::Named, ValueForm::Positional] {
+            drop(decode_value::<Shape>(form, &bytes));
+            drop(decode_value::<serde_json::Value>(form, &bytes));
+            drop(decode_value::<Flat>(form, &bytes));
+        }
+        drop(named::decode::<serde_json::Value>(&bytes));
     }
 }

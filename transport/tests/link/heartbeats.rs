@@ -1,40 +1,22 @@
 //! Tests the heartbeats of many groups between two transports on loopback sockets, checking how
 //! many frames they need and what happens when a group or the peer does not respond.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a panic in a test helper should fail the test"
-)]
-
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use openraft::entry::RaftEntry;
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{BasicNode, EntryPayload, RaftNetworkFactory};
-use quicraft_certs::{Authority, ClusterName, CredentialStore};
+use quicraft_transport::Event;
 use quicraft_transport::frame::Lane;
 use quicraft_transport::openraft_010::compat::AppendOutcome;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftNetwork};
-use quicraft_transport::service::{
-    AppendStreamReplies, AppendStreamRequests, CallContext, Service,
-};
-use quicraft_transport::{
-    Event, GroupId, LinkState, NodeId, Refusal, RefusalCode, Registration, Roster, RosterEntry,
-    Transport,
-};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
 
-openraft::declare_raft_types!(Config: D = String, R = String);
+use super::*;
 
 type Network = RaftNetwork<Config, MemorySnapshots>;
 type Answer = Result<AppendOutcome<Config>, RPCError<Config>>;
@@ -97,44 +79,16 @@ struct Pair {
     serving: Vec<Registration>,
 }
 
-fn id(node: u64) -> NodeId {
-    NodeId::new(node).unwrap()
-}
-
-fn start(authority: &Authority, node: u64) -> Transport {
-    let issued = authority.issue(id(node)).unwrap();
-    let credentials = issued.credentials(authority).unwrap();
-    Transport::builder(CredentialStore::new(credentials))
-        .bind("127.0.0.1:0".parse().unwrap())
-        .roster(Roster::closed())
-        .start()
-        .unwrap()
-}
-
-fn introduce(to: &Transport, other: &Transport) {
-    let address = other.local_addr().unwrap().into();
-    let entry = RosterEntry::new(other.node_id(), vec![address]);
-    to.roster().insert(entry).unwrap();
-}
-
-async fn until(transport: &Transport, peer: u64, state: impl Fn(&LinkState) -> bool) {
-    let mut events = transport.events();
-    while !state(&transport.peer(id(peer)).status().state) {
-        let event = timeout(LIMIT, events.recv()).await;
-        event.expect("an event").expect("events");
-    }
-}
-
 impl Pair {
     async fn start(groups: impl IntoIterator<Item = u64>) -> Self {
-        let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
+        let authority = authority();
         let (one, two) = (start(&authority, 1), start(&authority, 2));
         let (held, follower) = watch::channel(BTreeSet::new());
         let follower = Arc::new(Follower { held: follower });
         introduce(&two, &one);
         introduce(&one, &two);
-        until(&one, 2, |state| *state == LinkState::Up).await;
-        until(&two, 1, |state| *state == LinkState::Up).await;
+        up(&one, 2).await;
+        up(&two, 1).await;
         let mut pair = Self {
             one,
             two,
@@ -354,7 +308,7 @@ async fn down_peer_has_no_per_group_cost() {
     for client in other {
         // The heartbeat fails on the first poll.
         let mut beating = std::pin::pin!(beat(client, LIMIT));
-        let answer = futures_util::FutureExt::now_or_never(&mut beating);
+        let answer = beating.as_mut().now_or_never();
         unreachable(answer.expect("the heartbeat fails immediately"));
     }
     assert_eq!(lanes(), lanes_before, "no frame or call was sent");
