@@ -46,7 +46,7 @@ impl ClusterChecker {
             self.groups
                 .entry(*id)
                 .or_default()
-                .observe(views, &self.limits, &mut found);
+                .observe(views, &mut found);
         }
         self.links.observe(observation, &self.limits, &mut found);
         self.counts(observation, &mut found);

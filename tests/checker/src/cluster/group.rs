@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::limits::{LeaderIds, Limits};
 use super::observation::{EntryView, GroupView, LogId, NodeView, Vote};
 use super::replica::Replica;
 use super::violation::{Settled, Violation};
@@ -21,8 +20,8 @@ struct Shown {
 #[derive(Debug, Default)]
 pub(super) struct Group {
     replicas: BTreeMap<u64, Replica>,
-    /// The observed leaders, keyed by term, or by term and node if a term may have several leaders.
-    leaders: BTreeMap<(u64, u64), (u64, u128)>,
+    /// The boot ID of each observed leader, keyed by term and node.
+    leaders: BTreeMap<(u64, u64), u128>,
     /// The greatest vote that a quorum is known to have granted.
     granted: Vote,
     shown: BTreeMap<LogId, Shown>,
@@ -38,19 +37,18 @@ impl Group {
     pub(super) fn observe(
         &mut self,
         views: &[(&NodeView, &GroupView)],
-        limits: &Limits,
         found: &mut Vec<Violation>,
     ) {
         self.forget_lost_bootstrap(views);
         for (node, view) in views {
-            self.leads(node, view, limits, found);
+            self.leads(node, view, found);
         }
         for (node, view) in views {
             let replica = self
                 .replicas
                 .entry(node.node)
                 .or_insert_with(|| Replica::new(node, view));
-            replica.observe(node, view, limits.leader_ids, found);
+            replica.observe(node, view, found);
             let update = replica.take_log(node.node, view, found);
             for (entry, previous) in &update.entries {
                 self.matches(view.group, node.node, entry, *previous, found);
@@ -88,14 +86,8 @@ impl Group {
             .retain(|id, shown| id.term > 0 || !may_be_lost(shown.by));
     }
 
-    /// Checks election safety.
-    fn leads(
-        &mut self,
-        node: &NodeView,
-        view: &GroupView,
-        limits: &Limits,
-        found: &mut Vec<Violation>,
-    ) {
+    /// Records the greatest granted vote, and checks that a leader does not survive a restart.
+    fn leads(&mut self, node: &NodeView, view: &GroupView, found: &mut Vec<Violation>) {
         self.granted = view
             .vote
             .filter(|vote| vote.committed)
@@ -104,25 +96,13 @@ impl Group {
         if !view.leads {
             return;
         }
-        let (group, term, second) = (view.group, view.term, node.node);
-        self.granted = self.granted.max(leading(second, view));
-        let id = match limits.leader_ids {
-            LeaderIds::PerTerm => (term, 0),
-            LeaderIds::PerTermAndNode => (term, second),
-        };
-        let &mut (first, boot) = self.leaders.entry(id).or_insert((second, node.boot));
-        if first != second {
-            found.push(Violation::TwoLeaders {
-                group,
-                term,
-                first,
-                second,
-            });
-        } else if boot != node.boot && !limits.leader_restore {
+        self.granted = self.granted.max(leading(node.node, view));
+        let boot = self.leaders.entry((view.term, node.node));
+        if *boot.or_insert(node.boot) != node.boot {
             found.push(Violation::LedOn {
-                group,
-                node: second,
-                term,
+                group: view.group,
+                node: node.node,
+                term: view.term,
             });
         }
     }

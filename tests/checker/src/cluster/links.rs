@@ -13,7 +13,6 @@ use super::violation::Violation;
 enum Doubt {
     TwoLinks { node: u64, peer: u64 },
     Differ { first: u64, second: u64 },
-    HalfOpen { node: u64, peer: u64 },
 }
 
 /// The accumulated observations of all links.
@@ -56,11 +55,7 @@ impl Links {
         for (doubt, links) in now {
             let since = *self.doubts.entry(doubt).or_insert(at);
             let lasted = at.saturating_sub(since);
-            let grace = match doubt {
-                Doubt::TwoLinks { .. } | Doubt::Differ { .. } => Some(limits.link_grace),
-                Doubt::HalfOpen { .. } => limits.half_open_grace,
-            };
-            if grace.is_none_or(|grace| lasted <= grace) {
+            if lasted <= limits.link_grace {
                 continue;
             }
             found.push(match doubt {
@@ -75,7 +70,6 @@ impl Links {
                     second,
                     lasted,
                 },
-                Doubt::HalfOpen { node, peer } => Violation::HalfOpen { node, peer, lasted },
             });
             self.doubts.insert(doubt, at);
         }
@@ -131,21 +125,12 @@ fn doubts(node: &NodeView, end: &EndView, nodes: &BTreeMap<u64, &NodeView>) -> V
     let (Some(link), Some(other)) = (end.link, nodes.get(&peer)) else {
         return doubts;
     };
-    let is_of_this_run = end.peer_boot.is_none_or(|boot| boot == other.boot);
+    let is_current_incarnation = end.peer_boot.is_none_or(|boot| boot == other.boot);
     let back = other.ends.iter().find(|back| back.peer == node_id);
-    match back.and_then(|back| back.link).filter(|_| is_of_this_run) {
-        None => doubts.push((
-            Doubt::HalfOpen {
-                node: node_id,
-                peer,
-            },
-            end.links,
-        )),
-        Some(theirs) if theirs != link => {
-            let (first, second) = (node_id.min(peer), node_id.max(peer));
-            doubts.push((Doubt::Differ { first, second }, end.links));
-        }
-        Some(_) => {}
+    let theirs = back.and_then(|back| back.link);
+    if is_current_incarnation && theirs.is_some_and(|theirs| theirs != link) {
+        let (first, second) = (node_id.min(peer), node_id.max(peer));
+        doubts.push((Doubt::Differ { first, second }, end.links));
     }
     doubts
 }

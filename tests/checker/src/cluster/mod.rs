@@ -24,7 +24,6 @@
 //!
 //! Each invariant is followed by the [`Violation`] variants that report it.
 //!
-//! - Election safety: a term has one leader, if leaders are identified by term (`TwoLeaders`).
 //! - A restarted node does not continue to lead in its previous term (`LedOn`).
 //! - Log matching: a log ID determines the payload and the prefix, and a log is contiguous and
 //!   ordered (`EntryDiffers`, `PastDiffers`, `LogUnordered`).
@@ -37,7 +36,7 @@
 //! - The term, vote and log positions never decrease within an incarnation, nor the saved vote on a
 //!   disk (`TermWentBack`, `VoteWentBack`, `WentBack`).
 //! - After a grace period, a pair has one link and both ends agree on it (`TwoLinks`,
-//!   `LinksDiffer`, `HalfOpen`).
+//!   `LinksDiffer`).
 //! - An end has links to one incarnation of a peer, and never to an earlier epoch
 //!   (`TwoIncarnations`, `StaleEpoch`).
 //! - No count exceeds its bound, or the stricter bound for a cluster at rest (`CountExceeded`).
@@ -54,16 +53,14 @@
 //! - **Two simultaneous leaders in one term.** openraft's default leader ID consists of the term
 //!   *and* the node (`leader_id_adv`), so a vote for node 2 outranks a vote for node 1 in the same
 //!   term. Only the greater leader can commit. A node may therefore vote twice in a term, for
-//!   increasing node IDs. With `leader_id_std`, both are violations ([`LeaderIds::PerTerm`]).
+//!   increasing node IDs.
 //! - **Different entries with the same index and term**, from two such leaders, because log IDs
 //!   include the leader. Uncommitted entries at the same index may also differ.
 //! - **A log that shrinks** after its committed part. A new leader replaces the uncommitted suffix,
 //!   and a power failure discards unsynced entries, but never acknowledged ones.
 //! - **An in-memory vote that is lower after a restart.** A vote that was not saved was not sent to
 //!   any peer either. A vote may also be granted on disk but only requested in memory: with
-//!   `enable_leader_restore` off, that is how openraft steps down from a term that it led. With it
-//!   on, a restarted node may continue to lead in its term without an election
-//!   ([`Limits::leader_restore`](Limits)).
+//!   `enable_leader_restore` off, that is how openraft steps down from a term that it led.
 //! - **An applied mark that decreases across a restart**, if the state machine is not synced. The
 //!   entries are applied again from the synced log.
 //! - **A follower whose `applied` and `committed` lag behind the leader's**, for any length of
@@ -77,13 +74,15 @@
 //! - **Two nodes with links to different incarnations of one peer.** No node sees the whole
 //!   cluster, so a node admits a clone that it has not met before. A single node never has links to
 //!   both.
-//! - **A link whose peer is gone**, until the idle timeout ([`Limits::half_open_grace`](Limits)).
+//! - **A link whose peer is gone.** It lasts until the idle timeout, or longer if the node is paused.
 //!
 //! # Limitations
 //!
 //! The checker only knows what it observes, and avoids false positives when an observation is late.
 //! It misses a committed entry that comes and goes between two observations.
 //! [`history`](crate::history) checks that acknowledged writes survive.
+//!
+//! It assumes openraft's default leader IDs, and that `enable_leader_restore` is off.
 
 mod checker;
 mod group;
@@ -94,7 +93,7 @@ mod replica;
 mod violation;
 
 pub use checker::ClusterChecker;
-pub use limits::{CountBound, LeaderIds, Limits};
+pub use limits::{CountBound, Limits};
 pub use observation::{
     Count, EndView, EntryView, GroupView, LogId, LogView, NodeView, Observation, Vote,
 };

@@ -87,8 +87,7 @@ pub struct NodeView {
 pub struct LogId {
     /// The term of the leader that proposed the entry.
     pub term: u64,
-    /// The ID of that leader, or 0 if log IDs do not include it
-    /// ([`LeaderIds::PerTerm`](super::LeaderIds)).
+    /// The ID of that leader.
     pub leader: u64,
     /// The index in the log.
     pub index: u64,

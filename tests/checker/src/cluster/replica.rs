@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::limits::LeaderIds;
 use super::observation::{EntryView, GroupView, LogId, NodeView, Vote};
 use super::violation::{Mark, Violation};
 
@@ -48,7 +47,6 @@ impl Replica {
         &mut self,
         node: &NodeView,
         view: &GroupView,
-        ids: LeaderIds,
         found: &mut Vec<Violation>,
     ) {
         let at = (view.group, node.node);
@@ -61,10 +59,10 @@ impl Replica {
                 ..Self::new(node, view)
             };
         } else {
-            self.check_monotonic(at, view, ids, found);
+            self.check_monotonic(at, view, found);
         }
         if let (Some(was), now) = (self.saved_vote, view.saved_vote)
-            && now.is_some_and(|now| !may_follow(was, now, ids))
+            && now.is_some_and(|now| now < was)
         {
             found.push(Violation::VoteWentBack {
                 group: at.0,
@@ -86,7 +84,6 @@ impl Replica {
         &self,
         (group, node): (u64, u64),
         view: &GroupView,
-        ids: LeaderIds,
         found: &mut Vec<Violation>,
     ) {
         let was = &self.before;
@@ -100,7 +97,7 @@ impl Replica {
             });
         }
         if let Some(vote) = was.vote
-            && !view.vote.is_some_and(|now| may_follow(vote, now, ids))
+            && view.vote.is_none_or(|now| now < vote)
         {
             let (was, now) = (vote, view.vote);
             found.push(Violation::VoteWentBack {
@@ -190,16 +187,4 @@ pub(super) struct LogUpdate {
     pub(super) entries: Vec<(EntryView, Option<LogId>)>,
     /// The first index at which the log may have changed.
     pub(super) changed_from: Option<u64>,
-}
-
-/// Returns whether a node may change its vote from `was` to `now`.
-fn may_follow(was: Vote, now: Vote, ids: LeaderIds) -> bool {
-    match ids {
-        LeaderIds::PerTermAndNode => now >= was,
-        // Within a term, only a vote granted by a quorum outranks a vote for another node.
-        LeaderIds::PerTerm if now.term == was.term && now.node != was.node => {
-            now.committed && !was.committed
-        }
-        LeaderIds::PerTerm => (now.term, now.committed) >= (was.term, was.committed),
-    }
 }

@@ -46,19 +46,6 @@ impl fmt::Display for Mark {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Violation {
-    /// Election safety: two nodes led one group in the same term. This only applies if leaders are
-    /// identified by term alone ([`LeaderIds::PerTerm`](super::LeaderIds::PerTerm)).
-    #[error("group {group}: nodes {first} and {second} both led in term {term}")]
-    TwoLeaders {
-        /// The group.
-        group: u64,
-        /// The term.
-        term: u64,
-        /// The leader that was observed first.
-        first: u64,
-        /// The leader that was observed later.
-        second: u64,
-    },
     /// A node continued to lead in its previous term after a restart.
     #[error("group {group}: node {node} continued to lead in term {term} after a restart")]
     LedOn {
@@ -243,16 +230,6 @@ pub enum Violation {
         /// The greater node ID.
         second: u64,
         /// How long the ends have disagreed.
-        lasted: Duration,
-    },
-    /// One end had a link that its running peer lacked, for longer than the grace period.
-    #[error("node {node} has had a link to node {peer} for {lasted:?} that the peer lacks")]
-    HalfOpen {
-        /// The node that has the link.
-        node: u64,
-        /// The peer that lacks it.
-        peer: u64,
-        /// How long the link has been half open.
         lasted: Duration,
     },
     /// One end had links to two incarnations of the same peer.

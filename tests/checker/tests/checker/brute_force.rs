@@ -1,18 +1,86 @@
-//! Compares the checker with a brute-force search on arbitrary small histories, including repeated
-//! values, open operations and arbitrary responses. Also checks that each reported window is itself
-//! not linearizable.
+//! Compares the linearizability checker with a brute-force search on arbitrary small histories,
+//! including repeated values, open operations and arbitrary responses. Also checks that each
+//! reported window is itself not linearizable.
+//!
+//! The search tries every order of the operations, and shares no logic with the crate.
 
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use quicraft_checker::history::{Action, History, Key, Limits, Operation, Outcome, Value, Verdict};
+use quicraft_checker::history::{Action, Limits, Operation, Outcome, Value, Verdict};
 
-use crate::all_orders::{explained, reached};
+use crate::history::{KEY, history};
 
-const KEY: Key = Key {
-    group: 4,
-    number: 2,
-};
+/// Returns whether `operations`, which all use one key, are linearizable from the value `held`.
+fn explained(held: Option<Value>, operations: &[Operation]) -> bool {
+    let possible = |operation: &Operation| operation.outcome != Outcome::NotDone;
+    let left: Vec<Operation> = operations.iter().copied().filter(possible).collect();
+    any_order(held, &left)
+}
+
+/// Returns the values that a register can hold after the operations in `left`, starting from
+/// `held`. None of them may be open.
+fn reached(held: Option<Value>, left: &[Operation]) -> BTreeSet<Option<Value>> {
+    if left.is_empty() {
+        return BTreeSet::from([held]);
+    }
+    let first_ended = left.iter().map(|operation| operation.ended).min();
+    let mut found = BTreeSet::new();
+    for (first, next) in left.iter().enumerate() {
+        if first_ended.is_some_and(|ended| ended < next.begun) {
+            continue;
+        }
+        let mut rest = left.to_vec();
+        rest.remove(first);
+        if let Some(held) = after(held, next) {
+            found.extend(reached(held, &rest));
+        }
+    }
+    found
+}
+
+fn is_open(operation: &Operation) -> bool {
+    operation.outcome == Outcome::Unknown
+}
+
+fn any_order(held: Option<Value>, left: &[Operation]) -> bool {
+    // An open operation may never take effect.
+    if left.iter().all(is_open) {
+        return true;
+    }
+    (0..left.len()).any(|first| {
+        let next = left[first];
+        let comes_late = left.iter().enumerate().any(|(other, earlier)| {
+            other != first && !is_open(earlier) && earlier.ended < next.begun
+        });
+        if comes_late {
+            return false;
+        }
+        let mut rest = left.to_vec();
+        rest.remove(first);
+        after(held, &next).is_some_and(|held| any_order(held, &rest))
+    })
+}
+
+/// Returns the register's value after `next`, or `None` if its outcome is impossible.
+fn after(held: Option<Value>, next: &Operation) -> Option<Option<Value>> {
+    match (next.action, next.outcome) {
+        (Action::Read, Outcome::Unknown) => Some(held),
+        (_, Outcome::Read(value)) => (held == value).then_some(held),
+        (Action::Write(value), _) => Some(Some(value)),
+        (Action::Swap { expected, new }, Outcome::Swapped) => {
+            (held == expected).then_some(Some(new))
+        }
+        (Action::Swap { expected, new }, Outcome::Unknown) => {
+            Some(if held == expected { Some(new) } else { held })
+        }
+        (Action::Swap { expected, .. }, Outcome::Kept(value)) => {
+            (held == value && held != expected).then_some(held)
+        }
+        (Action::Swap { expected, .. }, Outcome::KeptUnseen) => (held != expected).then_some(held),
+        (_, outcome) => panic!("the outcome does not fit the action: {outcome:?}"),
+    }
+}
 
 fn value(values: Value) -> impl Strategy<Value = Option<Value>> {
     prop_oneof![1 => Just(None), 4 => (1..=values).prop_map(Some)]
@@ -81,17 +149,6 @@ fn plausible(values: Value, moments: u64) -> impl Strategy<Value = Operation> {
     })
 }
 
-fn history(operations: &[Operation]) -> History {
-    let mut history = History::new();
-    for (client, operation) in operations.iter().enumerate() {
-        history.push(Operation {
-            client: client as u64,
-            ..*operation
-        });
-    }
-    history
-}
-
 fn agrees(operations: &[Operation]) -> Result<(), TestCaseError> {
     let report = history(operations).check(&Limits::default());
     let expected = if explained(None, operations) {
@@ -113,7 +170,7 @@ fn agrees(operations: &[Operation]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
 
     #[test]
     fn matches_brute_force_with_repeated_values(

@@ -1,10 +1,11 @@
-//! Tests the linearizability checker with known examples, and tests its limits.
+//! Tests the parts of the linearizability checker that small histories of one key do not reach:
+//! several keys, long histories, the limits and the report.
 
 use quicraft_checker::history::{
     Action, History, Key, Limits, Operation, Outcome, Undecided, Value, Verdict,
 };
 
-const KEY: Key = Key {
+pub(crate) const KEY: Key = Key {
     group: 7,
     number: 1,
 };
@@ -29,18 +30,6 @@ fn read(begun: u64, ended: u64, value: Value) -> Operation {
     operation(begun, ended, Action::Read, Outcome::Read(Some(value)))
 }
 
-fn swap(begun: u64, ended: u64, expected: Value, new: Value, outcome: Outcome) -> Operation {
-    operation(
-        begun,
-        ended,
-        Action::Swap {
-            expected: Some(expected),
-            new,
-        },
-        outcome,
-    )
-}
-
 fn open(operation: Operation) -> Operation {
     Operation {
         outcome: Outcome::Unknown,
@@ -48,7 +37,7 @@ fn open(operation: Operation) -> Operation {
     }
 }
 
-fn history(operations: &[Operation]) -> History {
+pub(crate) fn history(operations: &[Operation]) -> History {
     let mut history = History::new();
     for operation in operations {
         history.push(*operation);
@@ -58,112 +47,6 @@ fn history(operations: &[Operation]) -> History {
 
 fn verdict(operations: &[Operation]) -> Verdict {
     history(operations).check(&Limits::default()).verdict()
-}
-
-#[test]
-fn empty_history_is_linearizable() {
-    assert_eq!(verdict(&[]), Verdict::Linearizable);
-}
-
-/// Figure 1 of Herlihy and Wing 1990, adapted to registers: overlapping writes may take effect in
-/// either order, so a later read may see either value.
-#[test]
-fn overlapping_writes_may_be_in_either_order() {
-    for seen in [1, 2] {
-        let operations = [write(0, 10, 1), write(5, 15, 2), read(20, 30, seen)];
-        assert_eq!(verdict(&operations), Verdict::Linearizable);
-    }
-}
-
-/// This history is sequentially consistent but not linearizable.
-#[test]
-fn readers_must_agree_on_the_order() {
-    let operations = [
-        write(0, 10, 1),
-        write(0, 10, 2),
-        read(20, 30, 1),
-        read(40, 50, 2),
-    ];
-    assert_eq!(verdict(&operations), Verdict::NotLinearizable);
-}
-
-#[test]
-fn later_reads_must_see_a_write_that_one_read_saw() {
-    let old = write(0, 1, 1);
-    let seen = [old, write(10, 60, 2), read(20, 30, 2), read(40, 50, 2)];
-    assert_eq!(verdict(&seen), Verdict::Linearizable);
-    let unseen = [old, write(10, 60, 2), read(20, 30, 2), read(40, 50, 1)];
-    assert_eq!(verdict(&unseen), Verdict::NotLinearizable);
-}
-
-#[test]
-fn end_and_start_at_the_same_time_overlap() {
-    assert_eq!(
-        verdict(&[write(0, 10, 1), write(10, 20, 2), read(30, 40, 1)]),
-        Verdict::Linearizable
-    );
-    assert_eq!(
-        verdict(&[write(0, 9, 1), write(10, 20, 2), read(30, 40, 1)]),
-        Verdict::NotLinearizable
-    );
-}
-
-#[test]
-fn unknown_write_may_take_effect_late_but_only_once() {
-    let old = write(0, 1, 1);
-    let lost = open(write(2, 3, 2));
-    assert_eq!(
-        verdict(&[old, lost, read(10, 11, 1)]),
-        Verdict::Linearizable
-    );
-    assert_eq!(
-        verdict(&[old, lost, read(10, 11, 1), read(12, 13, 2)]),
-        Verdict::Linearizable
-    );
-    let again = [
-        old,
-        lost,
-        read(10, 11, 2),
-        write(12, 13, 3),
-        read(14, 15, 2),
-    ];
-    assert_eq!(verdict(&again), Verdict::NotLinearizable);
-    let before = [old, read(2, 3, 2), open(write(4, 5, 2))];
-    assert_eq!(verdict(&before), Verdict::NotLinearizable);
-}
-
-#[test]
-fn refused_write_must_not_be_observed() {
-    let refused = Operation {
-        outcome: Outcome::NotDone,
-        ..write(2, 3, 2)
-    };
-    assert_eq!(
-        verdict(&[write(0, 1, 1), refused, read(10, 11, 1)]),
-        Verdict::Linearizable
-    );
-    assert_eq!(
-        verdict(&[write(0, 1, 1), refused, read(10, 11, 2)]),
-        Verdict::NotLinearizable
-    );
-}
-
-#[test]
-fn value_can_be_swapped_only_once() {
-    let first = swap(2, 9, 1, 2, Outcome::Swapped);
-    let twice = [write(0, 1, 1), first, swap(3, 8, 1, 3, Outcome::Swapped)];
-    assert_eq!(verdict(&twice), Verdict::NotLinearizable);
-    let kept = [
-        write(0, 1, 1),
-        first,
-        swap(3, 8, 1, 3, Outcome::Kept(Some(2))),
-    ];
-    assert_eq!(verdict(&kept), Verdict::Linearizable);
-    // The swap failed, yet reports that the register held the expected value.
-    let contrary = [write(0, 1, 1), swap(3, 8, 1, 3, Outcome::Kept(Some(1)))];
-    assert_eq!(verdict(&contrary), Verdict::NotLinearizable);
-    let unseen = [write(0, 1, 1), swap(3, 8, 1, 3, Outcome::KeptUnseen)];
-    assert_eq!(verdict(&unseen), Verdict::NotLinearizable);
 }
 
 #[test]
@@ -223,33 +106,6 @@ fn mismatched_outcome_is_undecided() {
             [Undecided::Mismatched { operation: wrong }]
         );
     }
-}
-
-/// One step fewer than the search needs leaves the key undecided.
-#[test]
-fn step_limit_separates_undecided_from_linearizable() {
-    let operations = [write(0, 9, 1), read(1, 8, 1), read(2, 7, 1)];
-    let steps = history(&operations).check(&Limits::default()).steps;
-    let with = |steps_max| {
-        history(&operations).check(&Limits {
-            steps_max,
-            ..Limits::default()
-        })
-    };
-    assert_eq!(with(steps).verdict(), Verdict::Linearizable);
-    let report = with(steps - 1);
-    assert_eq!(report.verdict(), Verdict::Undecided);
-    let [
-        Undecided::OutOfFuel {
-            key: KEY,
-            operations: 3,
-            unknown: 0,
-            ..
-        },
-    ] = report.undecided.as_slice()
-    else {
-        panic!("{report:?}")
-    };
 }
 
 /// Running out of steps never reports an anomaly, in whichever piece of the history it happens.
@@ -316,33 +172,6 @@ fn exceeding_the_memory_limit_is_undecided() {
     };
     assert_eq!(with(10_000).verdict(), Verdict::Linearizable);
     assert_eq!(with(100).verdict(), Verdict::Undecided);
-}
-
-/// An anomaly on one key is reported although another key exceeds the budget.
-#[test]
-fn anomaly_takes_precedence_over_an_undecided_key() {
-    let other = Key {
-        group: 9,
-        number: 9,
-    };
-    let mut operations: Vec<Operation> = (0..40)
-        .map(|number| Operation {
-            key: other,
-            ..write(number, 1000 + number, number)
-        })
-        .collect();
-    operations.push(Operation {
-        key: other,
-        ..read(2000, 2001, 0)
-    });
-    operations.push(read(0, 1, 5));
-    let limits = Limits {
-        steps_max: 30,
-        ..Limits::default()
-    };
-    let report = history(&operations).check(&limits);
-    assert_eq!((report.anomalies.len(), report.undecided.len()), (1, 1));
-    assert_eq!(report.verdict(), Verdict::NotLinearizable);
 }
 
 #[test]
