@@ -1,7 +1,7 @@
 //! Applies steps. This models the I/O code in `transport/src/link`, reduced to what the state
 //! machine can observe.
 
-use quicraft_transport::admission::{Candidate, ProbeOutcome, Rank, Verdict};
+use quicraft_transport::admission::{Candidate, ConnectionId, ProbeOutcome, Rank, Verdict};
 use quicraft_transport::close::{CloseClass, CloseCode};
 use quicraft_transport::connection_state::{
     Adoption, ConnectionAction, ConnectionEvent, DialEnd, DialError, Ending,
@@ -9,13 +9,15 @@ use quicraft_transport::connection_state::{
 use quicraft_transport::limits::{DRAINING_MAX, PROBE_INTERVAL, RETRY_AFTER};
 use tokio::time::Instant;
 
-use super::action::Action;
-use super::connection::{ACCEPTOR, Control, DIALER, Data, Stage};
-use super::world::{BASE, DRAIN, DialTask, IDLE, Outcome, Rules, SMALLER, World, number};
+use crate::steps::Action;
+use crate::world::{
+    ACCEPTOR, BASE, Control, DIALER, DRAIN, Data, DialTask, IDLE, Outcome, SMALLER, Scenario,
+    Stage, World, number,
+};
 
 impl World {
     /// Applies one step.
-    pub(crate) fn apply(&mut self, rules: &Rules, action: Action) {
+    pub(crate) fn apply(&mut self, scenario: &Scenario, action: Action) {
         match action {
             Action::Deliver { slot, from, later } => {
                 let now = if later { *BASE + PROBE_INTERVAL } else { *BASE };
@@ -42,7 +44,7 @@ impl World {
                     .expect("a timer is armed");
                 let now = if last { *BASE + DRAIN * 2 } else { due };
                 if !last && due >= *BASE + IDLE {
-                    self.budget.looks -= 1;
+                    self.budget.idle_checks -= 1;
                 }
                 self.feed_at(place, ConnectionEvent::Due, now);
             }
@@ -58,14 +60,14 @@ impl World {
                 self.send_data(slot, end, Data::Call(call));
             }
             Action::Want { place } => self.feed(place, ConnectionEvent::Wanted),
-            _ => self.disturb(rules, action),
+            _ => self.disturb(scenario, action),
         }
         self.rest();
-        self.tidy();
+        self.normalise();
     }
 
     /// Applies a fault or another external event.
-    fn disturb(&mut self, rules: &Rules, action: Action) {
+    fn disturb(&mut self, scenario: &Scenario, action: Action) {
         match action {
             Action::Renew { place } => {
                 self.budget.renewals -= 1;
@@ -77,7 +79,7 @@ impl World {
             }
             Action::Need { place, eager } => {
                 if !eager {
-                    self.budget.lulls -= 1;
+                    self.budget.ended_needs -= 1;
                 }
                 self.process_mut(place).eager = eager;
                 self.feed(place, ConnectionEvent::Eager(eager));
@@ -86,7 +88,7 @@ impl World {
                 self.budget.crashes -= 1;
                 self.vanish(place);
             }
-            Action::Start { place } => self.start(rules, place),
+            Action::Start { place } => self.start(scenario, place),
             Action::Pause { place } => {
                 self.budget.pauses -= 1;
                 self.process_mut(place).paused = true;
@@ -215,9 +217,9 @@ impl World {
         match self.connection_mut(slot).wires[from].data.remove(index) {
             Data::Call(call) => {
                 self.calls[call].served += 1;
-                self.send_data(slot, 1 - from, Data::Answer(call));
+                self.send_data(slot, 1 - from, Data::Response(call));
             }
-            Data::Answer(call) => self.calls[call].outcome = Outcome::Answered,
+            Data::Response(call) => self.calls[call].outcome = Outcome::Answered,
         }
     }
 
@@ -273,7 +275,7 @@ impl World {
 
     fn end_probe(&mut self, slot: usize, end: usize) {
         let asked = self.incumbents(slot, end);
-        if asked.into_iter().any(|slot| self.is_answered(slot)) {
+        if asked.into_iter().any(|slot| self.is_responsive(slot)) {
             self.refuse(slot, end, CloseCode::DuplicateNode);
         } else {
             let place = self.connection(slot).places[end];
@@ -367,7 +369,7 @@ impl World {
             self.feed(place, ConnectionEvent::Lost { connection, ending });
         } else if end == DIALER {
             self.process_mut(place).dial = DialTask::None;
-            let end = DialEnd::Failed(setback(ending));
+            let end = DialEnd::Failed(dial_error(ending));
             self.feed(place, ConnectionEvent::DialEnded(end));
         }
     }
@@ -419,7 +421,7 @@ impl World {
         }
     }
 
-    fn slot(&self, place: usize, id: quicraft_transport::admission::ConnectionId) -> usize {
+    fn slot(&self, place: usize, id: ConnectionId) -> usize {
         let mut known = self.known().filter(|(slot, _)| number(*slot) == id);
         let found = known.find(|(_, connection)| connection.end_of(place).is_some());
         found
@@ -427,7 +429,7 @@ impl World {
             .expect("the state machine refers to an existing connection")
     }
 
-    fn check_use(&mut self, place: usize, id: quicraft_transport::admission::ConnectionId) {
+    fn check_use(&mut self, place: usize, id: ConnectionId) {
         let slot = self.slot(place, id);
         let connection = self.connection(slot);
         let carried = connection.wires.iter().any(|wire| !wire.data.is_empty());
@@ -461,7 +463,7 @@ impl World {
 }
 
 /// Maps the end of a connection to the error of the dial that created it.
-fn setback(ending: Ending) -> DialError {
+fn dial_error(ending: Ending) -> DialError {
     match ending {
         Ending::Lost => DialError::Retry,
         Ending::ByPeer(CloseCode::Superseded) | Ending::Ours(CloseCode::Superseded) => {

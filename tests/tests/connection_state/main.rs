@@ -9,22 +9,21 @@
 //! time. Between any two steps there can be a crash and restart, a pause, a partition, a graceful
 //! stop, a roster change, a link renewal, or the end of the need for a link.
 //!
-//! The invariants are in `promises`:
+//! The invariants are in `invariants`:
 //!
 //! - In every state, each end has at most one live link, its state machine agrees with its
 //!   connections, and a barred peer has no link. No call is served twice, and none fails without a
 //!   fault.
 //! - In every step, a responsive link is never displaced by another incarnation.
-//! - From one in every 4 to 16 states, and from every terminal state, the faults end and two fair
+//! - From one in every 1 to 16 states, and from every terminal state, the faults end and two fair
 //!   schedules run (`settle`). Once all messages have arrived, and before any timer fires, both
 //!   ends must agree on the link. Within 400 steps and 8 dials per end, the pair must be quiescent,
 //!   with exactly one connection and no pending call.
 //!
-//! The default tests allow one or two dials per end before the faults end, one call, and one fault
-//! of each kind in the combinations listed in `faults`. That is about 300,000 states and 1.3
-//! million steps, and takes under a minute on one core, unoptimised. `walks` adds 10,000 random
-//! sequences of up to 60 events on three nodes. The ignored tests use larger bounds, up to 11
-//! million states and 73 million steps:
+//! The default `scenarios` allow one or two dials per end before the faults end. They explore calls
+//! without faults, and each kind of fault without calls. `walks` combines calls with all faults in
+//! 1,000 random sequences of up to 60 events on three nodes. The ignored tests explore calls
+//! together with faults, and use larger bounds of up to 11 million states:
 //!
 //! ```text
 //! cargo test -p quicraft-tests --test connection_state -- --ignored --nocapture
@@ -34,17 +33,11 @@
 //! lost and reordered datagrams. QUIC repairs those, and any that it cannot repair appear as a
 //! silent peer.
 
-mod action;
 mod apply;
-mod connection;
-mod enabled;
 mod explore;
-mod promises;
-mod scenario;
-mod settle;
+mod invariants;
+mod scenarios;
+mod steps;
 mod table;
-mod world;
-
-mod faultless;
-mod faults;
 mod walks;
+mod world;

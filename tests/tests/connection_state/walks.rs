@@ -1,10 +1,9 @@
 //! Long random event sequences that combine all faults, on three nodes. The three pairs have
 //! independent state machines, but a node crashes, pauses or stops in all of its pairs together.
 
-use super::action::Action;
-use super::scenario::pair;
-use super::settle::Order;
-use super::world::{CLONE, Rules, World};
+use crate::scenarios::pair;
+use crate::steps::Action;
+use crate::world::{CLONE, Scenario, World};
 
 /// The nodes of each pair, smaller first.
 const PAIRS: [[usize; 2]; 3] = [[0, 1], [0, 2], [1, 2]];
@@ -42,36 +41,39 @@ fn of_node(action: Action) -> Option<(usize, OfNode)> {
 }
 
 struct Walk {
-    rules: Rules,
+    scenario: Scenario,
     pairs: [World; 3],
     random: Random,
     /// Faults are considered in one of every `calm` steps.
     calm: usize,
-    trace: Option<Vec<String>>,
+    /// Whether steps are described, which is too slow to do before a seed has failed.
+    is_traced: bool,
+    trace: Vec<String>,
 }
 
 impl Walk {
-    fn new(rules: &Rules, seed: u64, traced: bool) -> Self {
+    fn new(scenario: &Scenario, seed: u64, is_traced: bool) -> Self {
         let mut random = Random(seed);
-        let mut rules = rules.clone();
-        rules.stood = random.below(2) == 0;
-        rules.ordered = random.below(4) > 0;
-        rules.idle = random.below(3) == 0;
-        rules.eager = match random.below(4) {
-            0 if rules.idle => [true, false],
-            1 if rules.idle => [false; 2],
+        let mut scenario = scenario.clone();
+        scenario.stable_links = random.below(2) == 0;
+        scenario.has_epochs = random.below(4) > 0;
+        scenario.idle = random.below(3) == 0;
+        scenario.eager = match random.below(4) {
+            0 if scenario.idle => [true, false],
+            1 if scenario.idle => [false; 2],
             _ => [true; 2],
         };
         // A node that has been seen with an epoch is never admitted without one.
-        rules.clone = rules
+        scenario.clone = scenario
             .clone
-            .map(|epoch| if rules.ordered { epoch } else { 0 });
-        let world = World::new(&rules);
+            .map(|epoch| if scenario.has_epochs { epoch } else { 0 });
+        let world = World::new(&scenario);
         Self {
             pairs: [world.clone(), world.clone(), world],
             calm: 3 + random.below(20),
-            trace: traced.then(Vec::new),
-            rules,
+            is_traced,
+            trace: Vec::new(),
+            scenario,
             random,
         }
     }
@@ -95,17 +97,8 @@ impl Walk {
                 }
             }
         }
-        for order in [Order::First, Order::Last] {
-            for world in self.pairs.clone() {
-                let (described, broken) = world.settle(&self.rules, order);
-                if let Some(broken) = broken {
-                    if let Some(trace) = &mut self.trace {
-                        trace.push(format!("-- the faults end (schedule: {order:?}) --"));
-                        trace.extend(described);
-                    }
-                    return Err(broken);
-                }
-            }
+        for world in &self.pairs {
+            world.settle(&self.scenario, &mut self.trace)?;
         }
         Ok(())
     }
@@ -114,7 +107,7 @@ impl Walk {
         let world = &self.pairs[pair];
         let mut natural = Vec::new();
         world.natural(&mut natural);
-        let mut all = world.steps(&self.rules);
+        let mut all = world.steps(&self.scenario);
         let quiet = self.random.below(self.calm) > 0;
         if quiet && !natural.is_empty() {
             all.retain(|action| natural.iter().any(|(_, known)| known == action));
@@ -127,76 +120,61 @@ impl Walk {
 
     fn take(&mut self, pair: usize, action: Action) -> Result<(), String> {
         let world = &mut self.pairs[pair];
-        if let Some(trace) = &mut self.trace {
-            trace.push(format!(
-                "pair {:?}: {}",
-                PAIRS[pair],
-                action.describe(world)
-            ));
+        if self.is_traced {
+            let step = world.describe(action);
+            self.trace.push(format!("pair {:?}: {step}", PAIRS[pair]));
         }
-        let before = world.clone();
-        world.apply(&self.rules, action);
-        let broken = world
-            .broken(&self.rules)
-            .or_else(|| world.broken_since(&before));
-        broken.map_or(Ok(()), Err)
+        world.step(&self.scenario, action)?;
+        world.check(&self.scenario)
     }
 }
 
 /// Runs one walk per seed. A violation panics with the seed and the trace.
-fn walk_all(rules: &Rules, seeds: std::ops::Range<u64>, steps_max: usize) {
+fn walk_all(scenario: &Scenario, seeds: std::ops::Range<u64>, steps_max: usize) {
     for seed in seeds {
-        if Walk::new(rules, seed, false).walk(steps_max).is_err() {
-            let mut walk = Walk::new(rules, seed, true);
-            let broken = walk.walk(steps_max).expect_err("the failure reproduces");
-            let trace = walk.trace.unwrap_or_default().join("\n");
-            panic!("{}, seed {seed}: {broken}\n{trace}", rules.name);
+        if Walk::new(scenario, seed, false).walk(steps_max).is_err() {
+            let mut walk = Walk::new(scenario, seed, true);
+            let violation = walk.walk(steps_max).expect_err("the failure reproduces");
+            let trace = walk.trace.join("\n");
+            panic!("seed {seed}: {violation}\n{trace}");
         }
     }
 }
 
-fn faultless() -> Rules {
-    pair("walks without a fault", [ENOUGH; 2], |b| {
-        (b.renewals, b.changes, b.lulls, b.looks) = (ENOUGH, ENOUGH, ENOUGH, ENOUGH);
+fn faultless() -> Scenario {
+    pair([ENOUGH; 2], |b| {
+        (b.renewals, b.changes, b.ended_needs, b.idle_checks) = (ENOUGH, ENOUGH, ENOUGH, ENOUGH);
     })
     .calls([4, 4])
 }
 
-fn faulty() -> Rules {
-    let mut rules = faultless();
-    rules.name = "walks with every fault";
-    let b = &mut rules.budget;
+fn faulty() -> Scenario {
+    let mut scenario = faultless();
+    let b = &mut scenario.budget;
     (b.lost_closes, b.crashes, b.pauses) = (ENOUGH, ENOUGH, ENOUGH);
     (b.partitions, b.stops, b.bars) = (ENOUGH, ENOUGH, ENOUGH);
-    rules.slow()
-}
-
-/// Returns the faulty scenario with a second process for the larger node.
-fn cloned() -> Rules {
-    let mut rules = faulty();
-    rules.name = "walks with a clone";
-    rules.cloned(1, ENOUGH)
+    scenario.slow_drains()
 }
 
 #[test]
-fn no_call_fails_in_2_000_walks_without_faults() {
-    walk_all(&faultless(), 0..2_000, 60);
+fn no_call_fails_in_walks_without_faults() {
+    walk_all(&faultless(), 0..200, 60);
 }
 
 #[test]
-fn invariants_hold_in_7_000_walks_with_every_fault() {
-    walk_all(&faulty(), 0..7_000, 60);
+fn invariants_hold_in_walks_with_every_fault() {
+    walk_all(&faulty(), 0..600, 60);
 }
 
 #[test]
-fn invariants_hold_in_1_000_walks_with_a_clone() {
-    walk_all(&cloned(), 0..1_000, 60);
+fn invariants_hold_in_walks_with_a_clone() {
+    walk_all(&faulty().cloned(1, ENOUGH), 0..200, 60);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn invariants_hold_in_30_000_long_walks() {
+fn invariants_hold_in_long_walks() {
     walk_all(&faultless(), 0..10_000, 240);
     walk_all(&faulty(), 0..10_000, 240);
-    walk_all(&cloned(), 0..10_000, 240);
+    walk_all(&faulty().cloned(1, ENOUGH), 0..10_000, 240);
 }

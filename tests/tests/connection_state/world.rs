@@ -1,16 +1,15 @@
-//! The complete model state of a pair: its processes, connections, calls and remaining fault
-//! budget.
+//! The complete model state of a pair: its processes, its connections with their messages in flight,
+//! its calls and the remaining fault budget.
 
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use quicraft_transport::admission::ConnectionId;
+use quicraft_transport::close::CloseCode;
 use quicraft_transport::connection_state::{
     ConnectionEvent, ConnectionSettings, ConnectionStateMachine,
 };
 use tokio::time::Instant;
-
-use super::connection::{ACCEPTOR, Connection, Control, DIALER, Data, Stage, Wire};
 
 /// The index of the process with the smaller node ID.
 pub(crate) const SMALLER: usize = 0;
@@ -18,8 +17,6 @@ pub(crate) const SMALLER: usize = 0;
 pub(crate) const LARGER: usize = 1;
 /// The index of a second process with the larger node ID.
 pub(crate) const CLONE: usize = 2;
-/// The names of the processes in a trace.
-pub(crate) const NAMES: [&str; 3] = ["A", "B", "B'"];
 
 /// The current time in the model. Time advances only for the step in which a timer fires.
 pub(crate) static BASE: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -30,6 +27,89 @@ pub(crate) const HANDOVER: Duration = Duration::from_secs(100);
 pub(crate) const IDLE: Duration = Duration::from_secs(1_000);
 /// A timer at least this long is the drain timer.
 pub(crate) const DRAIN: Duration = Duration::from_secs(10_000);
+
+/// The index of the dialer's end.
+pub(crate) const DIALER: usize = 0;
+/// The index of the acceptor's end.
+pub(crate) const ACCEPTOR: usize = 1;
+
+/// The state of one end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Stage {
+    /// The dialer has sent its `Hello`, or the acceptor has not received it yet.
+    Waiting,
+    /// This end is probing its existing connections (one bit per slot) before deciding on the new
+    /// one.
+    Probing { incumbents: u16 },
+    /// The acceptor has sent its `Welcome`.
+    Welcomed,
+    /// The connection is adopted and accepts calls.
+    Adopted,
+    /// The connection accepts no new calls.
+    Draining { rested: bool },
+    /// This end is closed.
+    Closed,
+}
+
+impl Stage {
+    pub(crate) fn is_adopted(self) -> bool {
+        matches!(self, Self::Adopted | Self::Draining { .. })
+    }
+}
+
+/// A message on the first stream. These arrive in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Control {
+    Hello,
+    Welcome,
+    Confirm,
+    Done,
+    GoingAway,
+}
+
+/// A message on its own stream. These may arrive in any order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) enum Data {
+    Call(usize),
+    Response(usize),
+}
+
+/// The messages in flight from one end to the other.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Wire {
+    pub(crate) control: Vec<Control>,
+    pub(crate) data: Vec<Data>,
+    /// A close may overtake all other messages.
+    pub(crate) close: Option<CloseCode>,
+}
+
+impl Wire {
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// A connection. The per-end arrays are indexed by [`DIALER`] and [`ACCEPTOR`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Connection {
+    /// The process index of each end.
+    pub(crate) places: [usize; 2],
+    /// The boot ID of each end, or 0 for an acceptor that has received nothing yet.
+    pub(crate) boots: [u8; 2],
+    /// The epoch of each end.
+    pub(crate) epochs: [u8; 2],
+    pub(crate) generation: u64,
+    pub(crate) stages: [Stage; 2],
+    /// The messages in flight from each end.
+    pub(crate) wires: [Wire; 2],
+}
+
+impl Connection {
+    /// Returns the end that belongs to the process at `place`, if any.
+    pub(crate) fn end_of(&self, place: usize) -> Option<usize> {
+        self.places.iter().position(|at| *at == place)
+    }
+}
 
 /// The state of a process's dial task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -88,19 +168,18 @@ pub(crate) struct Budget {
     pub(crate) partitions: u8,
     pub(crate) stops: u8,
     pub(crate) bars: u8,
-    pub(crate) lulls: u8,
+    pub(crate) ended_needs: u8,
     /// Idle checks of a link.
-    pub(crate) looks: u8,
+    pub(crate) idle_checks: u8,
 }
 
 /// The fixed parameters of a scenario.
 #[derive(Clone, Debug)]
-pub(crate) struct Rules {
-    pub(crate) name: &'static str,
+pub(crate) struct Scenario {
     /// Whether restarts increment the epoch. If not, the epoch is always 0.
-    pub(crate) ordered: bool,
+    pub(crate) has_epochs: bool,
     /// Whether every link counts as stable when it ends, which resets the backoff.
-    pub(crate) stood: bool,
+    pub(crate) stable_links: bool,
     pub(crate) eager: [bool; 2],
     pub(crate) idle: bool,
     /// The epoch of the larger node's clone, if there is one. The clone also dials.
@@ -111,13 +190,13 @@ pub(crate) struct Rules {
     pub(crate) budget: Budget,
 }
 
-impl Rules {
+impl Scenario {
     pub(crate) fn settings(&self, place: usize) -> ConnectionSettings {
         ConnectionSettings {
             dials_first: place == SMALLER,
             grace: Duration::ZERO,
             backoff_min: Duration::ZERO,
-            backoff_max: Duration::from_nanos(u64::from(!self.stood)),
+            backoff_max: Duration::from_nanos(u64::from(!self.stable_links)),
             idle: self.idle.then_some(IDLE * 4),
             drain: DRAIN,
             handover: HANDOVER,
@@ -146,7 +225,7 @@ impl Rules {
 pub(crate) struct World {
     pub(crate) processes: [Option<Process>; 3],
     /// How many times each process has been started.
-    pub(crate) runs: [u8; 3],
+    pub(crate) incarnations: [u8; 3],
     pub(crate) connections: Vec<Option<Connection>>,
     pub(crate) partitioned: bool,
     pub(crate) calls: Vec<Call>,
@@ -158,47 +237,47 @@ pub(crate) struct World {
 
 impl World {
     /// Returns two newly started nodes that know each other.
-    pub(crate) fn new(rules: &Rules) -> Self {
+    pub(crate) fn new(scenario: &Scenario) -> Self {
         let calls = [SMALLER, LARGER].into_iter().flat_map(|caller| {
             let call = Call {
                 caller,
                 outcome: Outcome::Waiting,
                 served: 0,
             };
-            (0..rules.calls[caller]).map(move |_| call)
+            (0..scenario.calls[caller]).map(move |_| call)
         });
         let mut world = Self {
             processes: [None, None, None],
-            runs: [0; 3],
+            incarnations: [0; 3],
             connections: Vec::new(),
             partitioned: false,
             calls: calls.collect(),
-            budget: rules.budget,
+            budget: scenario.budget,
             overflowed: false,
         };
-        world.start(rules, SMALLER);
-        world.start(rules, LARGER);
-        if rules.clone.is_some() {
-            world.start(rules, CLONE);
+        world.start(scenario, SMALLER);
+        world.start(scenario, LARGER);
+        if scenario.clone.is_some() {
+            world.start(scenario, CLONE);
         }
         world
     }
 
     /// Starts a new incarnation of the process at `place`.
-    pub(crate) fn start(&mut self, rules: &Rules, place: usize) {
-        self.runs[place] += 1;
-        let run = self.runs[place];
-        let epoch = match rules.clone {
+    pub(crate) fn start(&mut self, scenario: &Scenario, place: usize) {
+        self.incarnations[place] += 1;
+        let run = self.incarnations[place];
+        let epoch = match scenario.clone {
             Some(epoch) if place == CLONE => epoch,
-            _ if rules.ordered => run,
+            _ if scenario.has_epochs => run,
             _ => 0,
         };
         // The clone has the same eagerness as the larger node.
-        let eager = rules.eager[place.min(LARGER)];
+        let eager = scenario.eager[place.min(LARGER)];
         self.processes[place] = Some(Process {
             boot: run + 10 * u8::try_from(place + 1).expect("three places"),
             epoch,
-            machine: ConnectionStateMachine::new(rules.settings(place)),
+            machine: ConnectionStateMachine::new(scenario.settings(place)),
             dial: DialTask::None,
             paused: false,
             stopping: false,
@@ -247,7 +326,7 @@ impl World {
     }
 
     /// Returns whether the two ends of a connection can currently reach each other.
-    pub(crate) fn is_reached(&self, slot: usize) -> bool {
+    pub(crate) fn is_reachable(&self, slot: usize) -> bool {
         let places = self.connections[slot]
             .as_ref()
             .map(|connection| connection.places);
@@ -256,12 +335,12 @@ impl World {
     }
 
     /// Returns whether a ping on a connection would currently get a response.
-    pub(crate) fn is_answered(&self, slot: usize) -> bool {
+    pub(crate) fn is_responsive(&self, slot: usize) -> bool {
         let stages = self.connections[slot]
             .as_ref()
             .map(|connection| connection.stages);
         stages.is_some_and(|stages| stages.iter().all(|stage| stage.is_adopted()))
-            && self.is_reached(slot)
+            && self.is_reachable(slot)
     }
 
     /// Starts a dial in the first free slot, or queues it if the dial budget is used up.
@@ -298,7 +377,7 @@ impl World {
     }
 
     /// Discards state that can no longer have any effect, so that equivalent states compare equal.
-    pub(crate) fn tidy(&mut self) {
+    pub(crate) fn normalise(&mut self) {
         for slot in 0..self.connections.len() {
             let Some(connection) = &mut self.connections[slot] else {
                 continue;

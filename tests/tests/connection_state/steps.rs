@@ -1,9 +1,111 @@
-//! Determines which steps are possible in a state, given the remaining budget.
+//! The steps of the model, and which of them are possible in a state with its remaining budget.
 
-use super::action::Action;
-use super::connection::{ACCEPTOR, Control, DIALER, Stage};
-use super::world::{BASE, CLONE, DRAIN, DialTask, IDLE, LARGER, Outcome, Rules, SMALLER, World};
 use quicraft_transport::connection_state::ConnectionState;
+
+use crate::world::{
+    ACCEPTOR, BASE, CLONE, Control, DIALER, DRAIN, DialTask, IDLE, LARGER, Outcome, SMALLER,
+    Scenario, Stage, World,
+};
+
+/// One step of the model. `slot` identifies a connection, and `place` identifies a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// The next Control message from an end arrives. If `later` is set, it arrives a second after
+    /// the last probe.
+    Deliver {
+        slot: usize,
+        from: usize,
+        later: bool,
+    },
+    /// A call or a response arrives.
+    DeliverData {
+        slot: usize,
+        from: usize,
+        index: usize,
+    },
+    /// A close arrives, overtaking anything else in flight.
+    DeliverClose {
+        slot: usize,
+        from: usize,
+    },
+    /// A close is permanently lost.
+    LoseClose {
+        slot: usize,
+        from: usize,
+    },
+    /// An end times out on a silent peer.
+    TimeOut {
+        slot: usize,
+        end: usize,
+    },
+    /// A probe times out, or the existing connection responds to it.
+    EndProbe {
+        slot: usize,
+        end: usize,
+    },
+    /// The dial task reports to the state machine that it has adopted its connection.
+    ReportDial {
+        place: usize,
+    },
+    /// A queued dial starts.
+    StartDial {
+        place: usize,
+    },
+    /// The earliest timer fires or, if `last` is set, the drain timer.
+    Due {
+        place: usize,
+        last: bool,
+    },
+    /// A call is sent on the link.
+    SendCall {
+        call: usize,
+    },
+    /// A call requests a link because none exists.
+    Want {
+        place: usize,
+    },
+    /// A link renewal is requested.
+    Renew {
+        place: usize,
+    },
+    /// An address changes.
+    Change {
+        place: usize,
+    },
+    /// The peer stops or starts being needed by a group.
+    Need {
+        place: usize,
+        eager: bool,
+    },
+    Crash {
+        place: usize,
+    },
+    Start {
+        place: usize,
+    },
+    Pause {
+        place: usize,
+    },
+    Continue {
+        place: usize,
+    },
+    Partition,
+    Heal,
+    /// The process announces that it is going away.
+    Stop {
+        place: usize,
+    },
+    /// The process closes its connections and exits.
+    Exit {
+        place: usize,
+    },
+    Bar {
+        place: usize,
+    },
+    Admit {
+        place: usize,
+    },
+}
 
 /// Categories of steps, in the priority order of a fair schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,7 +119,7 @@ pub(crate) enum Kind {
     /// A timer fires.
     Timers,
     /// A link is checked for idleness.
-    Looks,
+    IdleChecks,
     /// The drain timer, which is the longest, fires.
     Drains,
 }
@@ -111,20 +213,20 @@ impl World {
         }
         if let Stage::Probing { .. } = stage {
             let asked = self.incumbents(slot, end);
-            let answers = asked.iter().any(|slot| self.is_answered(*slot));
+            let responds = asked.iter().any(|slot| self.is_responsive(*slot));
             // A `Confirm` that is in flight arrives long before the probe times out.
             let soon = asked.iter().any(|slot| {
                 let connection = self.connections[*slot].as_ref();
-                self.is_reached(*slot)
+                self.is_reachable(*slot)
                     && connection.is_some_and(|known| known.stages.contains(&Stage::Welcomed))
             });
-            if answers || !soon {
+            if responds || !soon {
                 steps.push((Kind::Silence, Action::EndProbe { slot, end }));
             }
         }
         let other = connection.stages[1 - end] == Stage::Closed;
         let gone = other && connection.wires[1 - end].close.is_none();
-        if gone || !self.is_reached(slot) {
+        if gone || !self.is_reachable(slot) {
             steps.push((Kind::Silence, Action::TimeOut { slot, end }));
         }
     }
@@ -142,8 +244,8 @@ impl World {
         let last = false;
         if due.is_some_and(|due| due < *BASE + IDLE) {
             steps.push((Kind::Timers, Action::Due { place, last }));
-        } else if due.is_some_and(|due| due < *BASE + DRAIN) && self.budget.looks > 0 {
-            steps.push((Kind::Looks, Action::Due { place, last }));
+        } else if due.is_some_and(|due| due < *BASE + DRAIN) && self.budget.idle_checks > 0 {
+            steps.push((Kind::IdleChecks, Action::Due { place, last }));
         }
         if process.machine.record().draining().next().is_some() {
             let last = true;
@@ -152,12 +254,12 @@ impl World {
     }
 
     /// Returns all possible steps, including faults.
-    pub(crate) fn steps(&self, rules: &Rules) -> Vec<Action> {
+    pub(crate) fn steps(&self, scenario: &Scenario) -> Vec<Action> {
         let mut natural = Vec::new();
         self.natural(&mut natural);
         let mut steps: Vec<_> = natural
             .into_iter()
-            .filter(|(kind, _)| *kind != Kind::Drains || rules.slow_drains)
+            .filter(|(kind, _)| *kind != Kind::Drains || scenario.slow_drains)
             .map(|(_, action)| action)
             .collect();
         for place in [SMALLER, LARGER, CLONE] {
@@ -183,7 +285,7 @@ impl World {
     fn faults(&self, place: usize, steps: &mut Vec<Action>) {
         let budget = &self.budget;
         let Some(process) = &self.processes[place] else {
-            if place != CLONE && self.runs[place] > 0 {
+            if place != CLONE && self.incarnations[place] > 0 {
                 steps.push(Action::Start { place });
             }
             return;
@@ -214,8 +316,48 @@ impl World {
         when(!process.admits, Action::Admit { place });
         let eager = false;
         when(
-            budget.lulls > 0 && process.eager,
+            budget.ended_needs > 0 && process.eager,
             Action::Need { place, eager },
         );
+    }
+
+    /// Applies the steps in order, and returns a description of each.
+    pub(crate) fn replay(&mut self, scenario: &Scenario, steps: Vec<Action>) -> Vec<String> {
+        let mut trace = Vec::new();
+        for action in steps {
+            trace.push(self.describe(action));
+            self.apply(scenario, action);
+        }
+        trace
+    }
+
+    /// Describes a step that is possible in this state, with the message and the ends involved.
+    pub(crate) fn describe(&self, action: Action) -> String {
+        let wire = |slot, from: usize| &self.connection(slot).wires[from];
+        let (slot, end, message) = match action {
+            Action::Deliver { slot, from, .. } => (
+                slot,
+                1 - from,
+                format!(" {:?}", wire(slot, from).control[0]),
+            ),
+            Action::DeliverData { slot, from, index } => (
+                slot,
+                1 - from,
+                format!(" {:?}", wire(slot, from).data[index]),
+            ),
+            Action::DeliverClose { slot, from } | Action::LoseClose { slot, from } => {
+                (slot, 1 - from, format!(" {:?}", wire(slot, from).close))
+            }
+            Action::TimeOut { slot, end } | Action::EndProbe { slot, end } => {
+                (slot, end, String::new())
+            }
+            _ => return format!("{action:?}"),
+        };
+        let connection = self.connection(slot);
+        let [at, dialer] = [end, DIALER].map(|end| connection.places[end]);
+        let generation = connection.generation;
+        format!(
+            "{action:?}:{message} at process {at} (dialled by {dialer}, generation {generation})"
+        )
     }
 }
