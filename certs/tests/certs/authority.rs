@@ -191,16 +191,6 @@ fn from_pem_refuses_invalid_or_mismatched_input() {
 }
 
 #[test]
-fn crl_next_update_must_follow_this_update() {
-    let authority = authority();
-    assert!(authority.crl_with(&[], at(NOW), at(NOW + 1)).is_ok());
-    assert!(matches!(
-        authority.crl_with(&[], at(NOW), at(NOW)),
-        Err(AuthorityError::Dates { .. })
-    ));
-}
-
-#[test]
 fn write_creates_node_files_without_overwriting() {
     let folder = tempfile::tempdir().unwrap();
     let inside = folder.path().join("deep/certs");

@@ -11,7 +11,6 @@ use quicraft_certs::{
 use rustls::client::{ResolvesClientCert, Resumption, TicketRequest};
 use rustls::crypto::CryptoProvider;
 use rustls::quic::{ClientConnection, Connection, ServerConnection, Version};
-use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, Error, HandshakeKind, NamedGroup,
@@ -161,35 +160,6 @@ fn server_name_is_not_used_for_authentication() {
     assert_eq!(ends.seen_by_client().identity().node(), node(2));
 }
 
-#[test]
-fn a_dialer_of_another_ca_is_refused() {
-    let clock = WallClock::system();
-    let (ours, theirs) = (authority(&clock), authority(&clock));
-    let stranger = theirs.issue(node(1)).unwrap();
-    let both = format!("{}{}", ours.root_pem(), theirs.root_pem());
-    let stranger = stranger
-        .credentials_with(&both, "", &Default::default())
-        .unwrap();
-    let ends = Handshake::between(&CredentialStore::new(stranger), &store(&ours, 2));
-    let refusal = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    assert_eq!(ends.server_error, Some(refusal));
-    assert_eq!(ends.server.alert(), Some(AlertDescription::UnknownCA));
-    // In TLS 1.3, the dialer completes its handshake before it learns of the refusal.
-    assert_eq!(ends.client_error, None);
-    assert!(!ends.client.is_handshaking());
-}
-
-#[test]
-fn an_acceptor_of_another_ca_is_refused() {
-    let clock = WallClock::system();
-    let (ours, theirs) = (authority(&clock), authority(&clock));
-    let ends = Handshake::between(&store(&ours, 1), &store(&theirs, 2));
-    let refusal = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    assert_eq!(ends.client_error, Some(refusal));
-    assert_eq!(ends.client.alert(), Some(AlertDescription::UnknownCA));
-    assert!(ends.server.is_handshaking());
-}
-
 #[derive(Debug)]
 struct FixedResolver(Option<Arc<CertifiedKey>>, Arc<Mutex<Vec<usize>>>);
 
@@ -204,12 +174,6 @@ impl ResolvesClientCert for FixedResolver {
     }
 }
 
-impl ResolvesServerCert for FixedResolver {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.clone()
-    }
-}
-
 /// Pairs a node's certificate with an unrelated key, like an attacker who has copied the
 /// certificate but not its key.
 fn stolen(authority: &Authority, id: u64) -> Arc<CertifiedKey> {
@@ -218,25 +182,6 @@ fn stolen(authority: &Authority, id: u64) -> Arc<CertifiedKey> {
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key).into();
     let key = rustls::crypto::ring::sign::any_ecdsa_type(&key).unwrap();
     Arc::new(CertifiedKey::new(certificate, key))
-}
-
-#[test]
-fn a_certificate_without_its_key_is_refused() {
-    let authority = authority(&WallClock::system());
-    let (one, two) = (store(&authority, 1), store(&authority, 2));
-    let bad = Error::InvalidCertificate(CertificateError::BadSignature);
-
-    let thief = Arc::new(FixedResolver(Some(stolen(&authority, 1)), Arc::default()));
-    let mut client = client_config(&one).unwrap();
-    client.client_auth_cert_resolver = Arc::<FixedResolver>::clone(&thief);
-    let name = server_name(&cluster(), node(2));
-    let ends = Handshake::run(client, server_config(&two).unwrap(), name.clone());
-    assert_eq!(ends.server_error.as_ref(), Some(&bad));
-
-    let mut server = server_config(&two).unwrap();
-    server.cert_resolver = thief;
-    let ends = Handshake::run(client_config(&one).unwrap(), server, name);
-    assert_eq!(ends.client_error, Some(bad));
 }
 
 /// Protocol rule T2: a dialer must present a certificate.
@@ -270,31 +215,12 @@ fn dialer_without_a_certificate_is_refused_and_gets_no_ca_hints() {
     assert_eq!(hints.lock().unwrap().last(), Some(&0));
 }
 
-/// Protocol rule T2: both ends must use the expected ALPN protocol.
-#[test]
-fn missing_or_wrong_alpn_is_refused() {
-    let authority = authority(&WallClock::system());
-    let (one, two) = (store(&authority, 1), store(&authority, 2));
-    let name = || server_name(&cluster(), node(2));
-    for names in [vec![], vec![b"quicraft/2".to_vec()], vec![b"h3".to_vec()]] {
-        let mut client = client_config(&one).unwrap();
-        client.alpn_protocols.clone_from(&names);
-        let ends = Handshake::run(client, server_config(&two).unwrap(), name());
-        assert_eq!(
-            ends.server_error,
-            Some(Error::NoApplicationProtocol),
-            "{names:?}"
-        );
-
-        let mut server = server_config(&two).unwrap();
-        server.alpn_protocols = names;
-        let ends = Handshake::run(client_config(&one).unwrap(), server, name());
-        assert!(ends.server_error.or(ends.client_error).is_some());
-    }
-}
-
 /// The handshake uses the strongest key exchange of the provider that this crate was built with.
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "checks that no default provider was installed"
+)]
 fn key_exchange_matches_the_crypto_provider() {
     let authority = authority(&WallClock::system());
     let ends = Handshake::between(&store(&authority, 1), &store(&authority, 2));

@@ -1,4 +1,4 @@
-//! Tests for issuing and validating node certificates through the public API.
+//! Tests for issuing and validating node certificates through the public API and the command.
 
 #![expect(
     clippy::unwrap_used,
@@ -6,6 +6,8 @@
 )]
 
 mod authority;
+#[cfg(feature = "command")]
+mod command;
 mod corpus;
 mod credentials;
 mod handshake;

@@ -1,65 +1,17 @@
-//! Tests that a certificate must contain exactly one identity, in its canonical spelling.
+//! Tests how a certificate's names determine its identity.
+//!
+//! `tests/tests/sim/wrong/certificates.rs` covers missing, repeated and malformed URIs.
 
-use quicraft_certs::{
-    CertificateRefusal as Refusal, ClusterName, InvalidClusterName, InvalidNodeId, InvalidUri,
-    PeerCertificate, PeerRole,
-};
-use rcgen::CertificateParams;
+use quicraft_certs::{CertificateRefusal as Refusal, PeerCertificate, PeerRole};
 
 use crate::judge::{ROLES, accepted, judge, refused_if};
 use crate::odd::*;
-
-fn malformed(text: &str, reason: InvalidUri) -> Refusal {
-    Refusal::MalformedUri {
-        found: format!("{text:?}"),
-        reason,
-    }
-}
-
-#[test]
-fn certificate_of_another_cluster_is_refused() {
-    refused_if(
-        |params| params.subject_alt_names = vec![uri("spiffe://other.example/node/7"), dns(DNS)],
-        &Refusal::WrongCluster {
-            found: ClusterName::new("other.example").unwrap(),
-        },
-    );
-    // A subdomain is a different cluster, even though our name constraint permits it.
-    refused_if(
-        |params| params.subject_alt_names = vec![uri("spiffe://a.prod.example/node/7")],
-        &Refusal::WrongCluster {
-            found: ClusterName::new("a.prod.example").unwrap(),
-        },
-    );
-}
-
-#[test]
-fn certificate_without_a_uri_is_refused() {
-    refused_if(
-        |params| params.subject_alt_names = vec![dns(DNS)],
-        &Refusal::NoUri,
-    );
-    refused_if(|params| params.subject_alt_names.clear(), &Refusal::NoUri);
-}
 
 #[test]
 fn certificate_without_a_dns_name_is_accepted() {
     let ca = Ca::root(ca_params("ca"));
     let chain = [ca.issue(&spoiled(|params| params.subject_alt_names = vec![uri(URI)]))];
     accepted(&chain, &ca.trust());
-}
-
-#[test]
-fn certificate_with_two_uris_is_refused() {
-    let two = |second| {
-        move |params: &mut CertificateParams| {
-            params.subject_alt_names = vec![uri(URI), uri(second)];
-        }
-    };
-    let reason = Refusal::ManyUris { found: 2 };
-    refused_if(two("spiffe://prod.example/node/8"), &reason);
-    refused_if(two(URI), &reason);
-    refused_if(two("https://prod.example/"), &reason);
 }
 
 /// webpki's list of URIs omits those that are not UTF-8 and stops at a malformed name. Neither
@@ -96,61 +48,6 @@ fn malformed_names_cannot_hide_a_second_identity() {
                 Err(Refusal::BadEncoding { .. } | Refusal::ManyUris { .. })
             ),
             "{verdict:?}"
-        );
-    }
-}
-
-#[test]
-fn malformed_uris_are_refused() {
-    use InvalidUri as Bad;
-    for (text, reason) in [
-        (
-            "spiffe://prod.example/node/0",
-            Bad::Node(InvalidNodeId::Zero),
-        ),
-        (
-            "spiffe://prod.example/node/07",
-            Bad::Node(InvalidNodeId::LeadingZero),
-        ),
-        (
-            "spiffe://prod.example/node/+7",
-            Bad::Node(InvalidNodeId::NotDecimal),
-        ),
-        (
-            "spiffe://prod.example/node/%37",
-            Bad::Node(InvalidNodeId::NotDecimal),
-        ),
-        (
-            "spiffe://prod.example/node/7/",
-            Bad::Node(InvalidNodeId::NotDecimal),
-        ),
-        (
-            "spiffe://prod.example/node/7?a",
-            Bad::Node(InvalidNodeId::NotDecimal),
-        ),
-        (
-            "spiffe://prod.example/node/7\0",
-            Bad::Node(InvalidNodeId::NotDecimal),
-        ),
-        (
-            "spiffe://prod.example/node/",
-            Bad::Node(InvalidNodeId::Empty),
-        ),
-        (
-            "spiffe://prod.example/node/18446744073709551616",
-            Bad::Node(InvalidNodeId::TooLarge),
-        ),
-        (
-            "spiffe://Prod.example/node/7",
-            Bad::Cluster(InvalidClusterName::UpperCase),
-        ),
-        ("spiffe://prod.example/workload/7", Bad::Path),
-        ("SPIFFE://prod.example/node/7", Bad::Scheme),
-        ("https://prod.example/node/7", Bad::Scheme),
-    ] {
-        refused_if(
-            |params| params.subject_alt_names = vec![uri(text)],
-            &malformed(text, reason),
         );
     }
 }

@@ -1,38 +1,15 @@
-//! Tests for path validation: signatures, usages, validity periods, constraints and chain length.
+//! Tests for path validation: validity periods, constraints and chain length.
+//!
+//! `tests/tests/sim/wrong/certificates.rs` presents many more invalid certificates to a real node.
 
 use quicraft_certs::{
     CertificateDer, CertificateRefusal as Refusal, MAX_PRESENTED, PeerCertificate, PeerRole,
-    TrustLimits, Usage, recheck,
+    TrustLimits, recheck,
 };
-use rcgen::{
-    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose as Eku, GeneralSubtree, IsCa,
-    KeyPair, KeyUsagePurpose, NameConstraints,
-};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, KeyUsagePurpose};
 
 use crate::judge::{ROLES, accepted, judge, refused, refused_if};
 use crate::odd::*;
-
-#[test]
-fn certificate_from_an_untrusted_ca_is_refused() {
-    let ca = Ca::root(ca_params("ca"));
-    let other = Ca::root(ca_params("other"));
-    let chain = [other.issue(&node_params())];
-    refused(&chain, &ca.trust(), &Refusal::UnknownIssuer);
-    // Including the untrusted CA's certificate in the chain makes no difference.
-    refused(
-        &[chain[0].clone(), other.der()],
-        &ca.trust(),
-        &Refusal::UnknownIssuer,
-    );
-}
-
-#[test]
-fn untrusted_ca_with_the_same_name_is_refused() {
-    let ca = Ca::root(ca_params("ca"));
-    let other = Ca::root(ca_params("ca"));
-    let chain = [other.issue(&node_params())];
-    refused(&chain, &ca.trust(), &Refusal::BadSignature);
-}
 
 #[test]
 fn every_ca_in_a_bundle_is_trusted() {
@@ -47,45 +24,6 @@ fn every_ca_in_a_bundle_is_trusted() {
         &[new.issue(&node_params())],
         &old.trust(),
         &Refusal::UnknownIssuer,
-    );
-}
-
-#[test]
-fn both_usages_are_needed_in_both_roles() {
-    for (usages, dialer, acceptor) in [
-        (vec![], Usage::ClientAuth, Usage::ServerAuth),
-        (vec![Eku::ServerAuth], Usage::ClientAuth, Usage::ClientAuth),
-        (vec![Eku::ClientAuth], Usage::ServerAuth, Usage::ServerAuth),
-        (vec![Eku::CodeSigning], Usage::ClientAuth, Usage::ServerAuth),
-        (vec![Eku::Any], Usage::ClientAuth, Usage::ServerAuth),
-    ] {
-        let ca = Ca::root(ca_params("ca"));
-        let chain = [ca.issue(&spoiled(|params| params.extended_key_usages = usages))];
-        for (role, usage) in [(PeerRole::Dialer, dialer), (PeerRole::Acceptor, acceptor)] {
-            let verdict = judge(role, &chain, &ca.trust(), NOW);
-            assert_eq!(verdict, Err(Refusal::MissingUsage { usage }), "{role}");
-        }
-    }
-}
-
-/// Most intermediates have no extended key usages. One that has any must permit both.
-#[test]
-fn intermediate_must_permit_both_usages_or_list_none() {
-    let root = Ca::root(ca_params("root"));
-    let silent = root.below(ca_params("silent"));
-    accepted(&[silent.issue(&node_params()), silent.der()], &root.trust());
-
-    let one = root.below({
-        let mut params = ca_params("one");
-        params.extended_key_usages = vec![Eku::ServerAuth];
-        params
-    });
-    refused(
-        &[one.issue(&node_params()), one.der()],
-        &root.trust(),
-        &Refusal::MissingUsage {
-            usage: Usage::ClientAuth,
-        },
     );
 }
 
@@ -209,14 +147,6 @@ fn ca_certificate_is_refused_as_a_leaf() {
     }
 }
 
-#[test]
-fn self_signed_certificate_is_refused() {
-    let ca = Ca::root(ca_params("ca"));
-    let key = KeyPair::generate().unwrap();
-    let own = node_params().self_signed(&key).unwrap().der().clone();
-    refused(&[own], &ca.trust(), &Refusal::UnknownIssuer);
-}
-
 /// A node must not be able to issue certificates for other nodes.
 #[test]
 fn certificate_issued_by_a_node_is_refused() {
@@ -265,26 +195,6 @@ fn path_with_too_many_intermediates_is_refused() {
 }
 
 #[test]
-fn path_length_of_an_intermediate_is_enforced() {
-    let root = Ca::root(ca_params("root"));
-    let first = root.below(with_path_length("first", 0));
-    let second = first.below(ca_params("second"));
-    let chain = [second.issue(&node_params()), second.der(), first.der()];
-    let trust = trust(
-        &root.pem(),
-        "",
-        limits(|limits| limits.max_intermediates = 3),
-    );
-    refused(
-        &chain,
-        &trust,
-        &Refusal::ConstraintViolated {
-            detail: "path length",
-        },
-    );
-}
-
-#[test]
 fn presenting_too_many_certificates_is_refused() {
     let root = Ca::root(ca_params("root"));
     let stranger = Ca::root(ca_params("stranger")).der();
@@ -298,25 +208,6 @@ fn presenting_too_many_certificates_is_refused() {
         &chain_of(MAX_PRESENTED + 1),
         &root.trust(),
         &Refusal::TooManyIntermediates { limit: 1 },
-    );
-}
-
-#[test]
-fn name_constraint_is_enforced() {
-    let mut params = ca_params("ca");
-    params.name_constraints = Some(NameConstraints {
-        permitted_subtrees: vec![GeneralSubtree::DnsName(CLUSTER.to_owned())],
-        excluded_subtrees: vec![],
-    });
-    let ca = Ca::root(params);
-    accepted(&[ca.issue(&node_params())], &ca.trust());
-    let outside = spoiled(|params| params.subject_alt_names.push(dns("node-7.other.example")));
-    refused(
-        &[ca.issue(&outside)],
-        &ca.trust(),
-        &Refusal::ConstraintViolated {
-            detail: "name constraints",
-        },
     );
 }
 

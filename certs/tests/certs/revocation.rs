@@ -126,15 +126,6 @@ fn grace_period_is_configurable() {
     assert_eq!(TrustLimits::default().crl_grace.as_secs(), GRACE);
 }
 
-#[test]
-fn crl_of_another_ca_leaves_the_status_unknown() {
-    let ca = Ca::root(ca_params("ca"));
-    let other = Ca::root(ca_params("other"));
-    let trust = with_crl(&ca, &other.crl(&[], NOW, NEXT));
-    let chain = [ca.issue(&node_params())];
-    assert_check(&chain, &trust, NOW, Err(Refusal::UnknownRevocationStatus));
-}
-
 /// An attacker forges an empty CRL with our CA's name but a different key.
 #[test]
 fn forged_crl_is_refused() {

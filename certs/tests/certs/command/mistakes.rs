@@ -2,7 +2,7 @@
 
 use quicraft_certs::{Authority, AuthorityOptions, WallClock};
 
-use crate::desk::{CA, DAY, Workdir, at, authority_of, issued, now, prod};
+use super::workdir::{CA, DAY, Workdir, at, authority_of, issued, now, prod};
 
 const ISSUE: &str =
     "node issue --cluster prod.example --id 2 --ca certs --ca-key safe/ca.key --out two";

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::desk::{CA, DAY, NEW_CA, Workdir, at, authority_of, issued, now};
+use super::workdir::{CA, DAY, NEW_CA, Workdir, at, authority_of, issued, now};
 
 /// Runs `doctor` and returns the exit code and the findings, formatted as
 /// `level: what; fix: remedy`.

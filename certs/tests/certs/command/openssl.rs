@@ -8,7 +8,7 @@
 
 use std::process::Command;
 
-use crate::desk::{CA, Outcome, Workdir};
+use super::workdir::{CA, Outcome, Workdir};
 
 /// Runs openssl, or prints a notice and returns `None` if it is not available.
 fn openssl(dir: &Workdir, words: &str) -> Option<Outcome> {

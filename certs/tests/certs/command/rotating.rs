@@ -1,6 +1,6 @@
 //! Tests for bundling several CAs during a rotation.
 
-use crate::desk::{CA, DAY, NEW_CA, Workdir, at, now};
+use super::workdir::{CA, DAY, NEW_CA, Workdir, at, now};
 
 fn two_cas() -> Workdir {
     let dir = Workdir::with_ca();

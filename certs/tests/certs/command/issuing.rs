@@ -7,7 +7,7 @@ use quicraft_certs::{
 };
 use rustls_pki_types::pem::PemObject;
 
-use crate::desk::{CA, DAY, Workdir, authority_of, command, now};
+use super::workdir::{CA, DAY, Workdir, authority_of, command, now};
 
 fn facts(dir: &Workdir, name: &str) -> CertificateFacts {
     let der = CertificateDer::from_pem_slice(dir.read(name).as_bytes()).unwrap();

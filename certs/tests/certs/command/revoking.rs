@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::desk::{CA, DAY, Workdir, at, authority_of, issued, now};
+use super::workdir::{CA, DAY, Workdir, at, authority_of, issued, now};
 
 fn list(dir: &Workdir, name: &str) -> Value {
     let (exit, shown) = dir.json(&format!("inspect {name}"));

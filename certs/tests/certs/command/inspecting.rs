@@ -2,7 +2,7 @@
 
 use quicraft_certs::NodeId;
 
-use crate::desk::{CA, DAY, Workdir, authority_of, issued, now};
+use super::workdir::{CA, DAY, Workdir, authority_of, issued, now};
 
 #[track_caller]
 fn refused(dir: &Workdir, words: &str, rule: &str, text: &str) {
@@ -104,8 +104,8 @@ fn verify_checks_the_crl() {
     let old = authority
         .crl_with(
             &[],
-            crate::desk::at(now() - 9 * DAY),
-            crate::desk::at(now() - 2 * DAY),
+            super::workdir::at(now() - 9 * DAY),
+            super::workdir::at(now() - 2 * DAY),
         )
         .unwrap();
     dir.write("old.pem", &old);
@@ -189,7 +189,7 @@ fn needs_renewal_exits_2_if_output_cannot_be_written() {
             .write(true)
             .open("/dev/full")
             .unwrap();
-        let status = std::process::Command::new(crate::desk::command())
+        let status = std::process::Command::new(super::workdir::command())
             .args(["needs-renewal", "--cert", "one/node-1.crt"])
             .args(["--within", within])
             .current_dir(dir.root())

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use crate::desk::{CA, Outcome, Workdir, command};
+use super::workdir::{CA, Outcome, Workdir, command};
 
-const README: &str = include_str!("../../README.md");
+const README: &str = include_str!("../../../README.md");
 
 /// Concatenates the contents of all `sh` code blocks.
 fn lines(text: &str) -> String {

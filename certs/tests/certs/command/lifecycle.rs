@@ -2,7 +2,7 @@
 
 use quicraft_certs::{CredentialFiles, CredentialSettings, Credentials};
 
-use crate::desk::{CA, Workdir};
+use super::workdir::{CA, Workdir};
 
 /// Loads credentials from a directory as a node would.
 fn load(dir: &Workdir, folder: &str, node: u64) -> Credentials {
