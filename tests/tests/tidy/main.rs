@@ -1,16 +1,20 @@
 //! Checks the design rules, the style rules and the documentation by reading the source files.
 //!
-//! A rule is a function that returns the violations in one file. Its test applies it to the whole
-//! repository, and also to samples that violate it, so that a rule that no longer detects anything
-//! fails too. Rules that the compiler or clippy already enforce are not repeated here.
+//! Rules that cargo, the compiler or clippy can enforce are not repeated here. The `clippy.toml`
+//! files list the functions that must not be called.
 
-mod documents;
+mod layers;
 mod metrics;
-mod monitoring;
 mod pages;
 mod protocol;
-mod rule;
 mod sabotages;
+mod security;
 mod source;
 mod style;
-mod walls;
+
+/// Fails with a list of the violations, if there are any.
+#[track_caller]
+fn assert_none(violations: impl IntoIterator<Item = String>) {
+    let violations = Vec::from_iter(violations);
+    assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
+}

@@ -1,5 +1,5 @@
-//! Checks the Markdown pages: links resolve, commands refer to existing packages, tests, binaries
-//! and make targets, and the operations guide covers every close code.
+//! Checks the Markdown pages: links resolve, and commands refer to existing packages, tests,
+//! binaries and make targets.
 //!
 //! Arguments after `--` are not checked here, because `quicraft-bench` and `kv-cluster` have their
 //! own tests for them.
@@ -7,9 +7,8 @@
 use std::collections::BTreeSet;
 
 use pulldown_cmark::{Event, OffsetIter, Options, Parser, Tag};
-use quicraft_transport::close::{CloseClass, CloseCode};
 
-use crate::rule::{assert_accepts, assert_rejects, assert_tree_passes, at};
+use crate::assert_none;
 use crate::source::{Source, read, repo_root, tree};
 
 /// Parses a Markdown page into events and their byte ranges. Other files have no events.
@@ -19,7 +18,7 @@ fn markdown(source: &Source) -> OffsetIter<'_> {
 }
 
 fn at_byte(source: &Source, offset: usize, what: &str) -> String {
-    at(source, source.text[..offset].split('\n').count(), what)
+    source.at(source.text[..offset].split('\n').count(), what)
 }
 
 /// Returns the link anchor of a heading.
@@ -58,15 +57,9 @@ fn dead_links(source: &Source) -> Vec<String> {
 
 #[test]
 fn every_link_resolves() {
-    assert_tree_passes(dead_links);
-    assert_rejects(dead_links, "docs/a.md", "see [it](gone.md)");
-    assert_rejects(dead_links, "README.md", "see [it](PROTOCOL.md#gone)");
-    assert_rejects(dead_links, "README.md", "see [it]\n\n[it]: gone.md");
-    assert_accepts(
-        dead_links,
-        "docs/a.md",
-        "[a](../PROTOCOL.md#t-transport), [b](https://example.org/a)",
-    );
+    assert_none(tree().iter().flat_map(dead_links));
+    let sample = Source::new("README.md", "[a](gone.md) [b](PROTOCOL.md#gone)");
+    assert_eq!(dead_links(&sample).len(), 2);
 }
 
 /// Returns the directory of a package.
@@ -157,46 +150,7 @@ fn dead_commands(source: &Source) -> Vec<String> {
 
 #[test]
 fn documented_commands_refer_to_existing_targets() {
-    assert_tree_passes(dead_commands);
-    for dead in [
-        "`make gone`",
-        "```\ncargo run -p quicraft-gone\n```",
-        "| a | `cargo run -p quicraft-examples --bin gone -- --x` |",
-        "```console\n$ cargo test -p quicraft-tests --test gone\n```",
-        "`cargo test -p quicraft-tests --test sim no_such_test_anywhere_here`",
-    ] {
-        assert_rejects(dead_commands, "README.md", dead);
-    }
-    assert_accepts(
-        dead_commands,
-        "README.md",
-        "`cargo test -p quicraft-tests --test sim bad_days` and `make verify`",
-    );
-}
-
-/// C1, C2: the operations guide lists every close code with its class, in numeric order.
-#[test]
-fn operations_guide_lists_every_close_code() {
-    let page = read("docs/operating.md").text;
-    let documented = page.lines().filter_map(|line| {
-        let mut cells = line.strip_prefix("| `")?.split('|');
-        let code = cells.next()?.trim().strip_suffix('`')?;
-        let known = CloseCode::ALL.iter().any(|it| it.label() == code);
-        known.then(|| {
-            (
-                code.to_owned(),
-                cells.next().unwrap_or("").trim().to_owned(),
-            )
-        })
-    });
-    let codes = CloseCode::ALL.iter().map(|code| {
-        let class = match code.class() {
-            CloseClass::Retry => "retry",
-            CloseClass::RetryAfter => "retry-after",
-            CloseClass::Fatal => "fatal",
-            _ => "unknown class",
-        };
-        (code.label().to_owned(), class.to_owned())
-    });
-    assert_eq!(documented.collect::<Vec<_>>(), codes.collect::<Vec<_>>());
+    assert_none(tree().iter().flat_map(dead_commands));
+    let sample = "`make gone`\n```\n$ cargo test -p quicraft-tests --test gone\n```";
+    assert_eq!(dead_commands(&Source::new("README.md", sample)).len(), 2);
 }

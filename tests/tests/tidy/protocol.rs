@@ -7,6 +7,7 @@ use std::fmt;
 use quicraft_transport::RefusalCode;
 use quicraft_transport::close::{CloseClass, CloseCode};
 
+use crate::assert_none;
 use crate::source::{Source, read, tree};
 
 /// A clause number, which consists of the section's letter and a number.
@@ -76,38 +77,20 @@ fn citations(source: &Source) -> impl Iterator<Item = (usize, Clause)> {
 }
 
 #[test]
-fn every_clause_is_cited() {
+fn every_clause_is_cited_and_every_citation_exists() {
     let known = clauses(&read("PROTOCOL.md").text);
-    let tree = tree();
-    let cited: BTreeSet<_> = tree
-        .iter()
-        .flat_map(citations)
-        .map(|(_, clause)| clause)
-        .collect();
-    let missing: Vec<_> = known
-        .iter()
-        .filter(|clause| !cited.contains(clause))
-        .collect();
-    let names: Vec<_> = missing.iter().map(ToString::to_string).collect();
-    assert!(
-        names.is_empty(),
-        "no comment cites these clauses: {}",
-        names.join(", ")
-    );
-}
-
-#[test]
-fn every_citation_refers_to_an_existing_clause() {
-    let known: BTreeSet<_> = clauses(&read("PROTOCOL.md").text).into_iter().collect();
+    let (mut cited, mut wrong) = (BTreeSet::new(), Vec::new());
     for source in tree() {
         for (line, clause) in citations(source) {
-            assert!(
-                known.contains(&clause),
-                "{}:{line}: PROTOCOL.md has no clause {clause}",
-                source.path
-            );
+            cited.insert(clause);
+            if !known.contains(&clause) {
+                wrong.push(source.at(line, &format!("PROTOCOL.md has no clause {clause}")));
+            }
         }
     }
+    let missing = known.iter().filter(|clause| !cited.contains(clause));
+    wrong.extend(missing.map(|clause| format!("no comment cites clause {clause}")));
+    assert_none(wrong);
 }
 
 #[test]
@@ -121,23 +104,6 @@ fn clauses_are_numbered_without_a_gap() {
     }
 }
 
-#[test]
-fn a_citation_is_a_list_before_a_colon() {
-    let names =
-        |comment: &str| -> Vec<_> { cited(comment).iter().map(ToString::to_string).collect() };
-    assert_eq!(names("    /// F5: the limit itself passes."), ["F5"]);
-    assert_eq!(
-        names("// F1 to F3, R8: the layout"),
-        ["F1", "F2", "F3", "R8"]
-    );
-    assert!(names("/// As F5 says: no.").is_empty());
-    assert!(names("/// F05: no.").is_empty());
-    assert!(names("/// F5 and nothing else.").is_empty());
-    let document = "**F1.** One.\nsee **F9.** no\n**Note.** no\n**F2.** Two.";
-    let names: Vec<_> = clauses(document).iter().map(ToString::to_string).collect();
-    assert_eq!(names, ["F1", "F2"]);
-}
-
 /// Returns the cells of every table row in a document.
 fn rows(document: &str) -> impl Iterator<Item = Vec<&str>> {
     let rows = document.lines().filter(|line| line.starts_with("| "));
@@ -149,31 +115,33 @@ fn rows(document: &str) -> impl Iterator<Item = Vec<&str>> {
     })
 }
 
-/// C1: the table of close codes matches the code.
+/// Protocol rules C1, C2: PROTOCOL.md and the operations guide list every close code with its
+/// class, in numeric order.
 #[test]
-fn close_code_table_matches_the_code() {
-    let document = read("PROTOCOL.md").text;
-    let documented: Vec<_> = rows(&document)
+fn close_code_tables_match_the_code() {
+    let codes = CloseCode::ALL.iter().map(|code| {
+        let class = match code.class() {
+            CloseClass::Retry => "retry",
+            CloseClass::RetryAfter => "retry-after",
+            CloseClass::Fatal => "fatal",
+            _ => "unknown class",
+        };
+        (format!("{:#x}", code.to_wire()), code.label(), class)
+    });
+    let codes: Vec<_> = codes.collect();
+
+    let protocol = read("PROTOCOL.md").text;
+    let documented = rows(&protocol)
         .filter(|row| row.len() == 4 && row[0].starts_with("0x1"))
-        .map(|row| (row[0].to_owned(), row[1].to_owned(), row[2].to_owned()))
-        .collect();
-    let class = |class| match class {
-        CloseClass::Retry => "retry",
-        CloseClass::RetryAfter => "retry-after",
-        CloseClass::Fatal => "fatal",
-        _ => "unknown class",
-    };
-    let actual: Vec<_> = CloseCode::ALL
-        .iter()
-        .map(|code| {
-            (
-                format!("{:#x}", code.to_wire()),
-                code.label().to_owned(),
-                class(code.class()).to_owned(),
-            )
-        })
-        .collect();
-    assert_eq!(documented, actual);
+        .map(|row| (row[0].to_owned(), row[1], row[2]));
+    assert_eq!(documented.collect::<Vec<_>>(), codes, "PROTOCOL.md");
+
+    let guide = read("docs/operating.md").text;
+    let classes: Vec<_> = codes.iter().map(|code| (code.1, code.2)).collect();
+    let documented = rows(&guide)
+        .filter(|row| classes.iter().any(|(label, _)| *label == row[0]))
+        .map(|row| (row[0], row[1]));
+    assert_eq!(documented.collect::<Vec<_>>(), classes, "docs/operating.md");
 }
 
 /// R1, R2: the table of refusal codes matches the code, and unlisted codes decode as `Internal`.

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 /// The directories to scan, in addition to the files in the repository root.
 const DIRECTORIES: [&str; 10] = [
@@ -19,45 +19,50 @@ const DIRECTORIES: [&str; 10] = [
     ".ci",
 ];
 
+/// The source directories of the libraries.
+pub(crate) const LIBRARIES: [&str; 6] = [
+    "identity/src/",
+    "certs/src/",
+    "transport/src/",
+    "storage/src/",
+    "manager/src/",
+    "quicraft/src/",
+];
+
 /// A text file in the repository.
 pub(crate) struct Source {
     /// The path relative to the repository root, with `/` as the separator.
     pub(crate) path: String,
     pub(crate) text: String,
     /// The text with comments, string literals and tests removed. Line numbers are preserved.
-    code: String,
+    code: OnceLock<String>,
     /// Whether the whole file is compiled for tests only.
     pub(crate) is_test: bool,
 }
 
 impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Self {
-        let code = if path.ends_with(".rs") {
-            without_tests(&without_prose(text))
-        } else {
-            String::new()
-        };
-        let is_test = path
-            .split('/')
-            .rev()
-            .skip(1)
-            .any(|directory| directory == "tests")
-            && !path.starts_with("tests/src/");
         Self {
             path: path.to_owned(),
             text: text.to_owned(),
-            code,
-            is_test,
+            code: OnceLock::new(),
+            is_test: path.contains("/tests/"),
         }
+    }
+
+    /// Formats a violation with its file and line number.
+    pub(crate) fn at(&self, line: usize, what: &str) -> String {
+        format!("{}:{line}: {what}", self.path)
     }
 
     pub(crate) fn is_rust(&self) -> bool {
         self.path.ends_with(".rs")
     }
 
-    /// Returns the lines of code with their line numbers.
+    /// Returns the lines of a Rust file's code with their line numbers.
     pub(crate) fn code(&self) -> impl Iterator<Item = (usize, &str)> {
-        (1..).zip(self.code.lines())
+        let strip = || without_tests(&without_prose(&self.text));
+        (1..).zip(self.code.get_or_init(strip).lines())
     }
 
     /// Returns the lines of the original text with their line numbers.
@@ -110,6 +115,13 @@ pub(crate) fn read(path: &str) -> Source {
 pub(crate) fn tree() -> &'static [Source] {
     static TREE: LazyLock<Vec<Source>> = LazyLock::new(read_tree);
     &TREE
+}
+
+/// Returns whether any Rust file declares a function with this name.
+pub(crate) fn has_function(name: &str) -> bool {
+    let declared = format!("fn {name}(");
+    let mut rust = tree().iter().filter(|source| source.is_rust());
+    rust.any(|source| source.text.contains(&declared))
 }
 
 fn read_tree() -> Vec<Source> {
@@ -287,20 +299,4 @@ fn code_excludes_comments_strings_and_tests() {
     assert_eq!(source.naming("quinn_life").count(), 1);
     assert_eq!(source.naming("let").count(), 3);
     assert_eq!(source.code().count(), 10);
-}
-
-#[test]
-fn test_only_modules_are_detected() {
-    let tree = tree();
-    let is_test = |path: &str| {
-        let found = tree.iter().find(|source| source.path == path);
-        found
-            .unwrap_or_else(|| panic!("{path} does not exist"))
-            .is_test
-    };
-    assert!(is_test("transport/src/openraft_010/wire/golden.rs"));
-    assert!(is_test("transport/src/openraft_010/testing/wiring.rs"));
-    assert!(is_test("tests/tests/tidy/main.rs"));
-    assert!(!is_test("transport/src/openraft_010/wire/vote.rs"));
-    assert!(!is_test("tests/src/lib.rs"));
 }

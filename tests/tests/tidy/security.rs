@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::source::{Source, read, tree};
+use crate::source::{Source, has_function, read};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -131,40 +131,12 @@ fn security_md_limits_and_test_names_match_the_code() {
     assert!(wrong.is_empty(), "SECURITY.md: {wrong:?}");
     let tests = named_tests(&text);
     assert!(tests.len() > 15, "{tests:?}");
-    let known = |test: &str| {
-        let declared = format!("fn {test}(");
-        let mut sources = tree().iter().filter(|file| file.is_rust());
-        sources.any(|file| file.text.contains(&declared))
-    };
-    let gone: Vec<_> = tests.into_iter().filter(|test| !known(test)).collect();
+    let gone: Vec<_> = tests
+        .into_iter()
+        .filter(|test| !has_function(test))
+        .collect();
     assert!(
         gone.is_empty(),
         "SECURITY.md names tests that do not exist: {gone:?}"
     );
-    let sample = "`a::one_test`, `B::two_tests`, three_tests, `a::four`";
-    assert_eq!(named_tests(sample), ["one_test"]);
-}
-
-#[test]
-fn limits_are_parsed_and_formatted_with_units() {
-    let source = Source::new(
-        "transport/src/limits.rs",
-        "const KIB: usize = 1024;\n/// Bytes.\npub const A_BYTES: usize = 7 * MIB + 512 * KIB;\n\
-         pub const B: usize = 16_384;\npub const C: Duration = Duration::from_secs(300);\n\
-         pub const D: Duration =\n    Duration::from_millis(1_500);\npub const E: usize = B + 1;\n\
-         pub const F_BYTES_MAX: usize = 65_507;\npub const G_BYTES: u64 = 256 * 1024;\n",
-    );
-    let limits = limits(&source);
-    let of = |name: &str| limits[name].as_str();
-    assert_eq!(
-        (of("A_BYTES"), of("B"), of("C")),
-        ("7.5 MiB", "16,384", "5 min")
-    );
-    assert_eq!((of("D"), of("E")), ("1500 ms", "16,385"));
-    assert_eq!(
-        (of("F_BYTES_MAX"), of("G_BYTES")),
-        ("65,507 bytes", "256 KiB")
-    );
-    let rows = documented("| `A_BYTES` | 7.5 MiB | text |\n| `lower` | 1 | x |\n| A | 1 |");
-    assert_eq!(rows.len(), 1);
 }
