@@ -8,8 +8,6 @@
 pub mod backup;
 mod calls;
 pub mod config;
-#[cfg(without_drills)]
-mod die_at;
 pub mod events;
 pub mod folder;
 pub mod groups;
@@ -31,8 +29,10 @@ pub mod stop;
 pub mod store;
 pub mod types;
 
+// An alias that keeps an older path working. `kv` itself does not use it.
+#[doc(hidden)]
 #[cfg(not(without_drills))]
-pub use quicraft_drills::die_at;
+pub use crate::cluster::die_at;
 
 pub use config::{Config, ConfigError, Settings};
 pub use folder::{DataFolder, FolderError, Layout};

@@ -30,10 +30,10 @@ use quicraft_manager::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::abort::AbortAt;
 use super::deadline::deadline_of;
 use super::refusal::Refusal;
 use super::{Front, Shared, wrong_method};
-use crate::kv::die_at::{DieAt, InvalidDieAt};
 use crate::kv::folder::Layout;
 use crate::kv::process::one_line;
 use crate::kv::status::millis;
@@ -51,7 +51,7 @@ const TRANSFER: Duration = Duration::from_secs(10);
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the header that tells this node to crash at a given step of a membership change, for
-/// fault-injection tests. See [`DieAt`] for the syntax of its value.
+/// fault-injection tests. See [`AbortAt`] for the syntax of its value.
 const DIE_AT: &str = "die-at";
 
 /// Returns the admin routes.
@@ -204,11 +204,13 @@ fn change_options(front: &Front, headers: &HeaderMap) -> Result<ChangeOptions, R
         let error = "this node does not accept the die-at header; start it with --drill-changes";
         return Err(Refusal::new(StatusCode::FORBIDDEN, error));
     }
+    if cfg!(without_drills) {
+        let error = "this kv cannot inject faults; build it without `--cfg without_drills`";
+        return Err(bad(error.to_owned()));
+    }
     let at = at.to_str().map_err(|error| bad(error.to_string()))?;
-    let at: DieAt = at
-        .parse()
-        .map_err(|error: InvalidDieAt| bad(one_line(&error)))?;
-    Ok(options.observed(at.observer()))
+    let at: AbortAt = at.parse().map_err(bad)?;
+    Ok(options.observed(Arc::new(at)))
 }
 
 /// A request to set a node's role in all shard groups.

@@ -24,6 +24,7 @@
 //!
 //! Every error response has the body `{"error": ..., "group": ..., "leader": ...}`.
 
+mod abort;
 mod admin;
 mod connections;
 mod deadline;
