@@ -14,10 +14,10 @@ use reqwest::StatusCode;
 use reqwest::header::CONNECTION;
 use tokio::time::{Instant, sleep};
 
-use super::error::{ClusterError, one_line};
-use super::limits::{ATTEMPT, BACKOFF, CONNECT, IDLE, READ, RESTING, SERVED, WRITE};
-use super::status::Status;
-use super::workload::Workload;
+use crate::error::{ClusterError, one_line};
+use crate::limits::{ATTEMPT, BACKOFF, CONNECT, IDLE, READ, RESTING, SERVED, WRITE};
+use crate::status::Status;
+use crate::workload::Workload;
 
 /// The query that reads a node's local state without contacting the leader.
 const LOCAL: &str = "?consistency=local";

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::error::{ClusterError, file};
+use crate::error::{ClusterError, file};
 
 /// Recursively copies the directory `from` to `to`, which must not exist yet. Returns `to`.
 ///

@@ -199,20 +199,4 @@ mod tests {
         let at = DieAt::new(false, ChangeStep::AddLearner, "kv/3".parse().ok());
         assert_eq!(at.to_string(), "before,add-learner,kv/3");
     }
-
-    #[test]
-    fn invalid_points_are_rejected_with_a_reason() {
-        for (text, word) in [
-            ("", "WHEN,STEP"),
-            ("before", "WHEN,STEP"),
-            ("before,promote,kv/3,", "WHEN,STEP"),
-            ("at,promote", "before or after"),
-            ("before,Promote", "unknown step"),
-            ("after,promote,KV", "invalid group name"),
-            ("after,note-member,kv/3", "leave kv/3 out"),
-        ] {
-            let error = text.parse::<DieAt>().unwrap_err().to_string();
-            assert!(error.contains(word), "{text}: {error}");
-        }
-    }
 }

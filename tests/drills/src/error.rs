@@ -2,11 +2,10 @@
 //! report instead.
 
 use std::error::Error;
-use std::io;
-use std::iter;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
+use std::{io, iter};
 
 use quicraft_certs::{AuthorityError, InvalidClusterName, InvalidNodeId, WriteError};
 use quicraft_manager::InvalidGroupName;
@@ -159,6 +158,11 @@ pub(super) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) 
         path,
         source,
     }
+}
+
+/// Returns a function that wraps an I/O error with the resource or operation that was requested.
+pub(super) fn system(what: &'static str) -> impl FnOnce(io::Error) -> ClusterError {
+    move |source| ClusterError::System { what, source }
 }
 
 /// Formats an error and its sources on one line, skipping any source whose text is already

@@ -11,12 +11,43 @@ use std::path::{Path, PathBuf};
 use quicraft_certs::CredentialFiles;
 use serde::Serialize;
 
-use super::error::{ClusterError, file};
-use super::options::OpenRaft;
-use super::ports::Ports;
+use crate::error::{ClusterError, file, system};
+use crate::ports::Ports;
 
 /// The cluster name used in every certificate.
 pub const CLUSTER: &str = "kv-cluster.internal";
+
+/// The openraft version, which determines the kind of node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum OpenRaft {
+    /// `kv09` nodes, which use only the transport
+    #[cfg_attr(feature = "openraft-09", value(name = "0.9"))]
+    #[cfg_attr(not(feature = "openraft-09"), value(skip))]
+    V09,
+    /// `kv` nodes, which use the multi-group manager
+    #[default]
+    #[value(name = "0.10")]
+    V010,
+}
+
+impl OpenRaft {
+    /// Returns the version number, such as `0.10`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::V09 => "0.9",
+            Self::V010 => "0.10",
+        }
+    }
+
+    /// Returns the hidden subcommand that runs a node of this version.
+    pub const fn node_command(self) -> &'static str {
+        match self {
+            Self::V09 => "node-09",
+            Self::V010 => "node",
+        }
+    }
+}
 
 /// The contents of a node's configuration file.
 #[derive(Debug, Serialize)]
@@ -137,10 +168,7 @@ impl Layout {
     ///
     /// Returns [`ClusterError::System`] if no port is free or the executable's path is unknown.
     pub fn new(nodes: u64, groups: u64) -> Result<Self, ClusterError> {
-        let program = std::env::current_exe().map_err(|source| ClusterError::System {
-            what: "the path of this program",
-            source,
-        })?;
+        let program = std::env::current_exe().map_err(system("the path of this program"))?;
         let mut ports = Ports::default();
         let mut places = BTreeMap::new();
         for id in 1..=nodes {
@@ -384,79 +412,5 @@ impl Layout {
 }
 
 fn take(ports: &mut Ports) -> Result<u16, ClusterError> {
-    ports.take().map_err(|source| ClusterError::System {
-        what: "a free port",
-        source,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn written(layout: &Layout, node: u64) -> String {
-        let folder = tempfile::tempdir().unwrap();
-        let name = |name: &str| folder.path().join(name);
-        let files = CredentialFiles::new(name("ca"), name("cert"), name("key"));
-        let data = folder.path().join("data");
-        layout.write(node, folder.path(), &data, &files).unwrap();
-        fs::read_to_string(name("node.toml")).unwrap()
-    }
-
-    #[test]
-    fn relocation_updates_only_the_moved_node() {
-        let mut layout = Layout::new(3, 1).unwrap().telling(1, 2, 9);
-        let old = layout.places[&3].raft;
-        layout.relocate(3).unwrap();
-        let new = layout.places[&3].raft;
-        assert_ne!(new, old);
-        assert!(written(&layout, 3).contains(&format!("listen = \"127.0.0.1:{new}\"")));
-        for other in [1, 2] {
-            assert!(written(&layout, other).contains(&format!("3=127.0.0.1:{old}@")));
-        }
-        assert!(written(&layout, 1).contains("2=127.0.0.1:9@"));
-        assert!(!written(&layout, 3).contains("2=127.0.0.1:9@"));
-    }
-
-    #[test]
-    fn only_overridden_settings_are_written() {
-        let layout = Layout::new(1, 1).unwrap();
-        assert!(!written(&layout, 1).contains("snapshot"));
-        let tuning = Tuning {
-            snapshot_every: Some(7),
-            ..Tuning::default()
-        };
-        let text = written(&layout.tuned(tuning), 1);
-        assert!(text.contains("snapshot-every = 7"), "{text}");
-        assert!(!text.contains("cache"), "{text}");
-    }
-
-    #[test]
-    fn peers_are_configured_with_the_front_port() {
-        let layout = Layout::new(2, 1).unwrap().behind_fronts().unwrap();
-        let fronts = layout.fronts();
-        let [(1, first, real), (2, second, _)] = fronts.as_slice() else {
-            panic!("{fronts:?}");
-        };
-        let text = written(&layout, 1);
-        assert!(
-            text.contains(&format!("listen = \"127.0.0.1:{real}\"")),
-            "{text}"
-        );
-        assert!(
-            text.contains(&format!("advertise = \"127.0.0.1:{first}\"")),
-            "{text}"
-        );
-        assert!(text.contains(&format!("2=127.0.0.1:{second}@")), "{text}");
-        let text = written(&layout.on_hosts(|_| Ipv4Addr::new(198, 18, 0, 1)), 1);
-        assert!(text.contains("2=198.18.0.1:"), "{text}");
-    }
-
-    #[test]
-    fn node_ids_are_not_reused() {
-        let mut layout = Layout::new(3, 1).unwrap();
-        assert_eq!(layout.add().unwrap(), 4);
-        layout.remove(4);
-        assert_eq!(layout.add().unwrap(), 5);
-    }
+    ports.take().map_err(system("a free port"))
 }

@@ -1,13 +1,14 @@
 //! Runs clusters of node processes. This crate implements `kv-cluster` and supports multi-process
 //! tests.
 //!
-//! The default job is a failover demo. It starts nodes on loopback, writes from many clients, kills
-//! a leader, and verifies that no acknowledged write was lost. [`bad_days`], [`fire`],
+//! The default job is the [`failover`] demo. It starts nodes on loopback, writes from many clients,
+//! kills a leader, and verifies that no acknowledged write was lost. [`bad_days`], [`fire`],
 //! [`killed_changes`], [`power_on`], [`rotate`], [`soak`] and [`upgrade`] are further jobs that use
 //! the same nodes. [`run()`] runs any job.
 //!
 //! Jobs observe nodes only as an operator can: through their files, their processes and HTTP.
 
+mod admin;
 pub mod bad_days;
 pub mod change;
 pub mod client;
@@ -15,44 +16,45 @@ pub mod cluster;
 pub mod copy;
 pub mod die_at;
 mod draws;
-pub mod drill;
 pub mod error;
+pub mod failover;
 pub mod fire;
 pub mod killed_changes;
 pub mod kv;
 pub mod layout;
 pub mod limits;
 pub mod load;
-mod logs;
 mod mixed;
 pub mod nodes;
-pub mod observed;
-pub mod options;
 pub mod pause;
-pub mod phase;
 pub mod ports;
 pub mod power_on;
-pub mod readback;
 pub mod report;
 pub mod rotate;
 pub mod run;
 pub mod seen;
 pub mod soak;
-pub mod start;
 pub mod status;
 pub mod upgrade;
 pub mod wait;
 pub mod workload;
 
-pub use bad_days::options::BadDaysOptions;
+pub use bad_days::BadDaysOptions;
 pub use cluster::Cluster;
 pub use error::ClusterError;
-pub use fire::options::FireOptions;
-pub use killed_changes::options::KilledChangesOptions;
-pub use options::{OpenRaft, Options};
+pub use failover::{Options, Report};
+pub use fire::FireOptions;
+pub use killed_changes::KilledChangesOptions;
+pub use layout::OpenRaft;
 pub use power_on::PowerOnOptions;
-pub use report::{Outcome, Report};
-pub use rotate::options::RotateOptions;
+pub use report::Outcome;
+pub use rotate::RotateOptions;
 pub use run::{Job, run};
-pub use soak::options::SoakOptions;
-pub use upgrade::options::UpgradeOptions;
+pub use soak::SoakOptions;
+pub use upgrade::UpgradeOptions;
+
+// Aliases that keep older paths working.
+#[doc(hidden)]
+pub use {cluster as observed, cluster as readback, cluster as start};
+#[doc(hidden)]
+pub use {failover as drill, failover as options, load as phase};

@@ -8,8 +8,8 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout};
 
-use super::error::ClusterError;
-use super::limits::SIGNAL;
+use crate::error::ClusterError;
+use crate::limits::SIGNAL;
 
 /// A script that stops the process, prints a line, waits for its standard input to close, and
 /// resumes the process. It ignores terminal signals because it must survive to send SIGCONT.

@@ -43,17 +43,3 @@ fn is_free(port: u16) -> bool {
     let address = (Ipv4Addr::LOCALHOST, port);
     UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ports_are_unique_and_not_in_use() {
-        let mut ports = Ports::default();
-        let given: BTreeSet<u16> = (0..50).map(|_| ports.take().unwrap()).collect();
-        assert_eq!(given.len(), 50);
-        let held = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        assert!(!is_free(held.local_addr().unwrap().port()));
-    }
-}

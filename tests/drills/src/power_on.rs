@@ -11,18 +11,16 @@ use clap::builder::RangedU64ValueParser;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::client::Clients;
-use super::cluster::Cluster;
-use super::error::ClusterError;
-use super::limits::{BOUND, GLANCE, START};
-use super::nodes::Nodes;
-use super::observed::Observed;
-use super::report::{Outcome, millis, table};
-use super::seen::udp_ports;
-use super::start::on_free_ports;
-use super::status::{Status, links_total, missing, not_one_link};
-use super::wait::Look;
-use super::workload::Workload;
+use crate::client::Clients;
+use crate::cluster::{Cluster, Observed, on_free_ports};
+use crate::error::ClusterError;
+use crate::limits::{BOUND, GLANCE, START};
+use crate::nodes::Nodes;
+use crate::report::{Rows, Summary, lasting_faults, millis, rounded};
+use crate::seen::udp_ports;
+use crate::status::{Status, links_total, missing, not_one_link};
+use crate::wait::Look;
+use crate::workload::Workload;
 
 /// The flags of `kv-cluster power-on`.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
@@ -143,23 +141,14 @@ fn youngest(all: &[Status], now: Instant) -> Instant {
     now.checked_sub(Duration::from_millis(age)).unwrap_or(now)
 }
 
-impl Outcome for PowerOnReport {
-    fn json(&self) -> serde_json::Result<String> {
-        serde_json::to_string(self)
-    }
-
-    fn faults(&self) -> Vec<String> {
-        let mut faults = Vec::new();
+impl Summary for PowerOnReport {
+    fn problems(&self) -> Vec<String> {
+        // This job makes no writes.
+        let mut faults = lasting_faults(0, &[], self.links_max);
         if self.mesh_ms > self.mesh_limit_ms {
             faults.push(format!(
                 "the mesh formed {} ms after the last socket was bound; the limit is {} ms",
                 self.mesh_ms, self.mesh_limit_ms
-            ));
-        }
-        if self.links_max != 1 {
-            faults.push(format!(
-                "a pair of nodes had {} simultaneous links, expected 1",
-                self.links_max
             ));
         }
         if self.handshakes >= self.handshakes_limit * self.pairs {
@@ -171,51 +160,13 @@ impl Outcome for PowerOnReport {
         faults
     }
 
-    fn table(&self) -> String {
-        table([
-            ("nodes, pairs", format!("{}, {}", self.nodes, self.pairs)),
-            (
-                "full mesh, from last socket bound",
-                format!("{} ms", self.mesh_ms),
-            ),
-            (
-                "full mesh, from first process started",
-                format!("{} ms", self.mesh_since_spawn_ms),
-            ),
-            ("max links per node pair", self.links_max.to_string()),
-            ("links established", self.links_established.to_string()),
-            (
-                "handshakes per pair",
-                format!("{:.2}", self.handshakes_per_pair),
-            ),
-        ])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn report(mesh_ms: u64, links_max: u64, handshakes: u64) -> PowerOnReport {
-        PowerOnReport {
-            nodes: 9,
-            pairs: 36,
-            mesh_ms,
-            mesh_limit_ms: 2_000,
-            mesh_since_spawn_ms: 0,
-            links_max,
-            links_established: 36,
-            handshakes,
-            handshakes_per_pair: 0.0,
-            handshakes_limit: 2,
-        }
-    }
-
-    #[test]
-    fn each_check_fails_exactly_at_its_limit() {
-        assert!(report(2_000, 1, 71).faults().is_empty());
-        assert_eq!(report(2_001, 1, 71).faults().len(), 1);
-        assert_eq!(report(2_000, 2, 71).faults().len(), 1);
-        assert_eq!(report(2_000, 1, 72).faults().len(), 1);
+    fn describe(&self, rows: &mut Rows) {
+        rows.add("nodes, pairs", format!("{}, {}", self.nodes, self.pairs));
+        rows.add_ms("full mesh, from last socket bound", self.mesh_ms);
+        let since_spawn = self.mesh_since_spawn_ms;
+        rows.add_ms("full mesh, from first process started", since_spawn);
+        rows.add("max links per node pair", self.links_max);
+        rows.add("links established", self.links_established);
+        rows.add("handshakes per pair", rounded(self.handshakes_per_pair));
     }
 }

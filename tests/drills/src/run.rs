@@ -3,32 +3,19 @@
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use super::bad_days::bad_days;
-use super::bad_days::options::BadDaysOptions;
-use super::change::{change, check};
-use super::drill::drill;
-use super::error::{ClusterError, one_line};
-use super::fire::fire;
-use super::fire::options::FireOptions;
-use super::killed_changes::killed_changes;
-use super::killed_changes::options::{FOUNDERS, KilledChangesOptions};
-use super::layout::{Layout, Tuning};
-use super::limits::KILL_AT_PERCENT;
-use super::load::Load;
-use super::nodes::Nodes;
-use super::observed::Observed;
-use super::options::Options;
-use super::power_on::{PowerOnOptions, power_on};
-use super::readback::{read_back, settle};
-use super::report::{Outcome, Report};
-use super::rotate::options::RotateOptions;
-use super::rotate::rotate;
-use super::soak::options::SoakOptions;
-use super::soak::soak;
-use super::start::start;
-use super::upgrade::options::UpgradeOptions;
-use super::upgrade::{program, upgrade};
-use super::workload::Workload;
+use crate::bad_days::{BadDaysOptions, bad_days};
+use crate::change::check;
+use crate::error::{ClusterError, one_line, system};
+use crate::failover::{Options, failover_demo};
+use crate::fire::{FireOptions, fire};
+use crate::killed_changes::{FOUNDERS, KilledChangesOptions, killed_changes};
+use crate::layout::{Layout, Tuning};
+use crate::nodes::Nodes;
+use crate::power_on::{PowerOnOptions, power_on};
+use crate::report::Outcome;
+use crate::rotate::{RotateOptions, rotate};
+use crate::soak::{SoakOptions, soak};
+use crate::upgrade::{UpgradeOptions, program, upgrade};
 
 /// A job to run on a cluster of node processes.
 #[derive(Debug, Clone, PartialEq)]
@@ -100,12 +87,7 @@ impl Job {
         match self {
             Self::Main(options) => options.keep,
             Self::BadDays(options) => options.keep,
-            Self::Fire(_)
-            | Self::KilledChanges(_)
-            | Self::PowerOn(_)
-            | Self::Rotate(_)
-            | Self::Soak(_)
-            | Self::Upgrade(_) => false,
+            _ => false,
         }
     }
 
@@ -131,10 +113,7 @@ pub fn run(job: &Job) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|source| ClusterError::System {
-            what: "to start threads",
-            source,
-        });
+        .map_err(system("to start threads"));
     let result = runtime.and_then(|runtime| runtime.block_on(supervise(job)));
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -149,10 +128,7 @@ pub fn run(job: &Job) -> ExitCode {
 /// Runs the job until it finishes or is interrupted, and always cleans up. Returns whether all
 /// checks passed.
 async fn supervise(job: &Job) -> Result<bool, ClusterError> {
-    let mut asked_to_stop = stop_signals().map_err(|source| ClusterError::System {
-        what: "to install signal handlers",
-        source,
-    })?;
+    let mut asked_to_stop = stop_signals().map_err(system("to install signal handlers"))?;
     let mut nodes = job.nodes()?;
     let result = tokio::select! {
         result = job.work(&mut nodes) => result,
@@ -221,49 +197,6 @@ fn print_faults(faults: &[String]) {
     for fault in faults {
         eprintln!("kv-cluster: {fault}");
     }
-}
-
-/// Runs the steps of the failover demo.
-async fn failover_demo(options: &Options, nodes: &mut Nodes) -> Result<Report, ClusterError> {
-    let mut observed = Observed::default();
-    let workload = Workload::new(options.seed, options.groups, options.value_bytes);
-    let clients = start(nodes, workload, options.clients, &mut observed).await?;
-    let mut load = if options.changes() {
-        Load::anywhere(&clients, options.clients, options.period())
-    } else {
-        Load::start(&clients, options.clients, options.writes)
-    };
-    let mut drilled = None;
-    if options.kill_leader {
-        let enough = options.writes.saturating_mul(KILL_AT_PERCENT) / 100;
-        load.reached(enough).await?;
-        let groups = options.groups;
-        let seed = options.seed;
-        drilled = Some(drill(nodes, &clients, &mut observed, &load, groups, seed).await?);
-    }
-    let mut written = options.writes;
-    let mut changed = None;
-    if options.changes() {
-        changed = Some(change(options, nodes, &clients, &mut observed, &load).await?);
-        load.reached(options.writes).await?;
-        written = load.enough();
-    }
-    let led = drilled.as_ref().map_or(&[][..], |drill| &drill.led);
-    let finished = load.finish(led).await?;
-    let differ = settle(nodes, &clients, &mut observed).await?;
-    let found = read_back(&clients, nodes.len(), written, options.clients).await?;
-    if let Some(example) = &found.example {
-        eprintln!("kv-cluster: {example}");
-    }
-    Ok(Report::new(
-        options,
-        &finished,
-        drilled.as_ref(),
-        changed.as_ref(),
-        &observed,
-        differ,
-        &found,
-    ))
 }
 
 /// Prints the results. The JSON, if requested, is on the last line.

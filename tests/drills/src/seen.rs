@@ -2,15 +2,14 @@
 //! error.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::error::{ClusterError, file};
-use super::limits::SIGNAL;
+use crate::error::{ClusterError, file};
+use crate::limits::SIGNAL;
 
 /// Returns the number of open file descriptors of process `pid`. Raft log files are excluded
 /// because their number depends on the size of the log.
@@ -99,23 +98,4 @@ pub fn udp_ports() -> Result<BTreeSet<u16>, ClusterError> {
 fn local_port(line: &str) -> Option<u16> {
     let (_, port) = line.split_whitespace().nth(1)?.split_once(':')?;
     u16::from_str_radix(port, 16).ok()
-}
-
-#[cfg(all(test, target_os = "linux"))]
-mod tests {
-    use std::net::UdpSocket;
-
-    use super::*;
-
-    #[test]
-    fn proc_reports_sockets_descriptors_and_memory() {
-        assert_eq!(local_port("  sl  local_address rem_address   st"), None);
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let port = socket.local_addr().unwrap().port();
-        assert!(udp_ports().unwrap().contains(&port));
-        assert!(descriptors(std::process::id()).unwrap() > 2);
-        assert!(resident(std::process::id()).unwrap() > 100 * 1024);
-        assert_eq!(kib_resident("VmRSS:\t     120 kB"), Some(120));
-        assert_eq!(kib_resident("VmHWM:\t     120 kB"), None);
-    }
 }

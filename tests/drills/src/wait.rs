@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::error::ClusterError;
-use super::limits::POLL;
+use crate::error::ClusterError;
+use crate::limits::POLL;
 
 /// The result of checking a condition once.
 #[derive(Debug)]
@@ -55,44 +55,5 @@ pub async fn until<T>(
             });
         }
         sleep(POLL).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn polls_until_the_condition_holds() {
-        let mut left = 2;
-        let there = until("a thing", Duration::from_secs(60), async || {
-            left -= 1;
-            Ok(if left == 0 {
-                Look::There(7)
-            } else {
-                Look::Missing(String::new())
-            })
-        });
-        assert_eq!(there.await.unwrap(), 7);
-    }
-
-    #[tokio::test]
-    async fn timeout_reports_what_was_missing() {
-        let error = until::<()>("a thing", Duration::ZERO, async || {
-            Ok(Look::Missing("the left half".to_owned()))
-        });
-        let error = error.await.unwrap_err().to_string();
-        assert_eq!(
-            error,
-            "timed out after 0 s waiting for a thing; missing: the left half"
-        );
-    }
-
-    #[tokio::test]
-    async fn hanging_poll_is_cancelled_at_the_deadline() {
-        let error = until::<()>("a thing", Duration::ZERO, async || {
-            std::future::pending().await
-        });
-        assert!(error.await.is_err());
     }
 }

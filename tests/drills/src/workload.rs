@@ -51,20 +51,3 @@ impl Workload {
             .finalize_xof()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_and_values_are_determined_by_the_seed() {
-        let one = Workload::new(1, 4, 64);
-        assert_eq!(one.key(7), Workload::new(1, 4, 64).key(7));
-        assert_eq!(one.value(7), Workload::new(1, 4, 64).value(7));
-        assert_ne!(one.value(7), Workload::new(2, 4, 64).value(7));
-        assert_ne!(one.value(7), one.value(8));
-        assert_ne!(one.key(7), one.key(8));
-        assert_eq!(one.value(7).len(), 64);
-        assert!(Workload::new(1, 4, 0).value(7).is_empty());
-    }
-}

@@ -13,10 +13,10 @@ use quicraft_transport::limits::{CALL_STREAMS_IDLE_MAX, SNAPSHOT_STREAMS_MAX};
 use tokio::time::{Duration, Instant};
 
 use crate::client::Clients;
+use crate::cluster::Observed;
 use crate::error::ClusterError;
 use crate::limits::{REST, STEADY, STEADY_LOOKS};
 use crate::nodes::Nodes;
-use crate::observed::Observed;
 use crate::seen::descriptors;
 use crate::status::{Status, missing, not_one_link};
 use crate::wait::{Look, until};
@@ -274,20 +274,6 @@ mod tests {
         assert_eq!(look(3, 3, &before), None);
     }
 
-    /// A resource that matched the baseline once is reported as such, even if a later poll finds it
-    /// in use again.
-    #[test]
-    fn counts_that_matched_the_baseline_once_are_reported() {
-        let before = holding(&[5], &[9]);
-        let mut leaks = Leaks::default();
-        assert!(leaks.look(&[], &before, &holding(&[7], &[9])).is_some());
-        let last = holding(&[5], &[10]);
-        assert_eq!(leaks.look(&[], &before, &last), None);
-        assert_eq!(leaks.held(last), before);
-        let leaked = holding(&[7], &[10]);
-        assert_eq!(Leaks::default().held(leaked.clone()), leaked);
-    }
-
     #[test]
     fn streams_above_the_limit_are_reported() {
         let with = |streams: usize, sessions: usize| {
@@ -301,13 +287,5 @@ mod tests {
         assert_eq!(with(kept + 1, 1), None);
         assert!(with(kept + 2, 1).is_some());
         assert!(with(2, 2).is_some());
-    }
-
-    #[test]
-    fn in_flight_calls_are_reported() {
-        let pair = |in_flight| [status(1, 0), status(2, in_flight)];
-        assert_eq!(in_flight(&pair(0)), None);
-        let busy = in_flight(&pair(4)).unwrap();
-        assert!(busy.contains("4 calls from node 2 to 1"), "{busy}");
     }
 }

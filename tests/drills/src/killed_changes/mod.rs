@@ -6,30 +6,72 @@
 //! be lost.
 
 mod membership;
-pub mod options;
 pub mod plan;
-pub mod report;
 
+use std::collections::BTreeSet;
+use std::fmt;
 use std::process::ExitStatus;
+use std::time::Duration;
 
+use clap::builder::RangedU64ValueParser;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use self::options::{FOUNDERS, KilledChangesOptions};
 use self::plan::{Change, Pair, Plan};
-use self::report::{Findings, KilledChangesReport, PairReport};
-use super::change::operator::{Attempt, Request};
-use super::client::Backoff;
-use super::cluster::Cluster;
-use super::error::ClusterError;
-use super::limits::{CHANGE, KILL, START};
-use super::load::Load;
-use super::nodes::Nodes;
-use super::observed::Observed;
-use super::report::seconds_of;
-use super::start::start;
-use super::wait::{Look, until};
-use super::workload::Workload;
+use crate::admin::{Attempt, Request};
+use crate::client::Backoff;
+use crate::cluster::{Cluster, Observed, start};
+use crate::error::ClusterError;
+use crate::kv::{SHARDS, VALUE_BYTES};
+use crate::limits::{CHANGE, KILL, START};
+use crate::load::Load;
+use crate::nodes::Nodes;
+use crate::report::{Rows, Summary, lasting_faults, seconds_of};
+use crate::wait::{Look, until};
+use crate::workload::Workload;
+
+// Aliases that keep older paths working.
+#[doc(hidden)]
+pub use crate::{killed_changes as options, killed_changes as report};
+
+/// Number of nodes that bootstrap the cluster. They are never removed, so one node can always be
+/// down.
+pub const FOUNDERS: u64 = 3;
+
+/// The flags of `kv-cluster killed-changes`.
+#[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
+#[non_exhaustive]
+pub struct KilledChangesOptions {
+    /// Number of changes whose driving node is killed, each at a random step of a random group
+    #[arg(long, default_value_t = 20, value_parser = RangedU64ValueParser::<usize>::new().range(1..=10_000))]
+    pub pairs: usize,
+    /// Number of Raft groups to shard the keys across; every node hosts every group
+    #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<u64>::new().range(1..=SHARDS))]
+    pub groups: u64,
+    /// Number of clients writing concurrently
+    #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..=1024))]
+    pub clients: usize,
+    /// Maximum writes per second; writing continues until all changes are complete
+    #[arg(long, default_value_t = 200, value_parser = RangedU64ValueParser::<u64>::new().range(1..=1_000_000))]
+    pub rate: u64,
+    /// Size of each value in bytes
+    #[arg(long, default_value_t = 128, value_parser = RangedU64ValueParser::<usize>::new().range(0..=VALUE_BYTES))]
+    pub value_bytes: usize,
+    /// Seed for the abort points, keys and values
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+    /// Print the result as one JSON object on the last line of standard output
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl KilledChangesOptions {
+    /// Returns the delay between each client's writes that gives the requested total rate.
+    pub fn pace(&self) -> Duration {
+        Duration::from_secs_f64(self.clients as f64 / self.rate as f64)
+    }
+}
 
 /// Makes the changes, then checks the membership and the data.
 ///
@@ -55,18 +97,33 @@ pub async fn killed_changes(
     };
     let pairs = drill.make_all(options.pairs).await?;
     let (mut cluster, members) = (drill.cluster, drill.members);
-    let written = load.enough();
-    let finished = load.finish(&[]).await?;
-    let proof = cluster.prove(written, finished.totals).await?;
-    let findings = Findings {
-        took: started.elapsed(),
+    let proof = cluster.finish(load).await?;
+    let met = || pairs.iter().filter(|pair| pair.met);
+    let places = met().map(|pair| (pair.change, pair.when, &pair.step));
+    let places = places.collect::<BTreeSet<_>>().len();
+    let kills = met().count();
+    let took = started.elapsed();
+    let members_wrong = membership::wrong(&clients, &members, options.groups).await?;
+    Ok(KilledChangesReport {
+        groups: options.groups,
+        seed: options.seed,
+        kills_wanted: options.pairs,
+        kills,
+        not_met: pairs.len() - kills,
+        places,
         pairs,
-        members_wrong: membership::wrong(&clients, &members, options.groups).await?,
         members,
-        proof,
+        members_wrong,
+        writes_acked: proof.written,
+        writes_unknown: proof.totals.unknown,
+        retries: proof.totals.retries,
+        writes_lost: proof.lost,
+        digests_differ: proof.digests_differ,
+        links_max: proof.links_max,
+        elections: proof.elections,
+        seconds: seconds_of(took),
         faults: cluster.faults,
-    };
-    Ok(KilledChangesReport::new(options, findings))
+    })
 }
 
 /// The cluster under test, the plan and the current membership.
@@ -249,4 +306,151 @@ fn is_abort(status: ExitStatus) -> bool {
 #[cfg(not(unix))]
 fn is_abort(status: ExitStatus) -> bool {
     !matches!(status.code(), Some(0..=3))
+}
+
+/// The result of one change.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct PairReport {
+    /// The change's number, starting at 1.
+    pub pair: usize,
+    /// `add` or `remove`.
+    pub change: &'static str,
+    /// The node that was added or removed.
+    pub node: u64,
+    /// The node that drove the change and was told to abort.
+    pub killed_node: u64,
+    /// The node that was asked to complete the change.
+    pub other_node: u64,
+    /// `before` or `after`.
+    pub when: &'static str,
+    /// The step at which to abort.
+    pub step: String,
+    /// The group, for a per-group step.
+    pub group: Option<String>,
+    /// Whether the change reached the abort point and the node aborted.
+    pub met: bool,
+    /// Time from the first request until the process exited.
+    pub killed_seconds: f64,
+    /// Time from the first request until other nodes had twice confirmed the change.
+    pub finished_seconds: f64,
+    /// Time from the first request until the aborted node had reconnected and caught up.
+    pub seconds: f64,
+}
+
+impl PairReport {
+    fn new(number: usize, pair: &Pair, node: u64) -> Self {
+        Self {
+            pair: number,
+            change: match pair.change {
+                Change::Add => "add",
+                Change::Remove(_) => "remove",
+            },
+            node,
+            killed_node: pair.killed,
+            other_node: pair.other,
+            when: if pair.at.done { "after" } else { "before" },
+            step: pair.at.step_name(),
+            group: pair.at.group.as_ref().map(ToString::to_string),
+            met: false,
+            killed_seconds: 0.0,
+            finished_seconds: 0.0,
+            seconds: 0.0,
+        }
+    }
+}
+
+impl fmt::Display for PairReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            pair, change, node, ..
+        } = self;
+        let (killed, when, step) = (self.killed_node, self.when, &self.step);
+        write!(
+            f,
+            "change {pair}: {change} node {node}; node {killed} aborts {when} {step}"
+        )?;
+        self.group
+            .iter()
+            .try_for_each(|group| write!(f, " of {group}"))
+    }
+}
+
+/// The results of the `killed-changes` job.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct KilledChangesReport {
+    /// Number of Raft groups, excluding the meta group.
+    pub groups: u64,
+    /// The seed for changes, keys and values.
+    pub seed: u64,
+    /// Number of kills requested.
+    pub kills_wanted: usize,
+    /// Number of nodes that aborted during a change.
+    pub kills: usize,
+    /// Number of changes that completed without reaching their abort point.
+    pub not_met: usize,
+    /// Number of distinct abort points reached. A point is before or after a step of one kind of
+    /// change.
+    pub places: usize,
+    /// The result of each change.
+    pub pairs: Vec<PairReport>,
+    /// The final members.
+    pub members: Vec<u64>,
+    /// A description of the mismatch if a node reports different members.
+    pub members_wrong: Option<String>,
+    /// Number of acknowledged writes.
+    pub writes_acked: u64,
+    /// Number of attempts with an unknown outcome. Each was retried until it was acknowledged.
+    pub writes_unknown: u64,
+    /// Number of retried attempts, including those with an unknown outcome.
+    pub retries: u64,
+    /// Number of acknowledged writes that are missing or different on some node.
+    pub writes_lost: u64,
+    /// Groups whose digests differ between nodes at the same applied index.
+    pub digests_differ: Vec<u64>,
+    /// The highest number of simultaneous links seen between any two nodes.
+    pub links_max: u64,
+    /// Number of elections in all groups, excluding the first in each.
+    pub elections: u64,
+    /// The duration of the whole job.
+    pub seconds: f64,
+    /// Problems that did not abort the job.
+    pub faults: Vec<String>,
+}
+
+impl Summary for KilledChangesReport {
+    fn problems(&self) -> Vec<String> {
+        let mut faults = lasting_faults(self.writes_lost, &self.digests_differ, self.links_max);
+        faults.extend_from_slice(&self.faults);
+        if self.kills != self.kills_wanted {
+            let (kills, wanted) = (self.kills, self.kills_wanted);
+            faults.push(format!(
+                "{kills} nodes aborted during a change, expected {wanted}"
+            ));
+        }
+        if let Some(wrong) = &self.members_wrong {
+            faults.push(format!("wrong membership; missing: {wrong}"));
+        }
+        faults
+    }
+
+    fn describe(&self, rows: &mut Rows) {
+        for pair in &self.pairs {
+            let end = match pair.met {
+                true => "completed",
+                false => "ABORT POINT NOT REACHED, completed",
+            };
+            let (finished, seconds) = (pair.finished_seconds, pair.seconds);
+            let took = format!("{end} in {finished} s, recovered after {seconds} s");
+            rows.add(pair, took);
+        }
+        rows.add("kills", self.kills);
+        rows.add("distinct abort points", self.places);
+        rows.add("members", format!("{:?}", self.members));
+        rows.add("writes acknowledged", self.writes_acked);
+        rows.add("writes lost", self.writes_lost);
+        rows.add("elections", self.elections);
+        rows.add("total time", format!("{} s", self.seconds));
+    }
 }

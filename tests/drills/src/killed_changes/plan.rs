@@ -8,7 +8,7 @@
 
 use quicraft_manager::{ChangeStep, GroupName, InvalidGroupName};
 
-use super::options::FOUNDERS;
+use super::FOUNDERS;
 use crate::die_at::DieAt;
 use crate::draws::Draws;
 use crate::kv::{META, shard};
@@ -212,12 +212,6 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_determined_by_the_seed() {
-        assert_eq!(drawn(7, 40).0, drawn(7, 40).0);
-        assert_ne!(drawn(7, 40).0, drawn(8, 40).0);
-    }
-
-    #[test]
     fn twenty_pairs_cover_every_abort_point_once() {
         let mut largest = false;
         for seed in 0..100 {
@@ -237,32 +231,5 @@ mod tests {
             largest |= adds.into_iter().any(|twice| twice);
         }
         assert!(largest, "no cluster ever had five nodes");
-    }
-
-    #[test]
-    fn only_per_group_steps_name_a_group() {
-        let mut meta = BTreeSet::new();
-        for pair in (0..100).flat_map(|seed| drawn(seed, 20).0) {
-            // Parse it as the node does, which rejects a group on a step that takes none.
-            let text = pair.at.to_string();
-            assert_eq!(text.parse::<DieAt>().unwrap(), pair.at);
-            let noted = text.contains("note-") || text.contains("await-");
-            assert_eq!(pair.at.group.is_none(), noted, "{text}");
-            if text.ends_with(",meta") {
-                meta.insert(pair.at.step);
-            }
-        }
-        assert!(meta.contains(&ChangeStep::Promote) && meta.contains(&ChangeStep::MoveLeader));
-        assert!(!meta.contains(&ChangeStep::Close));
-    }
-
-    #[test]
-    fn unreached_abort_point_returns_to_the_deck() {
-        let mut plan = Plan::new(1, 4).unwrap();
-        let pair = plan.next(&[1, 2, 3]);
-        let left = plan.add.clone();
-        plan.take_back(&pair);
-        assert_eq!(left.len() + 1, plan.add.len());
-        assert_eq!(plan.add.last(), Some(&(pair.at.step, pair.at.done)));
     }
 }

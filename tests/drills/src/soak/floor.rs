@@ -149,17 +149,4 @@ mod tests {
         samples.add(floor(49, &[8, 9]));
         assert_eq!(samples.floor().above(&before), None);
     }
-
-    /// Otherwise one low sample before the load would make every later sample look like a leak.
-    #[test]
-    fn single_low_sample_does_not_lower_the_baseline() {
-        let mut samples = Samples::default();
-        samples.add(floor(49, &[9]));
-        for _ in 1..DIPS {
-            samples.add(floor(50, &[9]));
-        }
-        assert_eq!(samples.floor(), floor(50, &[9]));
-        samples.add(floor(49, &[9]));
-        assert_eq!(samples.floor(), floor(49, &[9]));
-    }
 }

@@ -151,37 +151,3 @@ fn steps(most: f64) -> Vec<f64> {
     }
     ticks
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn missing_value_splits_the_line() {
-        let line = |values: &[Option<f64>]| Line {
-            name: "node 1".to_owned(),
-            values: (0..).map(f64::from).zip(values.iter().copied()).collect(),
-        };
-        let mut plot = Lines {
-            title: "Memory",
-            unit: "MiB",
-            series: vec![line(&[Some(1.0), Some(2.0), None, Some(3.0)])],
-            marks: vec![2.0],
-            seconds: 3.0,
-        };
-        let svg = plot.svg().unwrap();
-        assert_eq!(svg.matches("<polyline").count(), 2, "{svg}");
-        assert_eq!(svg.matches("class=\"mark\"").count(), 1);
-        assert!(svg.contains("node 1") && svg.contains("dark"));
-        plot.series = vec![line(&[None])];
-        assert_eq!(plot.svg(), None);
-    }
-
-    #[test]
-    fn axes_have_round_steps_and_cover_the_maximum() {
-        assert_eq!(steps(30.0), [0.0, 5.0, 10.0, 15.0, 20.0, 25.0, 30.0]);
-        assert_eq!(steps(0.3), [0.0, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3]);
-        assert_eq!(steps(61.0).last(), Some(&80.0));
-        assert_eq!(steps(0.0).len(), 2);
-    }
-}

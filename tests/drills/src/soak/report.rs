@@ -9,15 +9,14 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::lines::{Line, Lines};
-use super::nemesis::Happened;
-use super::options::SoakOptions;
 use super::plan::{Action, Event};
 use super::sample::{NodeSample, Sample};
 use super::verdict::Growth;
+use super::{Happened, SoakOptions};
+use crate::cluster::Observed;
 use crate::error::{ClusterError, file};
 use crate::mixed::Served;
-use crate::observed::Observed;
-use crate::report::{Outcome, lasting_faults, millis, table};
+use crate::report::{Rows, Summary, lasting_faults, millis};
 
 /// Maximum number of lost keys listed in the report.
 const NAMED: usize = 5;
@@ -183,7 +182,7 @@ impl SoakReport {
             page += &format!("- {fault}\n");
         }
         page += "\n| | |\n| --- | --- |\n";
-        for (name, value) in self.rows() {
+        for [name, value] in Rows::of(self).0 {
             page += &format!("| {name} | {value} |\n");
         }
         page += "\n## Resource growth\n\n\
@@ -208,68 +207,43 @@ impl SoakReport {
         }
         page
     }
-
-    fn rows(&self) -> Vec<(&'static str, String)> {
-        let writes = format!("{}, {} of them large", self.writes_acked, self.writes_large);
-        let reads = format!("{}, {} of them wrong", self.reads, self.reads_wrong);
-        let retries = format!("{}, {} with unknown outcome", self.retries, self.unknown);
-        let Happened {
-            kills,
-            pauses,
-            transfers,
-            transfers_refused,
-            rotations,
-            rolling_restarts,
-            returns,
-        } = self.happened;
-        let events = format!(
-            "{kills} kills, {pauses} pauses, {transfers} leadership transfers \
-             ({transfers_refused} more refused), {rotations} certificate rotations, \
-             {rolling_restarts} restarts, {returns} rejoins"
-        );
-        let rested = self.rested_ms.map(|ms| format!("after {ms} ms"));
-        let memory = self.growth.iter().filter_map(|it| {
-            let node = it.node?;
-            Some(format!("node {node} {:+.1} %", it.percent()))
-        });
-        vec![
-            ("nodes, groups", format!("{}, {}", self.nodes, self.groups)),
-            ("events", events),
-            ("writes acknowledged", writes),
-            ("reads", reads),
-            ("retries", retries),
-            (
-                "latency p50, p99",
-                format!("{:.1} ms, {:.1} ms", self.p50_ms, self.p99_ms),
-            ),
-            ("snapshots seen", self.snapshots.to_string()),
-            ("elections", self.elections.to_string()),
-            ("keys read back from every node", self.keys.to_string()),
-            ("writes lost", self.writes_lost.to_string()),
-            ("max links per node pair", self.links_per_pair.to_string()),
-            (
-                "memory growth (nodes never restarted)",
-                memory.collect::<Vec<_>>().join(", "),
-            ),
-            (
-                "resources back to baseline",
-                rested.unwrap_or_else(|| "TIMED OUT".to_owned()),
-            ),
-        ]
-    }
 }
 
-impl Outcome for SoakReport {
-    fn json(&self) -> serde_json::Result<String> {
-        serde_json::to_string(self)
-    }
-
-    fn faults(&self) -> Vec<String> {
+impl Summary for SoakReport {
+    fn problems(&self) -> Vec<String> {
         self.faults.clone()
     }
 
-    fn table(&self) -> String {
-        table(self.rows())
+    fn describe(&self, rows: &mut Rows) {
+        rows.add("nodes, groups", format!("{}, {}", self.nodes, self.groups));
+        let happened = self.happened;
+        rows.add("kills", happened.kills);
+        rows.add("pauses", happened.pauses);
+        rows.add("leadership transfers", happened.transfers);
+        rows.add("leadership transfers refused", happened.transfers_refused);
+        rows.add("certificate rotations", happened.rotations);
+        rows.add("restarts", happened.rolling_restarts);
+        rows.add("rejoins", happened.returns);
+        let writes = format!("{}, {} of them large", self.writes_acked, self.writes_large);
+        rows.add("writes acknowledged", writes);
+        let reads = format!("{}, {} of them wrong", self.reads, self.reads_wrong);
+        rows.add("reads", reads);
+        let retries = format!("{}, {} with unknown outcome", self.retries, self.unknown);
+        rows.add("retries", retries);
+        let latency = format!("{:.1} ms, {:.1} ms", self.p50_ms, self.p99_ms);
+        rows.add("latency p50, p99", latency);
+        rows.add("snapshots seen", self.snapshots);
+        rows.add("elections", self.elections);
+        rows.add("keys read back from every node", self.keys);
+        rows.add("writes lost", self.writes_lost);
+        rows.add("max links per node pair", self.links_per_pair);
+        for growth in &self.growth {
+            if let Some(node) = growth.node {
+                let name = format!("memory growth of node {node}");
+                rows.add(name, format!("{:+.1} %", growth.percent()));
+            }
+        }
+        rows.add_ms("resources back to baseline in", self.rested_ms);
     }
 }
 

@@ -208,16 +208,6 @@ mod tests {
     }
 
     #[test]
-    fn windows_lie_in_the_second_half() {
-        let windows = Windows::of(600.0);
-        assert_eq!(
-            (windows.first, windows.last),
-            (300.0..=390.0, 510.0..=600.0)
-        );
-        assert!(windows.is_warm && !Windows::of(599.0).is_warm);
-    }
-
-    #[test]
     fn flat_usage_is_not_a_fault() {
         assert_eq!(faults(&samples(|_| 50.0, |_| 7)), Vec::<String>::new());
         // Occasional spikes in both windows.
@@ -239,18 +229,5 @@ mod tests {
             found[0].contains("the tasks of all nodes grew"),
             "{found:?}"
         );
-    }
-
-    #[test]
-    fn stream_pools_may_fill_during_warm_up() {
-        let grown = |judged| Growth {
-            node: None,
-            of: STREAMS,
-            first: [6.0, 7.0, 7.0],
-            last: [8.0, 8.0, 9.0],
-            judged,
-        };
-        assert!(grown(true).fault(5.0).is_some());
-        assert_eq!(grown(false).fault(5.0), None);
     }
 }

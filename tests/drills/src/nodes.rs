@@ -5,9 +5,6 @@
 //! binary. This process holds the pipe to each node's standard input. However this process exits,
 //! the pipes close and the nodes stop.
 
-mod change;
-mod process;
-
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -16,17 +13,15 @@ use std::time::Duration;
 
 use quicraft_certs::{Authority, ClusterName, CredentialFiles, NodeId};
 use tempfile::TempDir;
-use tokio::process::Child;
+use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::process::NodeProcess;
-use super::copy::copy;
-use super::error::{ClusterError, file};
-use super::kv::ADDRESS_IN_USE;
-use super::layout::{CLUSTER, Layout};
-use super::limits::{KILL, POLL, STOP};
-use super::logs::{last_lines, panics};
-use super::pause::{Pause, terminate};
+use crate::copy::copy;
+use crate::error::{ClusterError, file, system};
+use crate::kv::ADDRESS_IN_USE;
+use crate::layout::{CLUSTER, Layout};
+use crate::limits::{KILL, LOG_LINES, PANIC_LINES, POLL, STOP};
+use crate::pause::{Pause, terminate};
 
 /// The data that a second process with an existing node's ID starts with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,21 +65,29 @@ impl Nodes {
     pub fn laid_out(layout: Layout) -> Result<Self, ClusterError> {
         let folder = temp_dir_for_nodes()?;
         let authority = Arc::new(Authority::new(ClusterName::new(CLUSTER)?)?);
-        let mut nodes = Vec::new();
-        for id in layout.ids() {
-            let node = folder.path().join(format!("node-{id}"));
-            fs::create_dir(&node).map_err(file("create", &node))?;
-            let certificates = authority.issue(NodeId::new(id)?)?.write(&node)?;
-            let data = node.join("data");
-            layout.write(id, &node, &data, &certificates)?;
-            nodes.push(NodeProcess::new(id, node, data, certificates));
-        }
-        Ok(Self {
-            nodes,
+        let ids: Vec<u64> = layout.ids().collect();
+        let mut nodes = Self {
+            nodes: Vec::new(),
             layout,
             authority,
             folder,
-        })
+        };
+        for id in ids {
+            nodes.create(id)?;
+        }
+        Ok(nodes)
+    }
+
+    /// Creates the directory, the certificate and the configuration of a node in the layout.
+    fn create(&mut self, id: u64) -> Result<(), ClusterError> {
+        let folder = self.folder.path().join(format!("node-{id}"));
+        fs::create_dir(&folder).map_err(file("create", &folder))?;
+        let certificates = self.authority.issue(NodeId::new(id)?)?.write(&folder)?;
+        let data = folder.join("data");
+        self.layout.write(id, &folder, &data, &certificates)?;
+        self.nodes
+            .push(NodeProcess::new(id, folder, data, certificates));
+        Ok(())
     }
 
     /// Prepares a second process for the node at index `node`, with the same certificate but on
@@ -250,10 +253,9 @@ impl Nodes {
             let Some(child) = node.child.as_mut().filter(|_| !node.stopping) else {
                 continue;
             };
-            let ended = child.try_wait().map_err(|source| ClusterError::System {
-                what: "the state of a node's process",
-                source,
-            })?;
+            let ended = child
+                .try_wait()
+                .map_err(system("the state of a node's process"))?;
             if let Some(status) = ended {
                 node.child = None;
                 let node = node.id;
@@ -276,10 +278,7 @@ impl Nodes {
             .get_mut(node)
             .and_then(|node| node.child.as_mut())
         {
-            child.start_kill().map_err(|source| ClusterError::System {
-                what: "to kill a node",
-                source,
-            })?;
+            child.start_kill().map_err(system("to kill a node"))?;
         }
         // End any pause before reaping the process, because its PID can be reused afterwards.
         self.go_on(node).await?;
@@ -328,10 +327,7 @@ impl Nodes {
             missing: format!("node {id}"),
         })?;
         node.child = None;
-        Ok(Some(ended.map_err(|source| ClusterError::System {
-            what: "to wait for a node",
-            source,
-        })?))
+        Ok(Some(ended.map_err(system("to wait for a node"))?))
     }
 
     /// Waits for a node to exit on its own. Returns its exit status, or `None` if it is still
@@ -356,10 +352,9 @@ impl Nodes {
             let Some(child) = process.child.as_mut() else {
                 return Ok(None);
             };
-            let ended = child.try_wait().map_err(|source| ClusterError::System {
-                what: "the state of a node's process",
-                source,
-            })?;
+            let ended = child
+                .try_wait()
+                .map_err(system("the state of a node's process"))?;
             if let Some(status) = ended {
                 process.child = None;
                 return Ok(Some(status));
@@ -469,6 +464,79 @@ impl Nodes {
     pub fn keep(self) -> PathBuf {
         self.folder.keep()
     }
+
+    /// Prepares a node with the next ID on free ports, configured with the existing nodes as peers.
+    /// Returns its index, which is the last. The node is not started.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no port is free or the node's files cannot be written.
+    pub fn add(&mut self) -> Result<usize, ClusterError> {
+        let id = self.layout.add()?;
+        self.create(id)?;
+        Ok(self.nodes.len() - 1)
+    }
+
+    /// Gracefully stops the node at index `node` and removes it, which decreases later indices by
+    /// one. Returns its exit status if it was running.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotInTime`] if the node does not exit.
+    pub async fn retire(&mut self, node: usize) -> Result<Option<ExitStatus>, ClusterError> {
+        self.terminate(node).await?;
+        let ended = self.ended(node, STOP).await?;
+        if node < self.nodes.len() {
+            let gone = self.nodes.remove(node);
+            self.layout.remove(gone.id);
+        }
+        Ok(ended)
+    }
+
+    /// Sets the executable, such as another release, that runs the node at index `node` from its
+    /// next start.
+    pub fn run_by(&mut self, node: usize, program: &Path) {
+        if let Some(node) = self.nodes.get_mut(node) {
+            node.program = Some(program.to_owned());
+        }
+    }
+
+    /// Sets a wrapper command for the node at index `node`, for example to run it in a namespace.
+    /// The node's command line is appended to `prefix`. The wrapper must not fork. Call this before
+    /// starting the node.
+    pub fn start_with(&mut self, node: usize, prefix: Vec<String>) {
+        if let Some(node) = self.nodes.get_mut(node) {
+            node.prefix = prefix;
+        }
+    }
+
+    /// Sets the data directory of the node at index `node`, which must not be running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node's configuration cannot be written.
+    pub fn keep_data_in(&mut self, node: usize, data: PathBuf) -> Result<(), ClusterError> {
+        let Some(node) = self.nodes.get_mut(node) else {
+            return Ok(());
+        };
+        node.data = data;
+        self.layout
+            .write(node.id, &node.folder, &node.data, &node.certificates)
+    }
+
+    /// Moves a stopped node to a new Raft address without updating the other nodes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no port is free or the node's configuration cannot be written.
+    pub fn relocate(&mut self, node: usize) -> Result<(), ClusterError> {
+        let Some(node) = self.nodes.get(node) else {
+            return Ok(());
+        };
+        self.layout.relocate(node.id)?;
+        self.layout
+            .write(node.id, &node.folder, &node.data, &node.certificates)
+    }
 }
 
 /// Creates a temporary directory for the files of a set of nodes.
@@ -487,4 +555,113 @@ pub fn lost_its_port(status: ExitStatus) -> bool {
 /// Kills a process. A failure to wait for it is ignored because nothing can be done about it.
 async fn kill_now(child: &mut Child) {
     drop(timeout(KILL, child.kill()).await);
+}
+
+#[derive(Debug)]
+struct NodeProcess {
+    id: u64,
+    folder: PathBuf,
+    data: PathBuf,
+    certificates: CredentialFiles,
+    /// Declared before `child`, so that on drop a paused process is resumed before it is killed.
+    pause: Option<Pause>,
+    child: Option<Child>,
+    /// Whether the node was asked to stop, in which case its exit is expected.
+    stopping: bool,
+    /// The wrapper command that precedes the node's own command line, if any.
+    prefix: Vec<String>,
+    /// The node's executable, if it differs from that of the other nodes.
+    program: Option<PathBuf>,
+}
+
+impl NodeProcess {
+    const fn new(id: u64, folder: PathBuf, data: PathBuf, certificates: CredentialFiles) -> Self {
+        Self {
+            id,
+            folder,
+            data,
+            certificates,
+            child: None,
+            pause: None,
+            stopping: false,
+            prefix: Vec::new(),
+            program: None,
+        }
+    }
+
+    /// Builds the command that starts the node, without the node's arguments.
+    fn command(&self, program: &Path) -> Command {
+        let program = self.program.as_deref().unwrap_or(program);
+        match self.prefix.split_first() {
+            Some((first, rest)) => {
+                let mut command = Command::new(first);
+                command.args(rest).arg(program);
+                command
+            }
+            None => Command::new(program),
+        }
+    }
+
+    fn log(&self) -> PathBuf {
+        self.folder.join("log")
+    }
+}
+
+/// Formats the last lines of each log. `logs` yields pairs of node ID and log text.
+fn last_lines(logs: impl Iterator<Item = (u64, String)>) -> String {
+    let mut all = String::new();
+    for (node, text) in logs {
+        let lines: Vec<&str> = text.lines().collect();
+        let last = lines.get(lines.len().saturating_sub(LOG_LINES)..);
+        all.push_str(&format!("--- the end of node {node}'s log\n"));
+        for line in last.unwrap_or_default() {
+            all.push_str(line);
+            all.push('\n');
+        }
+    }
+    all
+}
+
+/// Returns a message for each node whose log mentions a panic, with the first matching lines.
+///
+/// A panic stops one group on that node permanently while the process and its other groups keep
+/// running. It therefore counts as a failure even if nothing else went wrong.
+fn panics(logs: impl Iterator<Item = (u64, String)>) -> Vec<String> {
+    logs.filter_map(|(node, text)| {
+        let matching: Vec<&str> = text
+            .lines()
+            .filter(|line| line.contains("panicked"))
+            .take(PANIC_LINES)
+            .collect();
+        (!matching.is_empty())
+            .then(|| format!("node {node} has panicked:\n{}", matching.join("\n")))
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Assigns the texts to nodes 1, 2 and so on.
+    fn logs(texts: &[String]) -> impl Iterator<Item = (u64, String)> {
+        (1..).zip(texts.iter().cloned())
+    }
+
+    #[test]
+    fn panic_is_found_early_in_a_long_log() {
+        let panic = "ERROR quicraft::kv: panicked node=2 place=a.rs:7:1 message_of_panic=\"x\"";
+        let later = "ERROR openraft: AppendEntries: error: panicked\n".repeat(PANIC_LINES + 5);
+        let text = format!(
+            "started\n{panic}\n{later}{}",
+            "other\n".repeat(LOG_LINES * 2)
+        );
+        let found = panics(logs(&["well\n".to_owned(), text, String::new()]));
+        let [one] = found.as_slice() else {
+            panic!("{found:?}");
+        };
+        let lines: Vec<&str> = one.lines().collect();
+        assert_eq!(lines[..2], ["node 2 has panicked:", panic]);
+        assert_eq!(lines.len(), 1 + PANIC_LINES);
+    }
 }

@@ -1,22 +1,28 @@
-//! Runs the mixed load: each client overwrites its own keys with small and large values, and reads
-//! them through random nodes.
+//! A mixed load of reads and writes across all nodes that checks every read for linearizability.
 //!
-//! Each read is checked immediately. Anything other than the last acknowledged value is lost or
-//! stale data.
+//! Each key is used by one client, which issues its operations sequentially. A key's history is
+//! therefore linearizable if and only if every read returns the last acknowledged value, which can
+//! be checked immediately in a run of any length. Histories with several clients per key need a
+//! search and are not generated here.
+//!
+//! Keys are overwritten repeatedly so that the data does not grow during a long run. A key is
+//! retired after a write attempt with an unknown outcome, because that attempt could still arrive
+//! and overwrite a newer value. Its slot continues with a new key.
 
+use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::keys::{Expected, Keys};
-use crate::client::Clients;
+use crate::client::{Clients, Held};
 use crate::draws::Draws;
 use crate::error::ClusterError;
-use crate::limits::WRITE;
+use crate::limits::{READERS, WRITE};
 use crate::load::histogram;
 
 /// Number of reads per ten operations.
@@ -243,5 +249,140 @@ fn not_served(what: String, last: String) -> ClusterError {
         what,
         limit: WRITE,
         last,
+    }
+}
+
+/// Checks that every node has the last acknowledged value of every key. Returns a description of
+/// each mismatch.
+pub(crate) async fn read_back(
+    clients: &Clients,
+    nodes: usize,
+    expected: &[(Expected, Vec<u8>)],
+) -> Result<Vec<String>, ClusterError> {
+    let all = expected
+        .iter()
+        .flat_map(|it| (0..nodes).map(move |node| (node, it)));
+    let mut reads = stream::iter(all)
+        .map(|(node, (expected, value))| async move {
+            (
+                node,
+                expected,
+                clients.held(node, &expected.key, value).await,
+            )
+        })
+        .buffer_unordered(READERS);
+    let mut lost = Vec::new();
+    while let Some((node, expected, held)) = reads.next().await {
+        if let Held::Other(what) = held? {
+            let (url, key, version) = (clients.url(node), &expected.key, expected.version);
+            lost.push(format!(
+                "the node at {url} has {what} for {key} instead of version {version}"
+            ));
+        }
+    }
+    Ok(lost)
+}
+
+/// Number of keys per client that hold small values.
+const SMALL: usize = 24;
+
+/// Number of keys per client that hold large values.
+const LARGE: usize = 2;
+
+/// A key and the version of its last acknowledged value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Expected {
+    pub(crate) key: String,
+    pub(crate) version: u64,
+    large: bool,
+}
+
+/// The keys of one client.
+#[derive(Debug)]
+struct Keys {
+    client: usize,
+    /// The number of keys that each slot has retired.
+    slots: Vec<u32>,
+    /// The expected version for each slot's key, if it has been written.
+    held: Vec<Option<u64>>,
+    retired: Vec<Expected>,
+    next: u64,
+}
+
+impl Keys {
+    fn new(client: usize) -> Self {
+        Self {
+            client,
+            slots: vec![0; SMALL + LARGE],
+            held: vec![None; SMALL + LARGE],
+            retired: Vec::new(),
+            next: 1,
+        }
+    }
+
+    /// Maps the random number `draw` to a slot for a large or small value.
+    const fn slot(&self, draw: usize, is_large: bool) -> usize {
+        if is_large {
+            SMALL + draw % LARGE
+        } else {
+            draw % SMALL
+        }
+    }
+
+    /// Returns the slot's key with the next version to write.
+    fn next(&mut self, slot: usize) -> Expected {
+        let version = self.next;
+        self.next += 1;
+        self.expected(slot, version)
+    }
+
+    /// Returns the slot's key and expected version, if it has been written.
+    fn held(&self, slot: usize) -> Option<Expected> {
+        let version = self.held.get(slot).copied().flatten()?;
+        Some(self.expected(slot, version))
+    }
+
+    /// Records an acknowledged write. If `unknown` is true, an earlier attempt had an unknown
+    /// outcome and the key is retired.
+    fn acknowledged(&mut self, slot: usize, written: Expected, unknown: bool) {
+        if let (Some(held), Some(generation)) = (self.held.get_mut(slot), self.slots.get_mut(slot))
+        {
+            *held = Some(written.version);
+            if unknown {
+                *held = None;
+                *generation += 1;
+                self.retired.push(written);
+            }
+        }
+    }
+
+    /// Returns every written key with its expected version, including retired keys.
+    fn into_expected(mut self) -> Vec<Expected> {
+        let mut all = mem::take(&mut self.retired);
+        all.extend((0..self.slots.len()).filter_map(|slot| self.held(slot)));
+        all
+    }
+
+    fn expected(&self, slot: usize, version: u64) -> Expected {
+        let generation = self.slots.get(slot).copied().unwrap_or(0);
+        Expected {
+            key: format!("mixed-{}-{slot}-{generation}", self.client),
+            version,
+            large: slot >= SMALL,
+        }
+    }
+}
+
+impl Expected {
+    /// Derives a value of `bytes` bytes from the seed, the key and the version.
+    fn value(&self, seed: u64, bytes: usize) -> Vec<u8> {
+        let mut value = vec![0; bytes];
+        blake3::Hasher::new()
+            .update(&seed.to_le_bytes())
+            .update(&self.version.to_le_bytes())
+            .update(self.key.as_bytes())
+            .finalize_xof()
+            .fill(&mut value);
+        value
     }
 }
