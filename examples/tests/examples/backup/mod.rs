@@ -1,0 +1,6 @@
+//! Tests of backups, restores and recovery, and of the runbook. They run real `kv` processes.
+
+mod files;
+mod majority;
+mod restore;
+mod runbook;

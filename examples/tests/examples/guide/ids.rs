@@ -1,0 +1,141 @@
+//! Groups whose Raft node IDs differ from the IDs in their certificates.
+
+#![expect(deprecated, reason = "these are the only tests of `memory::Machine`")]
+
+use std::collections::BTreeMap;
+use std::io::Cursor;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::type_config::alias::{DefaultEntryOf, EntryPayloadOf};
+use openraft::{BasicNode, Raft, RaftTypeConfig};
+use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
+use quicraft_examples::memory::{Log, Machine, State};
+use quicraft_manager::raft_config;
+use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds, RaftFactory, serve_with_ids};
+use quicraft_transport::{GroupId, RosterEntry, Transport};
+use serde::{Deserialize, Serialize};
+
+openraft::declare_raft_types!(
+    Named: D = u64, R = u64, NodeId = String, Node = BasicNode
+);
+
+const GROUP: GroupId = GroupId::new(1);
+const LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Sum(u64);
+
+impl State for Sum {
+    type Command = u64;
+    type Answer = u64;
+
+    fn apply(&mut self, command: u64) -> u64 {
+        self.0 += command;
+        self.0
+    }
+}
+
+fn transports() -> Vec<Transport> {
+    let authority = Authority::new(ClusterName::new("ids.example").unwrap()).unwrap();
+    let start = |id| {
+        let issued = authority.issue(NodeId::new(id).unwrap()).unwrap();
+        let credentials = CredentialStore::new(issued.credentials(&authority).unwrap());
+        let builder = Transport::builder(credentials).bind("127.0.0.1:0".parse().unwrap());
+        builder.start().unwrap()
+    };
+    let transports: Vec<_> = (1..=3).map(start).collect();
+    for here in &transports {
+        for there in transports.iter().filter(|t| t.node_id() != here.node_id()) {
+            let address = there.local_addr().unwrap().into();
+            let entry = RosterEntry::new(there.node_id(), vec![address]);
+            here.roster().insert(entry).unwrap();
+        }
+    }
+    transports
+}
+
+/// Has three nodes elect a leader, write, transfer leadership and write again.
+async fn a_group_works<C>(ids: NodeIds<C::NodeId>, names: [C::NodeId; 3])
+where
+    C: RaftTypeConfig<
+            D = u64,
+            R = u64,
+            Node = BasicNode,
+            Payload = EntryPayloadOf<C>,
+            Entry = DefaultEntryOf<C>,
+        >,
+{
+    let transports = transports();
+    let mut rafts = BTreeMap::new();
+    let mut serving = Vec::new();
+    for (transport, name) in transports.iter().zip(&names) {
+        let handle = transport.handle();
+        let network = RaftFactory::<C, _>::with_ids(
+            &handle,
+            GROUP,
+            MemorySnapshots::<Cursor<Vec<u8>>>::new(),
+            ids.clone(),
+        );
+        let machine = Machine::<C, Sum>::default();
+        let config = Arc::new(raft_config::lan());
+        let raft = Raft::new(name.clone(), config, network, Log::default(), machine).await;
+        let raft = raft.unwrap();
+        let snapshots = MemorySnapshots::new();
+        let served = serve_with_ids(&handle, GROUP, raft.clone(), snapshots, ids.clone());
+        serving.push(served.unwrap());
+        rafts.insert(name.clone(), raft);
+    }
+    let first = &rafts[&names[0]];
+    let nodes = names
+        .iter()
+        .map(|name| (name.clone(), BasicNode::default()));
+    first
+        .initialize(nodes.collect::<BTreeMap<_, _>>())
+        .await
+        .unwrap();
+    for (leader, sum) in [(&names[0], 2), (&names[2], 4)] {
+        if sum > 2 {
+            let trigger = first.trigger();
+            let handed_over = trigger.transfer_leader(leader.clone());
+            handed_over.await.unwrap();
+        }
+        let raft = &rafts[leader];
+        let leads = raft.wait(Some(LIMIT));
+        leads
+            .current_leader(leader.clone(), "it leads")
+            .await
+            .unwrap();
+        let mut metrics = raft.metrics();
+        let written = loop {
+            // A new leader accepts writes once it has heard from a majority.
+            match raft.client_write(2).await {
+                Ok(written) => break written,
+                Err(_) => drop(metrics.changed().await),
+            }
+        };
+        assert_eq!(written.data, sum);
+        for raft in rafts.values() {
+            let applied = raft.wait(Some(LIMIT));
+            let index = Some(written.log_id.index);
+            applied
+                .applied_index_at_least(index, "the write")
+                .await
+                .unwrap();
+        }
+    }
+    for raft in rafts.values() {
+        raft.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn node_ids_may_be_names() {
+    let ids = NodeIds::new(
+        |name: &String| NodeId::new(name.strip_prefix("node-")?.parse().ok()?).ok(),
+        |node| format!("node-{node}"),
+    );
+    let names = ["node-1", "node-2", "node-3"].map(str::to_owned);
+    a_group_works::<Named>(ids, names).await;
+}

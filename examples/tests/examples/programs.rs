@@ -1,0 +1,146 @@
+//! Runs the small example programs as a user would.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+
+use quicraft_certs::{Authority, ClusterName, NodeId};
+use quicraft_drills::ports::Ports;
+use tempfile::TempDir;
+
+use crate::support::{LONG, Running, files, top};
+
+/// Uses fewer groups than the default, because this is a debug build.
+#[test]
+fn the_counter_counts_in_many_groups() {
+    let output = Command::new(env!("CARGO_BIN_EXE_counter"))
+        .arg("12")
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "1000 visits were counted in 12 groups\nnode 3 reads a total of 1000\nand has 2 links\n"
+    );
+}
+
+#[cfg(feature = "openraft-09")]
+#[test]
+fn a_log_is_replicated_by_openraft_0_9() {
+    let output = Command::new(env!("CARGO_BIN_EXE_replicated_log"))
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    let has = r#"has ["a line", "another line", "the last line"]"#;
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        format!("node 1 {has}\nnode 2 {has}\nnode 3 {has}\n")
+    );
+}
+
+/// Creates certificates with the commands in docs/spiffe.md, or with this project's CA if openssl
+/// is not installed.
+fn certificates(folder: &Path) {
+    let page = include_str!("../../../docs/spiffe.md");
+    let block = page.split("```sh\n").nth(1).unwrap();
+    let block = block.split("```").next().unwrap();
+    if Command::new("openssl").arg("version").output().is_ok() {
+        let mut shell = Command::new("sh");
+        let made = shell.args(["-e", "-u", "-c", block]).current_dir(folder);
+        let made = made.output().unwrap();
+        assert!(
+            made.status.success(),
+            "{}",
+            String::from_utf8_lossy(&made.stderr)
+        );
+        return;
+    }
+    eprintln!("openssl is not installed: skipping the commands in docs/spiffe.md");
+    let authority = Authority::new(ClusterName::new("prod.example").unwrap()).unwrap();
+    for id in [1, 2] {
+        let issued = authority.issue(NodeId::new(id).unwrap()).unwrap();
+        let here = folder.join(format!("node-{id}"));
+        let files = issued.write(&here).unwrap();
+        for (from, to) in [
+            (files.ca, "bundle.pem"),
+            (files.cert, "svid.pem"),
+            (files.key, "svid_key.pem"),
+        ] {
+            std::fs::rename(from, here.join(to)).unwrap();
+        }
+    }
+}
+
+fn start(folder: &TempDir, id: u64) -> Running {
+    let mut node = Command::new(env!("CARGO_BIN_EXE_own_pki"));
+    let log = std::fs::File::create(folder.path().join(format!("log-{id}"))).unwrap();
+    node.arg(format!("node-{id}"))
+        .arg("nodes")
+        .env("TMPDIR", folder.path())
+        .current_dir(folder.path())
+        .stdout(Stdio::piped())
+        .stderr(log);
+    Running(node.spawn().unwrap())
+}
+
+#[test]
+fn own_pki_runs_with_external_certificates_and_a_node_list() {
+    let folder = tempfile::tempdir().unwrap();
+    certificates(folder.path());
+    let mut ports = Ports::default();
+    let list = [1, 2].map(|id| format!("{id} 127.0.0.1:{}\n", ports.take().unwrap()));
+    std::fs::write(folder.path().join("nodes"), list.concat()).unwrap();
+
+    let mut nodes = [1, 2].map(|id| start(&folder, id));
+    let said = nodes.each_mut().map(|node| {
+        let (say, said) = mpsc::channel();
+        let output = BufReader::new(node.0.stdout.take().unwrap());
+        // The thread exits after the first line, or when the node exits.
+        thread::spawn(move || output.lines().next().map(|line| say.send(line.unwrap())));
+        said
+    });
+    let lines = said.map(|said| said.recv_timeout(LONG));
+    let [Ok(first), Ok(second)] = lines else {
+        let log = std::fs::read_to_string(folder.path().join("log-1")).unwrap();
+        panic!("{lines:?}: {log}");
+    };
+    assert!(first.starts_with("in the log: node "), "{first}");
+    assert_eq!(first, second);
+}
+
+/// Collects the arguments that follow `--bin PROGRAM --` anywhere in the documentation.
+fn documented(program: &str) -> Vec<String> {
+    let start = format!("--bin {program} -- ");
+    let mut documents = files("docs", "md");
+    documents.extend(["README.md", "CONTRIBUTING.md", "examples/README.md"].map(top));
+    let texts = documents
+        .iter()
+        .map(|file| std::fs::read_to_string(file).unwrap());
+    let options = texts.flat_map(|text| {
+        let after = text.split(&start).skip(1);
+        let options = after.map(|rest| rest.split(['`', '\n']).next().unwrap().to_owned());
+        options.collect::<Vec<_>>()
+    });
+    options.collect()
+}
+
+/// `--help` succeeds only if all arguments before it are valid.
+#[test]
+fn documented_kv_cluster_commands_parse() {
+    let jobs = documented("kv-cluster");
+    assert!(jobs.len() > 5, "{jobs:?}");
+    for job in jobs {
+        if job.contains("--openraft 0.9") && !cfg!(feature = "openraft-09") {
+            continue;
+        }
+        let mut program = Command::new(env!("CARGO_BIN_EXE_kv-cluster"));
+        let asked = program.args(job.split_whitespace()).arg("--help");
+        let output = asked.output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{job}: {errors}");
+    }
+}
