@@ -3,6 +3,7 @@
 //! Rules that cargo, the compiler or clippy can enforce are not repeated here. The `clippy.toml`
 //! files list the functions that must not be called.
 
+mod imports;
 mod layers;
 mod metrics;
 mod pages;
