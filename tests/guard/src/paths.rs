@@ -3,6 +3,7 @@
 //! Each prepares its input, does its work once inside [`guarded_work`], and checks the result so
 //! that the compiler cannot optimise the work away.
 
+use std::fmt;
 use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +21,26 @@ use quicraft_transport::fuzzing;
 use quicraft_transport::link::{CallLane, Peer, Request};
 use quicraft_transport::service::{CallContext, Service};
 use quicraft_transport::{GroupId, Refusal};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::Failure;
 use crate::pair::Pair;
-use crate::types::{Command, TypeConfig};
+
+openraft::declare_raft_types!(
+    /// Raft types with opaque commands. The test harness's types would pull in its cluster code.
+    TypeConfig: D = Command, R = (), NodeId = u64, Node = openraft::BasicNode
+);
+
+/// Bytes to replicate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Command(Bytes);
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
 
 /// A measured code path.
 #[derive(Debug)]
