@@ -47,20 +47,34 @@
 //!
 //! # Running a group
 //!
-//! This example runs one group on one node, with openraft's in-memory storage. With more nodes,
-//! each runs the same code, and the proposal is forwarded to the leader.
+//! This example runs one group on one node, with the log and the state machine of
+//! `quicraft-storage`. Any other openraft storage works too. With more nodes, each runs the same
+//! code, and the proposal is forwarded to the leader.
 //!
 //! ```
 //! use std::{collections::BTreeMap, sync::Arc, time::Duration};
 //!
 //! use openraft::ReadPolicy;
-//! use openraft_memstore::{ClientRequest, new_mem_store};
 //! use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 //! use quicraft_manager::{
 //!     GroupName, GroupSpec, RaftManager, RaftManagerConfig, RequestOptions, raft_config,
 //! };
-//! use quicraft_transport::{GroupId, Transport, openraft_010::MemorySnapshots};
+//! use quicraft_storage::{Storage, log_store::LogStoreOptions};
+//! use quicraft_transport::{GroupId, Transport};
 //! use tokio::time::Instant;
+//!
+//! openraft::declare_raft_types!(Types: D = String, R = (), Node = ());
+//! # use std::io::{self, Read, Write};
+//! # struct Orders;
+//! # impl quicraft_storage::State for Orders {
+//! #     type Command = String;
+//! #     type Response = ();
+//! #     fn apply(&mut self, _: u64, _: String) -> io::Result<()> { Ok(()) }
+//! #     fn checkpoint(&self) -> io::Result<quicraft_storage::Checkpoint> {
+//! #         Ok(Box::new(|_: &mut dyn Write| Ok(())))
+//! #     }
+//! #     fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> { Ok(()) }
+//! # }
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -70,16 +84,17 @@
 //! let transport = transport.bind("127.0.0.1:0".parse()?).start()?;
 //! let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive())?;
 //!
-//! let (log, machine) = new_mem_store();
+//! # let directory = tempfile::tempdir()?;
 //! let (name, id) = (GroupName::parse("orders/0")?, GroupId::new(7));
-//! let settings = Arc::new(raft_config::lan());
-//! let spec = GroupSpec::new(name, id, settings, log, machine, MemorySnapshots::new());
+//! let storage = Storage::open(&directory, LogStoreOptions::default())?;
+//! let (log, machine) = storage.group::<Types, _>(id, Orders).await?;
+//! let (settings, snapshots) = (Arc::new(raft_config::lan()), machine.snapshots());
+//! let spec = GroupSpec::new(name, id, settings, log, machine, snapshots);
 //! let orders = manager.start_group(spec).await?;
 //! orders.raft().initialize(BTreeMap::from([(1, ())])).await?;
 //!
 //! let deadline = Instant::now() + Duration::from_secs(10);
-//! let order = ClientRequest { client: "Ada".into(), serial: 1, status: "ordered".into() };
-//! let proposed = orders.propose(order, RequestOptions::until(deadline)).await?;
+//! let proposed = orders.propose("a book".to_owned(), RequestOptions::until(deadline)).await?;
 //! // A read that starts after the proposal has returned sees its write.
 //! let applied = orders.read(ReadPolicy::ReadIndex, deadline).await?;
 //! assert!(applied >= proposed.log_id.index);

@@ -1,9 +1,9 @@
-//! The program in the README. Each line of input increments the counter with that name.
+//! The program in the repository's README. `make readme` runs it as three processes.
 
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "an example prints its results"
+    reason = "it is a command-line program"
 )]
 
 use std::collections::BTreeMap;

@@ -1,33 +1,64 @@
 //! The smallest example: two nodes and one group replicate one write over an authenticated link.
 //!
 //! Both nodes run in one process to keep the example short, but separate processes would work the
-//! same way. The storage is openraft's in-memory store, which a real application would replace.
+//! same way. An existing application keeps its own log and state machine. This example takes them
+//! from `quicraft-storage`, in a temporary directory.
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io::{self, Read, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Config, Raft};
-use openraft_memstore::{ClientRequest, MemStateMachine, TypeConfig, new_mem_store};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, serve};
-use quicraft_transport::{GroupId, Registration, Roster, RosterEntry, Transport};
+use quicraft_storage::log_store::LogStoreOptions;
+use quicraft_storage::{Checkpoint, Machine, State, Storage};
+use quicraft_transport::openraft_010::{RaftFactory, serve};
+use quicraft_transport::{GroupId, Incarnation, Registration, Roster, RosterEntry, Transport};
 
 const GROUP: GroupId = GroupId::new(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+openraft::declare_raft_types!(Types: D = String, R = (), Node = ());
+
+/// The replicated state, which is the last command.
+struct Message(String);
+
+impl State for Message {
+    type Command = String;
+    type Response = ();
+
+    fn apply(&mut self, _index: u64, text: String) -> io::Result<()> {
+        self.0 = text;
+        Ok(())
+    }
+
+    fn checkpoint(&self) -> io::Result<Checkpoint> {
+        let text = self.0.clone();
+        Ok(Box::new(move |file: &mut dyn Write| {
+            file.write_all(text.as_bytes())
+        }))
+    }
+
+    fn restore(&mut self, file: &mut dyn Read) -> io::Result<()> {
+        self.0 = io::read_to_string(file)?;
+        Ok(())
+    }
+}
+
 struct Node {
-    raft: Raft<TypeConfig, Arc<MemStateMachine>>,
+    raft: Raft<Types, Machine<Types, Message>>,
     transport: Transport,
     _serving: Registration,
 }
 
-async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
-    // Issue this node's certificate in memory. A real application loads it from files, and
-    // also calls `.incarnation(Incarnation::persisted(data_dir)?)` if its log is durable.
+async fn start(authority: &Authority, id: u64, data: &Path) -> Result<Node, Box<dyn Error>> {
+    // Issue this node's certificate in memory. A real application loads it from files.
     let credentials = authority.issue(NodeId::new(id)?)?.credentials(authority)?;
     let transport = Transport::builder(CredentialStore::new(credentials))
+        .incarnation(Incarnation::persisted(data)?)
         .bind("127.0.0.1:0".parse()?)
         .roster(Roster::closed())
         .start()?;
@@ -39,13 +70,14 @@ async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
         enable_pre_vote: Some(true),
         ..Config::default()
     });
-    let (log, machine) = new_mem_store();
-    let handle = transport.handle();
+    let storage = Storage::open(data.join("raft"), LogStoreOptions::default())?;
+    let (log, machine) = storage.group(GROUP, Message(String::new())).await?;
+    let (handle, snapshots) = (transport.handle(), machine.snapshots());
 
     // These three lines put an openraft group on Quicraft.
-    let network = RaftFactory::new(&handle, GROUP, MemorySnapshots::new());
+    let network = RaftFactory::new(&handle, GROUP, snapshots.clone());
     let raft = Raft::new(id, config, network, log, machine).await?;
-    let serving = serve(&handle, GROUP, raft.clone(), MemorySnapshots::new())?;
+    let serving = serve(&handle, GROUP, raft.clone(), snapshots)?;
 
     Ok(Node {
         raft,
@@ -57,7 +89,9 @@ async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let authority = Authority::new(ClusterName::new("two-nodes.example")?)?;
-    let (one, two) = (start(&authority, 1).await?, start(&authority, 2).await?);
+    let directories = [tempfile::tempdir()?, tempfile::tempdir()?];
+    let one = start(&authority, 1, directories[0].path()).await?;
+    let two = start(&authority, 2, directories[1].path()).await?;
 
     // A roster entry gives a peer's address and allows that peer to connect.
     for (node, peer) in [(&one, &two), (&two, &one)] {
@@ -72,12 +106,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let wait = one.raft.wait(Some(TIMEOUT));
     wait.leader_with_quorum_acked(None, "an election").await?;
 
-    let request = ClientRequest {
-        client: "me".into(),
-        serial: 1,
-        status: "hello".into(),
-    };
-    let index = one.raft.client_write(request).await?.log_id.index;
+    let index = one.raft.client_write("hello".into()).await?.log_id.index;
     let wait = two.raft.wait(Some(TIMEOUT));
     wait.applied_index_at_least(Some(index), "replication")
         .await?;

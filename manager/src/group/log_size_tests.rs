@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
-use openraft_memstore::{ClientRequest, new_mem_store};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_storage::log_store::{LogStore, LogStoreOptions};
+use quicraft_tests::raft::{Command, Machine};
 use quicraft_transport::openraft_010::MemorySnapshots;
 use quicraft_transport::{GroupId, Transport};
 use tokio::time::{Instant, sleep};
@@ -55,20 +55,16 @@ async fn large_entries_are_purged_by_size_and_a_full_disk_releases_the_rest() {
         ..raft_config::lan()
     });
     let (name, id) = (GroupName::parse("orders/0").unwrap(), GroupId::new(7));
-    let (log, machine) = (store.group(id).unwrap(), new_mem_store().1);
+    let (log, machine) = (store.group(id).unwrap(), Machine::new());
     let sizes = log.sizes();
     let spec = GroupSpec::new(name, id, raft, log, machine, MemorySnapshots::new());
     let group = manager.start_group(spec.with_log_sizes(Arc::clone(&sizes)));
     let group = group.await.unwrap();
-    let members = BTreeMap::from([(1, ())]);
+    let members = BTreeMap::from([(1, openraft::BasicNode::default())]);
     group.raft().initialize(members).await.unwrap();
     // Only the last entry takes the log over the limit, so the snapshot covers all entries.
-    for serial in 0..LOG_BYTES_MAX / ENTRY_BYTES {
-        let request = ClientRequest {
-            client: "client".into(),
-            serial,
-            status: "x".repeat(ENTRY_BYTES.try_into().unwrap()),
-        };
+    for _ in 0..LOG_BYTES_MAX / ENTRY_BYTES {
+        let request = Command::new("x".repeat(ENTRY_BYTES.try_into().unwrap()));
         let options = RequestOptions::until(Instant::now() + Duration::from_secs(60));
         group.propose(request, options).await.unwrap();
     }

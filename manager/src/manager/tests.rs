@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft_memstore::{ClientRequest, MemStateMachine, TypeConfig, new_mem_store};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
+use quicraft_tests::raft::{Command, Machine, MemLog, TypeConfig};
 use quicraft_transport::openraft_010::MemorySnapshots;
 use quicraft_transport::{Roster, Transport};
 use tokio::time::{sleep, timeout};
@@ -25,8 +25,8 @@ fn transport() -> Transport {
         .unwrap()
 }
 
-async fn start(manager: &RaftManager, id: u64) -> Group<TypeConfig, Arc<MemStateMachine>> {
-    let (log, machine) = new_mem_store();
+async fn start(manager: &RaftManager, id: u64) -> Group<TypeConfig, Machine> {
+    let (log, machine) = (MemLog::new(), Machine::new());
     let name = GroupName::parse(&format!("orders/{id}")).unwrap();
     let (id, settings) = (GroupId::new(id), Arc::new(raft_config::lan()));
     let spec = GroupSpec::new(name, id, settings, log, machine, MemorySnapshots::new());
@@ -39,7 +39,7 @@ async fn groups_end_with_the_last_handle() {
     let transport = transport();
     let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default()).unwrap();
     let group = start(&manager, 7).await;
-    let members = BTreeMap::from([(1, ())]);
+    let members = BTreeMap::from([(1, openraft::BasicNode::default())]);
     group.raft().initialize(members).await.unwrap();
     let mut metrics = group.raft().metrics();
     let led = |now: &openraft::RaftMetrics<_>| now.current_leader.is_some();
@@ -76,26 +76,20 @@ async fn sleeping_group_is_not_polled_until_it_is_used() {
     let transport = transport();
     let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive()).unwrap();
     let group = start(&manager, 7).await;
-    let members = BTreeMap::from([(1, ())]);
+    let members = BTreeMap::from([(1, openraft::BasicNode::default())]);
     group.raft().initialize(members).await.unwrap();
     let counts = |all, resting| GroupCounts {
         all,
         resting,
         resting_led: resting,
     };
-    for serial in 0..2 {
+    for _ in 0..2 {
         sleep(Duration::from_secs(5)).await;
         assert_eq!(manager.local().table.counts(), counts(1, 1));
         assert!(manager.local().table.active().is_empty() && manager.health().is_ready());
         assert_eq!(manager.report().groups.len(), 1);
 
-        let (client, status) = ("client".to_owned(), String::new());
-        let request = ClientRequest {
-            client,
-            serial,
-            status,
-        };
-        group.raft().client_write(request).await.unwrap();
+        group.raft().client_write(Command::new("x")).await.unwrap();
         sleep(Duration::from_millis(1)).await;
         assert_eq!(manager.local().table.counts(), counts(1, 0));
     }

@@ -380,6 +380,7 @@ where
                 .next_index();
             let mut last = LogIdOf::<C>::new(leader.clone(), index);
             let alone = Self::standard()?.initial(BTreeMap::from([(id, C::Node::of(me))]));
+            #[allow(clippy::useless_conversion, reason = "openraft's alpha needs it")]
             let mut entries = vec![C::Entry::new_membership(last.clone(), alone.into())];
             if let Some((command, convert)) = command.zip(self.command) {
                 last = LogIdOf::<C>::new(leader, index.saturating_add(1));

@@ -307,21 +307,28 @@ async fn power_failure_at_any_step_leaves_the_old_or_the_new_snapshot() {
     assert_eq!(outcomes, expected.into());
 }
 
-struct Builder;
+struct Builder(LogStoreOptions);
 
 type Built = (TempDir, GroupLog<Types>, Machine<Types, Text>);
 
 impl StoreBuilder<Types, GroupLog<Types>, Machine<Types, Text>, TempDir> for Builder {
     async fn build(&self) -> Result<Built, openraft::StorageError<Types>> {
         let directory = TempDir::new().unwrap();
-        let Group { log, machine } = Group::open(&open(directory.path())).await.unwrap();
+        let storage = Storage::open(directory.path(), self.0).unwrap();
+        let Group { log, machine } = Group::open(&storage).await.unwrap();
         Ok((directory, log, machine))
     }
 }
 
+/// Without a cache, every entry is read from disk. The suite sleeps after each purge, in case a
+/// store purges in the background. Ours does not, so a paused clock skips those sleeps.
 #[tokio::test(start_paused = true)]
-async fn passes_the_openraft_suite() {
-    Suite::test_all(Builder).await.unwrap();
+async fn passes_the_openraft_suite_with_and_without_a_cache() {
+    let (cached, mut uncached) = (LogStoreOptions::default(), LogStoreOptions::default());
+    uncached.cache_bytes = 0;
+    for options in [cached, uncached] {
+        Suite::test_all(Builder(options)).await.unwrap();
+    }
 }
 
 /// Requests a digest after entry 1, applies `entries` in one batch, and returns the digest. An

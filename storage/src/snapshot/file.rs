@@ -217,7 +217,7 @@ impl Contents {
         let offset = offset_after(position);
         let mut block = self.read(offset, length + CHECKSUM_BYTES)?;
         if block[length..] != block_checksum(position, &block[..length]) {
-            let reason = format_args!("the block at byte {offset} has a wrong checksum");
+            let reason = format!("the block at byte {offset} has a wrong checksum");
             return Err(self.damaged(reason));
         }
         block.truncate(length);

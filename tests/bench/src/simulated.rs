@@ -39,7 +39,7 @@ impl Check {
             eprintln!("note: the tests choose their own sizes and limits, and ignore the flags");
         }
         let tests: &[_] = match self {
-            Self::AddNode(_) => &[(MANAGER, "a_node_is_added")],
+            Self::AddNode(_) => &[(MANAGER, "node_is_added")],
             Self::Eviction(_) => &[(SIM, "loses_its_link")],
             Self::SnapshotResume(_) => &[
                 (SIM, "snapshot_survives"),

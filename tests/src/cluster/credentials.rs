@@ -11,8 +11,7 @@ use quicraft_certs::{
 };
 use rustls::pki_types::UnixTime;
 
-use super::{Application, Cluster};
-use crate::sim::node_id;
+use super::{Application, Cluster, node_id};
 
 /// The name of every cluster, which the CA certificate determines.
 pub const CLUSTER_NAME: &str = "nemesis.example";

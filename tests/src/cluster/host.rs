@@ -7,9 +7,8 @@ use quicraft_certs::CredentialStore;
 use tempfile::TempDir;
 
 use super::credentials::Issued;
-use super::{Application, Cluster};
+use super::{Application, Cluster, address_of};
 use crate::directory::{copied, new_directory};
-use crate::sim::address_of;
 
 /// The state that survives a node's restart.
 #[derive(Debug)]
@@ -20,10 +19,13 @@ pub struct Host<A: Application> {
     pub disk: A::Disk,
     /// The address that the node binds to when it starts.
     pub bound: SocketAddr,
+    /// The IPv4 address of a dual-stack node, whose `bound` is then an IPv6 address.
+    pub second: Option<SocketAddr>,
+    /// The credentials of the node's transport.
+    pub credentials: Arc<CredentialStore>,
     /// The address at which the network sees the node.
     pub(super) seen: Arc<Mutex<SocketAddr>>,
     pub(super) issued: Issued,
-    pub(super) credentials: Arc<CredentialStore>,
     /// The number of times that the node was started.
     pub(super) starts: u64,
 }
@@ -38,6 +40,11 @@ pub struct Backup<A: Application> {
 }
 
 impl<A: Application> Host<A> {
+    /// Returns the addresses that the node binds to.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        [self.bound].into_iter().chain(self.second).collect()
+    }
+
     /// Copies the data of a stopped node.
     pub fn back_up(&self) -> Backup<A> {
         Backup {
@@ -68,6 +75,7 @@ impl<A: Application> Cluster<A> {
                 directory: new_directory(),
                 disk: A::Disk::default(),
                 bound: address_of(id),
+                second: None,
                 seen: Arc::new(Mutex::new(address_of(id))),
                 issued,
                 credentials: CredentialStore::new(credentials.expect("a new certificate is valid")),

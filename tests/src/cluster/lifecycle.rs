@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use quicraft_manager::{NodeRecord, RaftManager, RaftManagerConfig};
 use quicraft_transport::frame::Versions;
-use quicraft_transport::{Incarnation, Roster, RosterEntry, Transport, TransportConfig};
+use quicraft_transport::{Dial, Incarnation, Roster, RosterEntry, Transport, TransportConfig};
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::credentials::Issuer;
-use super::network::host_name;
-use super::{Application, ClientAccess, Clocks, Host, Node, Process, ServingNodes};
+use super::{
+    Application, ClientAccess, Clocks, Host, Names, Node, Process, ServingNodes, host_name, node_id,
+};
 use crate::directory::copied;
 use crate::lock;
-use crate::sim::{Names, node_id};
 use crate::switch::{Conditions, SocketOptions, Switch};
 
 /// How long the manager of a crashed node keeps running. By then everything it had started has
@@ -30,6 +30,8 @@ const LEFTOVER_LIFETIME: Duration = Duration::from_secs(1);
 pub struct NodeConfig {
     /// The nodes that this node may contact before it knows the cluster.
     pub members: Vec<NodeRecord>,
+    /// When the node dials those members.
+    pub dial: Dial,
     /// The settings of the transport.
     pub transport: TransportConfig,
     /// The settings of the manager.
@@ -44,7 +46,7 @@ pub struct NodeConfig {
     pub persisted: bool,
 }
 
-/// The nodes of a cluster on a switch. Each node runs a transport, a manager and an `A`.
+/// The nodes of a cluster on a switch. Each node runs a transport and an `A`.
 #[derive(Debug)]
 pub struct Cluster<A: Application> {
     /// The simulated network.
@@ -102,6 +104,13 @@ impl<A: Application> Cluster<A> {
         self.nodes.values()
     }
 
+    /// Returns the node that every running node names, if they agree and that node is running.
+    pub fn agreed(&self, named_by: impl FnMut(&Node<A>) -> Option<u64>) -> Option<u64> {
+        let mut named = self.nodes().map(named_by);
+        let first = named.next()??;
+        (named.all(|other| other == Some(first)) && self.running(first).is_some()).then_some(first)
+    }
+
     /// Begins a new incarnation of a node. Open the application's storage next, and then call
     /// [`Cluster::launch`].
     ///
@@ -111,10 +120,13 @@ impl<A: Application> Cluster<A> {
     pub fn new_process(&mut self, id: u64) -> Process {
         assert!(self.running(id).is_none(), "node {id} is already running");
         let (switch, names) = (self.switch.clone(), self.names.clone());
+        let uses_names = self.uses_names;
         let host = self.host(id);
         host.starts += 1;
         *lock(&host.seen) = host.bound;
-        names.set(&host_name(id), vec![host.bound]);
+        if uses_names {
+            names.set(&host_name(id), vec![host.bound]);
+        }
         Process {
             id,
             incarnation: host.starts,
@@ -129,11 +141,31 @@ impl<A: Application> Cluster<A> {
     /// # Panics
     ///
     /// If the node fails to start.
-    pub fn launch(&mut self, process: Process, config: &NodeConfig, app: A) -> &Node<A> {
-        let (id, host) = (process.id, &self.hosts[&process.id]);
-        let transport = self.start_transport(id, &host.directory, host.bound, config);
+    pub fn launch(&mut self, process: Process, config: &NodeConfig, app: A) -> &Node<A>
+    where
+        A: Application<Manager = RaftManager>,
+    {
+        let transport = self.transport_of(&process, config);
         let manager = RaftManager::new(transport.handle(), config.manager.clone());
-        let manager = manager.unwrap_or_else(|error| panic!("node {id}: {error}"));
+        let manager = manager.unwrap_or_else(|error| panic!("node {}: {error}", process.id));
+        self.attach(process, transport, manager, app)
+    }
+
+    /// Starts the transport of `process`.
+    pub(crate) fn transport_of(&self, process: &Process, config: &NodeConfig) -> Transport {
+        let host = &self.hosts[&process.id];
+        self.start_transport(process.id, &host.directory, host.bound, config)
+    }
+
+    /// Makes a node that has started part of the cluster.
+    pub(crate) fn attach(
+        &mut self,
+        process: Process,
+        transport: Transport,
+        manager: A::Manager,
+        app: A,
+    ) -> &Node<A> {
+        let id = process.id;
         self.serving.open(ClientAccess {
             node: id,
             manager: manager.clone(),
@@ -171,12 +203,14 @@ impl<A: Application> Cluster<A> {
             };
             let roster = Roster::closed();
             for member in &config.members {
-                roster.insert(RosterEntry::new(
-                    node_id(member.node),
-                    member.peer_addresses(),
-                ))?;
+                let mut entry = RosterEntry::new(node_id(member.node), member.peer_addresses());
+                entry.dial = config.dial;
+                roster.insert(entry)?;
             }
-            let socket = self.switch.bind(address, config.socket)?;
+            let socket: Arc<dyn quinn::AsyncUdpSocket> = match self.hosts[&id].second {
+                Some(v4) => self.switch.dual_socket(address, v4),
+                None => self.switch.bind(address, config.socket)?,
+            };
             Ok(Transport::builder(Arc::clone(&self.hosts[&id].credentials))
                 .incarnation(incarnation)
                 .config(config.transport.clone())

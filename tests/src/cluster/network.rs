@@ -1,15 +1,30 @@
-//! The addresses of a cluster's nodes, and the network faults that affect single nodes.
+//! The addresses of a cluster's nodes, and the network faults between them.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use quicraft_manager::NodeRecord;
-use quicraft_transport::LinkState;
+use quicraft_transport::NodeId;
 
 use super::{Application, Cluster};
 use crate::lock;
-use crate::sim::address_of;
+use crate::switch::{Conditions, address};
 
-pub(super) fn host_name(node: u64) -> String {
+/// Converts a number into a node ID.
+pub fn node_id(node: u64) -> NodeId {
+    NodeId::new(node).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Returns the initial IPv4 address of a node.
+pub fn address_of(node: u64) -> SocketAddr {
+    match u8::try_from(node) {
+        Ok(number) if number < 255 => address(number),
+        _ => panic!("node {node} has no address on the switch"),
+    }
+}
+
+/// Returns the name under which [`Cluster::names`] knows a node.
+pub fn host_name(node: u64) -> String {
     format!("node-{node}")
 }
 
@@ -26,6 +41,11 @@ impl<A: Application> Cluster<A> {
         host.map_or_else(|| address_of(node), |host| *lock(&host.seen))
     }
 
+    /// Returns the IP address at which the network sees `node`.
+    pub fn ip(&self, node: u64) -> IpAddr {
+        self.seen(node).ip()
+    }
+
     /// Returns the record of `node`, which contains either its host name or its bound address.
     pub fn record(&self, node: u64) -> NodeRecord {
         let bound = self.address(node);
@@ -40,8 +60,7 @@ impl<A: Application> Cluster<A> {
     pub async fn linked(&self) {
         for node in self.nodes() {
             for other in self.nodes().filter(|other| other.id != node.id) {
-                node.link_until(other.id, |link| link.state == LinkState::Up)
-                    .await;
+                node.link_up(other.id).await;
             }
         }
     }
@@ -66,15 +85,42 @@ impl<A: Application> Cluster<A> {
         self.switch.resume(self.seen(id));
     }
 
-    /// Blocks all traffic from one node to another, until the switch heals.
+    /// Blocks all traffic from one node to another.
     pub fn cut_one_way(&self, from: u64, to: u64) {
-        let (from, to) = (self.seen(from), self.seen(to));
-        self.switch.block_one_way(from.ip(), to.ip());
+        self.switch.block_one_way(self.ip(from), self.ip(to));
     }
 
-    /// Blocks all traffic between two nodes, until the switch heals.
+    /// Blocks all traffic between two nodes.
     pub fn cut(&self, a: u64, b: u64) {
-        self.cut_one_way(a, b);
-        self.cut_one_way(b, a);
+        self.switch.block(self.ip(a), self.ip(b));
+    }
+
+    /// Blocks all traffic between two sets of nodes, which need not have started yet.
+    pub fn partition(&self, side: &[u64], other_side: &[u64]) {
+        for &a in side {
+            other_side.iter().for_each(|&b| self.cut(a, b));
+        }
+    }
+
+    /// Blocks all traffic between `node` and the other nodes that have been started so far.
+    pub fn isolate(&self, node: u64) {
+        let others = self.hosts.keys().filter(|&&other| other != node);
+        others.for_each(|&other| self.cut(node, other));
+    }
+
+    /// Lets traffic between two nodes pass again.
+    pub fn reconnect(&self, a: u64, b: u64) {
+        self.switch.unblock(self.ip(a), self.ip(b));
+    }
+
+    /// Lets all traffic pass again.
+    pub fn heal(&self) {
+        self.switch.heal();
+    }
+
+    /// Gives two nodes a lossless path with this round trip.
+    pub fn set_round_trip(&self, a: u64, b: u64, round_trip: Duration) {
+        let conditions = Conditions::delayed(round_trip / 2);
+        self.switch.set_between(self.ip(a), self.ip(b), &conditions);
     }
 }

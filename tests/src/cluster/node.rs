@@ -4,15 +4,19 @@ use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use quicraft_manager::{GroupName, RaftManager};
-use quicraft_transport::{LinkStatus, Transport};
+use bytes::Bytes;
+use quicraft_manager::GroupName;
+use quicraft_transport::link::{CallLane, Peer, Request};
+use quicraft_transport::{CallError, Event, GroupId, LinkState, LinkStatus, Transport};
+use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::{LIMIT, next_event, node_id};
 use crate::lock;
-use crate::sim::{link_until, node_id};
 use crate::switch::Switch;
 
 /// The application on one incarnation of a node, which opens and stores the node's groups. Clones
@@ -22,6 +26,8 @@ pub trait Application: Debug + Clone + Send + Sync + 'static {
     type Disk: Debug + Default;
     /// A client's handle to a group that is open on the node.
     type Replica;
+    /// `RaftManager`, or `()` for an application on the bare transport.
+    type Manager: Debug + Clone + Send + Sync + 'static;
 
     /// Returns an independent copy of `disk`, which later writes to the original do not affect.
     fn copy(disk: &Self::Disk) -> Self::Disk;
@@ -30,9 +36,7 @@ pub trait Application: Debug + Clone + Send + Sync + 'static {
     fn replica(&self, group: &GroupName) -> Option<Self::Replica>;
 
     /// Stops the application and its manager gracefully.
-    fn shut_down(&self, manager: &RaftManager) -> impl Future<Output = ()> + Send {
-        async { drop(manager.shutdown().await) }
-    }
+    fn shut_down(&self, manager: &Self::Manager) -> impl Future<Output = ()> + Send;
 }
 
 /// The connection of one incarnation to the network and to its clients.
@@ -62,7 +66,7 @@ impl Process {
 
 /// A running node. It dereferences to its application.
 #[derive(Debug)]
-pub struct Node<A> {
+pub struct Node<A: Application> {
     /// The node ID.
     pub id: u64,
     /// The number of this incarnation, starting at 1.
@@ -72,15 +76,15 @@ pub struct Node<A> {
     /// The node's transport.
     pub transport: Transport,
     /// The node's manager.
-    pub manager: RaftManager,
+    pub manager: A::Manager,
     /// The node's application.
     pub app: A,
-    pub(super) process: Process,
+    pub(crate) process: Process,
     /// The application's tasks. A crash aborts them.
     pub(super) tasks: Mutex<JoinSet<()>>,
 }
 
-impl<A> Deref for Node<A> {
+impl<A: Application> Deref for Node<A> {
     type Target = A;
 
     fn deref(&self) -> &A {
@@ -99,9 +103,9 @@ impl<T> OnNode<T> {
     }
 }
 
-impl<A> Node<A> {
+impl<A: Application> Node<A> {
     /// Runs `work` as part of this node's application, so that a crash of the node aborts it.
-    pub fn run<T, F>(&self, work: impl FnOnce(RaftManager) -> F) -> OnNode<T>
+    pub fn run<T, F>(&self, work: impl FnOnce(A::Manager) -> F) -> OnNode<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -120,17 +124,62 @@ impl<A> Node<A> {
         !tasks.is_empty()
     }
 
+    /// Returns a handle to another node.
+    pub fn peer(&self, node: u64) -> Peer {
+        self.transport.peer(node_id(node))
+    }
+
+    /// Calls another node and returns the response.
+    pub async fn call(
+        &self,
+        to: u64,
+        lane: CallLane,
+        group: GroupId,
+        method: u16,
+        body: impl Into<Bytes> + Send,
+        limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        let (request, peer) = (Request::new(group, method, body.into()), self.peer(to));
+        peer.call(lane, request, Instant::now() + limit).await
+    }
+
     /// Returns the status of the link to `node`.
     pub fn link(&self, node: u64) -> LinkStatus {
-        self.transport.peer(node_id(node)).status()
+        self.peer(node).status()
     }
 
     /// Waits until the status of the link to `node` satisfies `wanted`.
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`LIMIT`](crate::sim::LIMIT).
-    pub async fn link_until(&self, node: u64, wanted: impl FnMut(&LinkStatus) -> bool) {
-        link_until(&self.transport, self.id, node, wanted).await;
+    /// If that takes longer than [`LIMIT`]. The other methods that wait use the same limit.
+    pub async fn link_until(&self, node: u64, mut wanted: impl FnMut(&LinkStatus) -> bool) {
+        let mut events = self.transport.events();
+        let waiting = async {
+            while !wanted(&self.link(node)) {
+                let is_closed = matches!(events.recv().await, Err(RecvError::Closed));
+                assert!(!is_closed, "the transport of node {} ended", self.id);
+            }
+        };
+        if timeout(LIMIT, waiting).await.is_err() {
+            panic!("node {}: {:?}", self.id, self.link(node));
+        }
+    }
+
+    /// Waits until there is a link to `node`.
+    pub async fn link_up(&self, node: u64) {
+        let is_up = |link: &LinkStatus| link.state == LinkState::Up;
+        self.link_until(node, is_up).await;
+    }
+
+    /// Waits until there is no link to `node`.
+    pub async fn link_down(&self, node: u64) {
+        self.link_until(node, |link| link.links == 0).await;
+    }
+
+    /// Waits for the next event of the transport that satisfies `wanted`, and returns it.
+    pub async fn event(&self, mut wanted: impl FnMut(&Event) -> bool) -> Event {
+        let pick = |event: &Event| wanted(event).then(|| event.clone());
+        next_event(&mut self.transport.events(), pick).await
     }
 }

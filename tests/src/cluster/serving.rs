@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quicraft_manager::{GroupName, RaftManager};
+use quicraft_manager::GroupName;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
@@ -13,11 +13,11 @@ use crate::lock;
 
 /// A client's access to a node.
 #[derive(Debug, Clone)]
-pub struct ClientAccess<A> {
+pub struct ClientAccess<A: Application> {
     /// The node ID.
     pub node: u64,
     /// The node's manager.
-    pub manager: RaftManager,
+    pub manager: A::Manager,
     /// The node's application.
     pub app: A,
     /// Becomes `true` when the node crashes.
@@ -26,7 +26,7 @@ pub struct ClientAccess<A> {
 
 /// The nodes that currently serve clients. Clones share the same set.
 #[derive(Debug, Clone)]
-pub struct ServingNodes<A>(Arc<Mutex<BTreeMap<u64, ClientAccess<A>>>>);
+pub struct ServingNodes<A: Application>(Arc<Mutex<BTreeMap<u64, ClientAccess<A>>>>);
 
 impl<A: Application> ServingNodes<A> {
     pub(super) fn new() -> Self {

@@ -3,7 +3,7 @@
 //!
 //! A target panics when an invariant is violated, and returns whether it accepted the input as
 //! valid. Targets have two callers. The wrappers in `tests/fuzz` (`make fuzz`) search for new
-//! inputs, and `tests/tests/fuzz` runs in CI over the committed corpus and over random bytes.
+//! inputs, and `tests/tests/sim/fuzz` runs in CI over the committed corpus and over random bytes.
 
 mod admission;
 mod call_parts;

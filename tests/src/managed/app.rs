@@ -1,27 +1,30 @@
 //! The application of a managed node, which opens groups at the request of the manager or a test.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::Config;
 use openraft::async_runtime::WatchReceiver as _;
 use quicraft_manager::{
     ClusterError, ClusterSpec, FactoryError, Group, GroupFactory, GroupName, GroupSpec, MetaState,
-    RaftManager, StartGroupError,
+    RaftManager, RequestOptions, StartGroupError,
 };
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds};
 use tokio::time::sleep;
 
 use super::disks::Disks;
+use super::groups::Written;
 use super::meta::{MetaMachine, MetaTypes};
 use super::spec::meta_name;
 use crate::cluster::{self, Application, Node};
 use crate::lock;
-use crate::raft::{InMemory, Machine, MemLog, TypeConfig};
+use crate::raft::{Applied, Command, Machine, MemLog, TypeConfig};
 
 /// The ID of the meta group.
 const META: GroupId = GroupId::new(1);
@@ -30,16 +33,40 @@ const META: GroupId = GroupId::new(1);
 pub type ManagedNode = Node<TestApp>;
 /// A copy of a node's directory and disks.
 pub type Backup = cluster::Backup<TestApp>;
-/// The meta group on a node.
-pub type MetaGroup = Group<MetaTypes, MetaMachine>;
+/// An application group.
+pub type TestGroup = Group<TypeConfig, Machine>;
 
-/// An application group on one node, together with its state machine.
+/// An application group on one node, together with its storage. It dereferences to the group.
 #[derive(Debug, Clone)]
 pub struct Hosted {
     /// The group.
-    pub group: Group<TypeConfig, Machine<InMemory>>,
+    pub group: TestGroup,
     /// The group's state machine on this node.
-    pub machine: Machine<InMemory>,
+    pub machine: Machine,
+    /// The group's log on this node.
+    pub log: MemLog,
+}
+
+impl Deref for Hosted {
+    type Target = TestGroup;
+
+    fn deref(&self) -> &TestGroup {
+        &self.group
+    }
+}
+
+impl Hosted {
+    /// Proposes a command with this body.
+    pub async fn submit(&self, body: impl Into<Bytes>, options: RequestOptions) -> Written {
+        self.group.propose(Command::new(body), options).await
+    }
+
+    /// Returns the bodies of all commands applied on this node, in order.
+    pub fn bodies(&self) -> Vec<String> {
+        let applied = self.machine.applied().into_iter();
+        let text = |entry: Applied| String::from_utf8_lossy(&entry.command).into();
+        applied.map(text).collect()
+    }
 }
 
 /// The application groups that are open on a node. Clones share the same set.
@@ -99,6 +126,7 @@ pub struct TestApp {
 impl Application for TestApp {
     type Disk = Disks;
     type Replica = Hosted;
+    type Manager = RaftManager;
 
     fn copy(disk: &Disks) -> Disks {
         disk.copy()
@@ -106,6 +134,10 @@ impl Application for TestApp {
 
     fn replica(&self, group: &GroupName) -> Option<Hosted> {
         self.opened.get(group)
+    }
+
+    async fn shut_down(&self, manager: &RaftManager) {
+        manager.shutdown().await;
     }
 }
 
@@ -134,7 +166,7 @@ impl TestApp {
         id: GroupId,
     ) -> Result<(), StartGroupError> {
         let disk = self.disks.of(id);
-        let machine = disk.machine.clone();
+        let (machine, log) = (disk.machine.clone(), disk.log.clone());
         let spec = GroupSpec::new(
             group,
             id,
@@ -145,7 +177,14 @@ impl TestApp {
         );
         let ids = self.ids.clone();
         let group = manager.start_group_with_ids(spec, ids).await?;
-        lock(&self.opened.groups).insert(group.name().clone(), Hosted { group, machine });
+        lock(&self.opened.groups).insert(
+            group.name().clone(),
+            Hosted {
+                group,
+                machine,
+                log,
+            },
+        );
         Ok(())
     }
 
@@ -157,15 +196,6 @@ impl TestApp {
     /// Returns the log of an application group, which is empty if the node never hosted the group.
     pub fn log(&self, group: GroupId) -> MemLog {
         self.disks.of(group).log
-    }
-
-    /// Starts the meta group from the data on its disk, without initializing a cluster.
-    ///
-    /// # Errors
-    ///
-    /// See [`RaftManager::start_group`].
-    pub async fn open_meta(&self, manager: &RaftManager) -> Result<MetaGroup, StartGroupError> {
-        manager.start_group(self.meta_group()).await
     }
 
     /// Initializes this node's cluster membership from the data on its disks.

@@ -1,31 +1,38 @@
-//! A managed cluster: starts and crashes its nodes, and checks the data that they retain.
+//! Starts, crashes, adds and removes the nodes of a managed cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::Duration;
 
-use openraft::storage::RaftLogStorage as _;
 use quicraft_manager::{
-    ChangeOptions, ChangeReport, ClusterSpec, GroupName, GroupSelection, NewGroup,
+    ChangeOptions, ChangeReport, ClusterError, ClusterSpec, GroupRole, GroupSelection, NewGroup,
+    NodeStanding, RaftManager,
 };
+use quicraft_transport::Dial;
 use quicraft_transport::frame::Versions;
-use tokio::time::{Instant, sleep, timeout};
 
-use super::app::{Backup, Hosted, Opened, TestApp};
-use super::load::{Load, Requests, assert_kept};
-use super::meta::MetaMachine;
-use super::spec::ManagedSpec;
-use crate::cluster::{Cluster, NodeConfig};
+use super::app::{Backup, Opened, TestApp};
+use super::spec::{ManagedSpec, orders};
+use crate::cluster::{Cluster, LIMIT, NodeConfig, address_of, soon};
 use crate::lock;
-use crate::sim::{LIMIT, MS, address_of};
 use crate::switch::SocketOptions;
+
+/// Returns the options of a membership change that times out after [`LIMIT`].
+pub fn change() -> ChangeOptions {
+    ChangeOptions::until(soon())
+}
+
+/// Selects one group of the `orders` family.
+pub fn only(shard: u32) -> GroupSelection {
+    GroupSelection::Some([orders(shard)].into())
+}
 
 /// A [`Cluster`] whose nodes run a [`TestApp`], and are configured from a [`ManagedSpec`].
 #[derive(Debug)]
 pub struct ManagedCluster {
     base: Cluster<TestApp>,
-    spec: ManagedSpec,
+    /// The settings that nodes use from their next start.
+    pub spec: ManagedSpec,
     /// Each node's configured members, if they differ from the bootstrap nodes plus the node
     /// itself.
     members: BTreeMap<u64, Vec<u64>>,
@@ -55,16 +62,6 @@ impl ManagedCluster {
         }
     }
 
-    /// Returns the cluster's settings.
-    pub const fn spec(&self) -> &ManagedSpec {
-        &self.spec
-    }
-
-    /// Returns the settings that nodes use from their next start.
-    pub const fn spec_mut(&mut self) -> &mut ManagedSpec {
-        &mut self.spec
-    }
-
     /// Starts all bootstrap nodes without initializing a cluster, for tests that open their own
     /// groups.
     pub fn started(spec: ManagedSpec) -> Self {
@@ -76,35 +73,36 @@ impl ManagedCluster {
     }
 
     /// Starts all bootstrap nodes and waits until each reports that the cluster has formed.
-    ///
-    /// # Panics
-    ///
-    /// If that takes longer than [`LIMIT`].
     pub async fn formed(spec: ManagedSpec) -> Self {
         let mut cluster = Self::new(spec);
-        for id in cluster.spec.founders.clone() {
-            cluster.begin(id).await;
-        }
-        cluster.all_formed(LIMIT).await;
+        cluster.begin_all(&cluster.spec.founders.clone()).await;
+        cluster.all_formed().await;
         cluster
     }
 
+    /// Forms a cluster of the nodes 1 to `nodes`, with `groups` groups and default settings.
+    pub async fn of(nodes: u64, groups: u32) -> Self {
+        Self::formed(ManagedSpec::new(1..=nodes, groups)).await
+    }
+
     /// Waits until every running node reports that the cluster has formed.
-    ///
-    /// # Panics
-    ///
-    /// If a node does not report it within `limit`.
-    pub async fn all_formed(&self, limit: Duration) {
+    pub async fn all_formed(&self) {
         for node in self.nodes() {
-            if let Err(error) = node.manager.wait_for_cluster_formation(limit).await {
+            if let Err(error) = node.manager.wait_for_cluster_formation(LIMIT).await {
                 let all = self.nodes().map(|node| (node.id, node.manager.formation()));
-                panic!(
-                    "node {}: {error}; all: {:#?}",
-                    node.id,
-                    all.collect::<Vec<_>>()
-                );
+                panic!("node {}: {error}: {:#?}", node.id, Vec::from_iter(all));
             }
         }
+    }
+
+    /// Returns the manager of a running node.
+    pub fn manager(&self, node: u64) -> &RaftManager {
+        &self.node(node).manager
+    }
+
+    /// Returns the membership state of `node`, as applied on node `on`.
+    pub fn standing(&self, on: u64, node: u64) -> Option<NodeStanding> {
+        self.node(on).state().standing(node)
     }
 
     /// Sets the member list that `node` is configured with from now on.
@@ -116,16 +114,6 @@ impl ManagedCluster {
     /// notified.
     pub fn move_to(&mut self, node: u64, number: u64) {
         self.host(node).bound = address_of(number);
-    }
-
-    /// Sets the protocol versions that `node` supports from its next start.
-    pub fn speak(&mut self, node: u64, versions: Versions) {
-        self.spec.versions.insert(node, versions);
-    }
-
-    /// Sets the application release that `node` reports from its next start.
-    pub fn release(&mut self, node: u64, release: u64) {
-        self.spec.releases.insert(node, release);
     }
 
     /// Returns the cluster configuration of `node`.
@@ -155,53 +143,14 @@ impl ManagedCluster {
         }
     }
 
-    /// Starts a new or crashed node and initializes its cluster membership.
-    ///
-    /// # Panics
-    ///
-    /// If initialization fails.
-    pub async fn begin(&mut self, id: u64) {
-        self.start(id);
-        self.initialize(id).await;
-    }
-
-    /// Asks node `by` to add `node` to all groups. `node` need not be running.
-    ///
-    /// # Panics
-    ///
-    /// If it has not been added to all groups within [`LIMIT`].
-    pub async fn add(&self, by: u64, node: u64) -> ChangeReport {
-        let manager = &self.node(by).manager;
-        let options = ChangeOptions::until(Instant::now() + LIMIT);
-        let added = manager.add_node(self.record(node), GroupSelection::All, &options);
-        match added.await {
-            Ok(report) => report,
-            Err(error) => panic!("node {node}, added by node {by}: {error}"),
-        }
-    }
-
-    /// Initializes the cluster membership of a running node.
-    ///
-    /// # Panics
-    ///
-    /// If initialization fails.
-    pub async fn initialize(&self, id: u64) {
-        let node = self.node(id);
-        if let Err(error) = node.begin(&node.manager, self.cluster_spec(id)).await {
-            panic!("node {id}: {error}");
-        }
-    }
-
-    /// Starts a new or crashed node with the data on its disks.
-    ///
-    /// # Panics
-    ///
-    /// If the node is already running or fails to start.
+    /// Starts a new or crashed node with the data on its disks, without initializing its cluster
+    /// membership.
     pub fn start(&mut self, id: u64) {
         let process = self.new_process(id);
         let (disks, spec) = (self.base.host(id).disk.clone(), &self.spec);
         let config = NodeConfig {
             members: self.cluster_spec(id).members,
+            dial: Dial::Eager,
             transport: spec.transport.clone(),
             manager: spec.manager.clone(),
             versions: spec.versions.get(&id).copied().unwrap_or(Versions::SPOKEN),
@@ -219,24 +168,51 @@ impl ManagedCluster {
         self.launch(process, &config, app);
     }
 
+    /// Initializes the cluster membership of a running node.
+    pub async fn initialize(&self, id: u64) {
+        let node = self.node(id);
+        let begun = node.begin(&node.manager, self.cluster_spec(id)).await;
+        begun.unwrap_or_else(|error| panic!("node {id}: {error}"));
+    }
+
+    /// Starts a new or crashed node and initializes its cluster membership.
+    pub async fn begin(&mut self, id: u64) {
+        self.start(id);
+        self.initialize(id).await;
+    }
+
+    /// Begins these nodes in order.
+    pub async fn begin_all(&mut self, ids: &[u64]) {
+        for &id in ids {
+            self.begin(id).await;
+        }
+    }
+
     /// Kills a node like `kill -9`. Everything that it has written to its disks survives.
-    ///
-    /// # Panics
-    ///
-    /// If the node is not running.
     pub fn crash(&mut self, id: u64) {
         let app = self.node(id).app.clone();
         self.kill(id, app.disks.copy());
         lock(&app.opened.groups).clear();
     }
 
-    /// Restarts a crashed node under the same ID, with empty disks and an empty directory.
-    pub fn start_empty(&mut self, id: u64) {
-        self.host(id).wipe();
-        self.start(id);
+    /// Kills these nodes at the same instant.
+    pub fn crash_all(&mut self, ids: &[u64]) {
+        ids.iter().for_each(|&id| self.crash(id));
     }
 
-    /// Crashes a node, copies its data, and starts it again.
+    /// Kills a node and begins it again immediately.
+    pub async fn restart(&mut self, id: u64) {
+        self.crash(id);
+        self.begin(id).await;
+    }
+
+    /// Begins a crashed node under the same ID, with empty disks and an empty directory.
+    pub async fn begin_empty(&mut self, id: u64) {
+        self.host(id).wipe();
+        self.begin(id).await;
+    }
+
+    /// Crashes a node, copies its data, and begins it again.
     pub async fn back_up(&mut self, id: u64) -> Backup {
         self.crash(id);
         let backup = self.host(id).back_up();
@@ -244,99 +220,52 @@ impl ManagedCluster {
         backup
     }
 
-    /// Gives a crashed node an earlier state machine of the meta group, and a log that does not
-    /// record what was committed.
-    ///
-    /// # Panics
-    ///
-    /// Never, because the log is in memory.
-    pub async fn set_meta_back(&mut self, id: u64, machine: MetaMachine) {
-        let disk = &mut self.host(id).disk.meta;
-        disk.machine = machine;
-        if let Err(error) = disk.log.save_committed(None).await {
-            panic!("node {id}: {error}");
+    /// Asks node `by` to add `node` to all groups, and waits until it has been added.
+    pub async fn add(&self, by: u64, node: u64) -> ChangeReport {
+        let (manager, options) = (self.manager(by), change());
+        let added = manager.add_node(self.record(node), GroupSelection::All, &options);
+        let added = added.await;
+        added.unwrap_or_else(|error| panic!("node {node}, added by node {by}: {error}"))
+    }
+
+    /// Begins each of `nodes`, and asks node `by` to add it to all groups.
+    pub async fn grow(&mut self, by: u64, nodes: &[u64]) {
+        for &node in nodes {
+            self.begin(node).await;
+            self.add(by, node).await;
         }
     }
 
-    /// Starts a load on all initial groups. Each request times out after `limit`.
-    pub fn load(&self, limit: Duration) -> Load {
-        Load::start(&self.serving, &self.spec.groups, self.spec.seed, limit)
+    /// Asks node `by` to remove `node` from the cluster.
+    pub async fn remove(&self, by: u64, node: u64) -> Result<ChangeReport, ClusterError> {
+        self.manager(by).remove_node(node, &change()).await
     }
 
-    /// Checks that every running voter has applied each acknowledged write exactly once and in the
-    /// same order, and that no read was stale.
-    ///
-    /// # Panics
-    ///
-    /// If a check fails, or the voters do not converge within [`LIMIT`].
-    pub async fn assert_kept(&self, requests: &Requests) {
-        assert!(
-            requests.stale_reads.is_empty(),
-            "{:?}",
-            requests.stale_reads
-        );
-        for (group, acknowledged) in &requests.acknowledged {
-            let voters = self.voters(group);
-            let mut members = self.members(group);
-            members.retain(|node, _| voters.contains(node));
-            assert!(
-                members.len() * 2 > voters.len(),
-                "{group}: of the voters {voters:?}, only {:?} are running",
-                members.keys()
-            );
-            Self::assert_applied(group, &members, acknowledged).await;
-        }
+    /// Asks node `by` to replace node `old` with node `new`. Returns the reports of the addition
+    /// and of the removal.
+    pub async fn replace(&self, by: u64, old: u64, new: u64) -> (ChangeReport, ChangeReport) {
+        let (manager, new) = (self.manager(by), self.record(new));
+        manager.replace_node(old, new, &change()).await.unwrap()
     }
 
-    /// Waits until `members` have applied the same entries, then checks that no acknowledged write
-    /// is missing and no write was applied twice.
-    ///
-    /// # Panics
-    ///
-    /// If a check fails, or the members do not converge within [`LIMIT`].
-    pub async fn assert_applied(
-        group: &GroupName,
-        members: &BTreeMap<u64, Hosted>,
-        acknowledged: &[String],
-    ) {
-        assert_kept(group, members, acknowledged, Instant::now() + LIMIT).await;
+    /// Asks node `by` to give `node` this role in `orders/0`, or to remove it from the group.
+    pub async fn place(
+        &self,
+        by: u64,
+        node: u64,
+        role: Option<GroupRole>,
+    ) -> Result<ChangeReport, ClusterError> {
+        self.manager(by).place(node, only(0), role, &change()).await
     }
 
-    /// Returns the running nodes on which `group` is open.
-    pub fn members(&self, group: &GroupName) -> BTreeMap<u64, Hosted> {
-        let members = self.nodes();
-        let members = members.filter_map(|node| Some((node.id, node.opened.get(group)?)));
-        members.collect()
+    /// Asks node `by` to create a group.
+    pub async fn create(&self, by: u64, group: NewGroup) -> Result<(), ClusterError> {
+        self.manager(by).create_group(group, soon()).await
     }
 
-    /// Returns the desired voters of `group`, according to the most up-to-date node.
-    fn voters(&self, group: &GroupName) -> Vec<u64> {
-        let states = self.nodes().map(|node| {
-            let applied = node.meta.applied_id().map(|id| id.index);
-            (applied, node.state())
-        });
-        let newest = states.max_by_key(|(applied, _)| *applied);
-        let record = newest.and_then(|(_, state)| state.groups.get(group).cloned());
-        record.map_or_else(Vec::new, |record| record.voters.into_iter().collect())
-    }
-
-    /// Waits until `holds` returns true.
-    ///
-    /// # Panics
-    ///
-    /// If that takes longer than `limit`.
-    pub async fn until(&self, limit: Duration, what: &str, mut holds: impl FnMut(&Self) -> bool) {
-        let waiting = async {
-            while !holds(self) {
-                sleep(10 * MS).await;
-            }
-        };
-        if timeout(limit, waiting).await.is_err() {
-            let states = self.nodes().map(|node| (node.id, node.state()));
-            panic!(
-                "timed out after {limit:?} waiting for: {what}; {:#?}",
-                states.collect::<Vec<_>>()
-            );
-        }
+    /// Asks node `by` to delete `orders/0`.
+    pub async fn delete(&self, by: u64) {
+        let deleted = self.manager(by).delete_group(&orders(0), soon()).await;
+        deleted.unwrap();
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use openraft::storage::RaftLogStorage as _;
 use quicraft_transport::GroupId;
 
 use super::meta::{MetaMachine, MetaTypes};
 use crate::lock;
-use crate::raft::MemLog;
-use crate::sim::Disk;
+use crate::raft::{Disk, MemLog};
 
 /// The disk of the meta group.
 #[derive(Debug, Clone, Default)]
@@ -28,9 +28,7 @@ pub struct Disks {
 impl Disks {
     /// Returns the disk of `group`, which is empty if the node never hosted the group.
     pub(super) fn of(&self, group: GroupId) -> Disk {
-        let mut data = lock(&self.data);
-        let disk = data.entry(group).or_insert_with(Disk::new);
-        disk.clone()
+        lock(&self.data).entry(group).or_default().clone()
     }
 
     /// Returns the number of data groups that have a disk.
@@ -41,6 +39,13 @@ impl Disks {
     /// Deletes the disk of a group.
     pub(super) fn delete(&self, group: GroupId) {
         lock(&self.data).remove(&group);
+    }
+
+    /// Replaces the meta group's state machine with an earlier one, and makes its log forget what
+    /// was committed.
+    pub async fn set_meta_back(&mut self, machine: MetaMachine) {
+        self.meta.machine = machine;
+        self.meta.log.save_committed(None).await.unwrap();
     }
 
     /// Returns an independent copy, which later writes to the original do not affect.

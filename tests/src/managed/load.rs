@@ -11,13 +11,12 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
-use super::app::{Hosted, TestApp};
-use crate::cluster::{ClientAccess, ServingNodes};
-use crate::lock;
+use super::{Hosted, ManagedCluster, ManagedNode, TestApp};
+use crate::cluster::{ClientAccess, LIMIT, ServingNodes};
 use crate::raft::Command;
-use crate::sim::MS;
+use crate::{lock, until};
 
 /// The outcomes of all requests.
 #[derive(Debug, Clone, Default)]
@@ -43,6 +42,13 @@ impl Requests {
     pub fn count(&self) -> usize {
         self.acknowledged.values().map(Vec::len).sum()
     }
+
+    /// Asserts that no request failed on a node that stayed alive.
+    #[track_caller]
+    pub fn assert_none_failed(&self) {
+        assert_eq!(self.failed_writes, [""; 0]);
+        assert_eq!(self.failed_reads, [""; 0]);
+    }
 }
 
 /// One writer and one reader for each group. Each sends one request at a time, to a randomly chosen
@@ -59,7 +65,7 @@ pub struct Load {
 const PERIOD: Duration = Duration::from_millis(100);
 
 impl Load {
-    pub(super) fn start(
+    fn start(
         serving: &ServingNodes<TestApp>,
         groups: &[GroupName],
         seed: u64,
@@ -92,20 +98,9 @@ impl Load {
     }
 
     /// Waits until `count` more writes have been acknowledged.
-    ///
-    /// # Panics
-    ///
-    /// If that takes longer than `limit`.
-    pub async fn more(&self, count: usize, limit: Duration) {
-        let (wanted, deadline) = (self.acknowledged() + count, Instant::now() + limit);
-        while self.acknowledged() < wanted {
-            assert!(
-                Instant::now() < deadline,
-                "fewer than {count} further writes within {limit:?}: {:?}",
-                lock(&self.requests).failed_writes
-            );
-            sleep(10 * MS).await;
-        }
+    pub async fn more(&self, count: usize) {
+        let wanted = self.acknowledged() + count;
+        until!(self.acknowledged() >= wanted);
     }
 
     /// Stops the load, waits for requests in flight, and returns the outcomes of all requests.
@@ -209,56 +204,56 @@ impl Hosted {
         let mut newest_first = applied.iter().rev();
         newest_first.any(|entry| entry.command == body.as_bytes())
     }
-
-    /// Returns the bodies of all commands applied on this node, in order.
-    pub fn bodies(&self) -> Vec<String> {
-        let applied = self.machine.applied();
-        let bodies = applied
-            .iter()
-            .map(|entry| String::from_utf8_lossy(&entry.command));
-        bodies.map(Into::into).collect()
-    }
 }
 
 fn describe(what: &str, error: &RequestError) -> String {
     format!("{:?} {what}: {error}", Instant::now())
 }
 
-/// Waits until `members` have applied the same entries, then checks that no acknowledged write is
-/// missing and no write was applied twice.
-pub(super) async fn assert_kept(
-    group: &GroupName,
-    members: &BTreeMap<u64, Hosted>,
-    acknowledged: &[String],
-    deadline: Instant,
-) {
-    let same = async {
-        loop {
-            let all: Vec<_> = members.values().map(Hosted::bodies).collect();
-            if all.windows(2).all(|pair| pair[0] == pair[1]) {
-                return all.into_iter().next().unwrap_or_default();
-            }
-            sleep(10 * MS).await;
+impl ManagedCluster {
+    /// Starts a load on all initial groups. Each request times out after [`LIMIT`].
+    pub fn load(&self) -> Load {
+        self.load_within(LIMIT)
+    }
+
+    /// Starts a load on all initial groups. Each request times out after `limit`.
+    pub fn load_within(&self, limit: Duration) -> Load {
+        Load::start(&self.serving, &self.spec.groups, self.spec.seed, limit)
+    }
+
+    /// Stops `load`, checks its requests with [`Self::assert_kept`], and returns them.
+    pub async fn verify(&self, load: Load) -> Requests {
+        let requests = load.finish().await;
+        self.assert_kept(&requests).await;
+        requests
+    }
+
+    /// Checks that every running voter has applied each acknowledged write exactly once and in the
+    /// same order, and that no read was stale.
+    pub async fn assert_kept(&self, requests: &Requests) {
+        assert_eq!(requests.stale_reads, [""; 0]);
+        for (group, acknowledged) in &requests.acknowledged {
+            let voters = self.desired_voters(group);
+            let running = voters.iter().filter_map(|&node| self.running(node));
+            let replicas: Vec<_> = running.filter_map(|it| it.opened.get(group)).collect();
+            assert!(replicas.len() * 2 > voters.len(), "{group} has no majority");
+            until!(
+                replicas
+                    .iter()
+                    .all(|it| it.bodies() == replicas[0].bodies())
+            );
+            let applied = replicas[0].bodies();
+            let once = BTreeSet::from_iter(&applied);
+            assert_eq!(once.len(), applied.len(), "{group} applied a write twice");
+            let lost = Vec::from_iter(acknowledged.iter().filter(|it| !once.contains(it)));
+            assert!(lost.is_empty(), "{group} lost the writes {lost:?}");
         }
-    };
-    let Ok(applied) = timeout_at(deadline, same).await else {
-        let counts = members
-            .iter()
-            .map(|(node, hosted)| (node, hosted.bodies().len()));
-        panic!("{group}: members differ: {:?}", counts.collect::<Vec<_>>());
-    };
-    let once: BTreeSet<_> = applied.iter().collect();
-    assert_eq!(
-        once.len(),
-        applied.len(),
-        "{group}: a write was applied twice"
-    );
-    let lost: Vec<_> = acknowledged
-        .iter()
-        .filter(|body| !once.contains(body))
-        .collect();
-    assert!(
-        lost.is_empty(),
-        "{group} lost acknowledged writes: {lost:?}"
-    );
+    }
+
+    /// Returns the desired voters of `group`, according to the most up-to-date node.
+    fn desired_voters(&self, group: &GroupName) -> BTreeSet<u64> {
+        let applied = |node: &&ManagedNode| node.meta.applied_id().map(|id| id.index);
+        let newest = self.nodes().max_by_key(applied).unwrap();
+        newest.state().groups[group].voters.clone()
+    }
 }

@@ -12,7 +12,7 @@ use quicraft_storage::{Checkpoint, State};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
-use crate::raft::{InMemory, Machine};
+use crate::raft::Machine;
 
 openraft::declare_raft_types!(
     /// Raft types for a meta group that stores application notes alongside the cluster state.
@@ -70,7 +70,7 @@ impl TryFrom<MetaResponse> for MetaReply {
 }
 
 /// The meta group's state machine on one node.
-pub type MetaMachine = Machine<InMemory, MetaWithNotes, MetaTypes>;
+pub type MetaMachine = Machine<MetaWithNotes, MetaTypes>;
 
 /// The state of the meta group. A clone is independent of the original.
 #[derive(Debug, Default)]

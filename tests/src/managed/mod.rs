@@ -1,25 +1,29 @@
-//! Simulated clusters in which each node runs a manager. They bootstrap, grow, shrink, crash and
-//! lose disks under load, in virtual time.
-//!
-//! This module adds a simple application to the [`cluster`](crate::cluster) harness.
+//! A simple application on the manager, and the vocabulary of the manager's scenario tests.
 //!
 //! - [`ManagedSpec`]: the bootstrap nodes, the initial groups and the network conditions.
-//! - [`ManagedCluster`]: the nodes and the operations that a test performs on them.
+//! - [`ManagedCluster`]: a [`Cluster`](crate::cluster::Cluster) and the operations that a scenario
+//!   performs on it. Methods that take no group refer to `orders/0`, and methods that wait panic
+//!   after [`LIMIT`](crate::cluster::LIMIT).
 //! - [`TestApp`]: opens a node's groups. A [`ManagedNode`] is a node that runs it.
 //! - [`MetaTypes`], [`MetaMachine`]: a meta group in which the application also stores its own
 //!   notes.
 //! - [`Load`]: writers and readers for all groups. [`Requests`] holds their outcomes.
+//! - [`Writer`]: one client that writes without pausing.
 
 mod app;
 mod cluster;
 mod disks;
+mod groups;
 mod load;
 mod meta;
 mod spec;
+mod writer;
 
-pub use self::app::{Backup, Hosted, ManagedNode, MetaGroup, Opened, TestApp};
-pub use self::cluster::ManagedCluster;
+pub use self::app::{Backup, Hosted, ManagedNode, Opened, TestApp, TestGroup};
+pub use self::cluster::{ManagedCluster, change, only};
 pub use self::disks::Disks;
+pub use self::groups::{LEARNER, ROUND_TRIP, VOTER, Written, once};
 pub use self::load::{Load, Requests};
 pub use self::meta::{MetaEntry, MetaMachine, MetaResponse, MetaTypes, MetaWithNotes};
 pub use self::spec::{ManagedSpec, meta_name, orders};
+pub use self::writer::Writer;

@@ -69,6 +69,12 @@ impl ManagedSpec {
         }
     }
 
+    /// Changes the settings of every manager.
+    pub fn with_manager(mut self, change: impl FnOnce(&mut RaftManagerConfig)) -> Self {
+        change(&mut self.manager);
+        self
+    }
+
     /// Describes the nodes 1 to `nodes` without any groups, on a network with this round trip.
     pub fn without_groups(nodes: u64, round_trip: Duration) -> Self {
         Self {
@@ -79,19 +85,11 @@ impl ManagedSpec {
 }
 
 /// Returns the name of the meta group.
-///
-/// # Panics
-///
-/// Never, because the name is valid.
 pub fn meta_name() -> GroupName {
     name("meta")
 }
 
 /// Returns the name of a group in the `orders` family.
-///
-/// # Panics
-///
-/// Never, because the name is valid.
 pub fn orders(shard: u32) -> GroupName {
     name(&format!("orders/{shard}"))
 }

@@ -1,12 +1,12 @@
 //! The openraft state machine of all test groups. It runs any [`State`] of `quicraft-storage`.
 //!
 //! That crate's own `Machine` lacks the controls that tests need: this one can stall after each
-//! entry, can be copied at the instant of a crash, and offers both kinds of [`SnapshotStore`].
+//! entry, and can be copied at the instant of a crash.
 //!
 //! A test that restarts a node can reuse the state machine, or pass a new one, which openraft
 //! restores from the snapshot and the log.
 
-use std::io;
+use std::io::{self, Cursor};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,17 +22,17 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::history::{Applied, History};
-use super::snapshots::SnapshotStore;
 use super::types::TypeConfig;
 use crate::lock;
 
+type SnapshotData = Cursor<Vec<u8>>;
+
 /// The state machine of one group on one node. Clones share the same state.
 #[derive(Debug)]
-pub struct Machine<S, T = History, C: RaftTypeConfig = TypeConfig> {
+pub struct Machine<T = History, C: RaftTypeConfig = TypeConfig> {
     inner: Arc<Mutex<Inner<T, C>>>,
     /// Signals every change of the state.
     changed: watch::Sender<()>,
-    snapshots: S,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -46,27 +46,25 @@ struct Inner<T, C: RaftTypeConfig> {
     stall: Duration,
 }
 
-impl<S: Clone, T, C: RaftTypeConfig> Clone for Machine<S, T, C> {
+impl<T, C: RaftTypeConfig> Clone for Machine<T, C> {
     fn clone(&self) -> Self {
         Self {
             inner: Arc::clone(&self.inner),
             changed: self.changed.clone(),
-            snapshots: self.snapshots.clone(),
         }
     }
 }
 
-impl<S: Default, T: Default, C: RaftTypeConfig> Default for Machine<S, T, C> {
+impl<T: Default, C: RaftTypeConfig> Default for Machine<T, C> {
     fn default() -> Self {
-        Self::from_parts(Inner::default(), S::default())
+        Self::from_parts(Inner::default())
     }
 }
 
-impl<S> Machine<S> {
-    /// Creates an empty state machine that records every command, and stores its snapshots in
-    /// `snapshots`.
-    pub fn new(snapshots: S) -> Self {
-        Self::from_parts(Inner::default(), snapshots)
+impl Machine {
+    /// Creates an empty state machine that records every command.
+    pub fn new() -> Self {
+        Self::default()
     }
 
     /// Returns every command applied so far, in order.
@@ -82,22 +80,20 @@ impl<S> Machine<S> {
     }
 }
 
-impl<S, T, C: RaftTypeConfig> Machine<S, T, C> {
-    fn from_parts(inner: Inner<T, C>, snapshots: S) -> Self {
+impl<T, C: RaftTypeConfig> Machine<T, C> {
+    fn from_parts(inner: Inner<T, C>) -> Self {
         Self {
             inner: Arc::new(Mutex::new(inner)),
             changed: watch::Sender::new(()),
-            snapshots,
         }
     }
 
     /// Returns an independent copy of the current state, as a process crash would leave it.
     pub fn copy(&self) -> Self
     where
-        S: Clone,
         T: Clone,
     {
-        Self::from_parts(lock(&self.inner).clone(), self.snapshots.clone())
+        Self::from_parts(lock(&self.inner).clone())
     }
 
     /// Calls `read` with the current state.
@@ -135,12 +131,12 @@ impl<S, T, C: RaftTypeConfig> Machine<S, T, C> {
     }
 }
 
-impl<S: SnapshotStore, T, C> RaftStateMachine<C> for Machine<S, T, C>
+impl<T, C> RaftStateMachine<C> for Machine<T, C>
 where
     C: RaftTypeConfig<R: Default, Payload = EntryPayloadOf<C>, Entry = DefaultEntryOf<C>>,
     T: State<Command = C::D, Response = C::R>,
 {
-    type SnapshotData = S::Data;
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<C>>, StoredMembershipOf<C>)> {
@@ -185,9 +181,9 @@ where
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<C>,
-        snapshot: S::Data,
+        snapshot: SnapshotData,
     ) -> io::Result<()> {
-        let bytes = self.snapshots.read(snapshot).await?;
+        let bytes = Bytes::from(snapshot.into_inner());
         {
             let mut inner = lock(&self.inner);
             inner.state.restore(&mut &*bytes)?;
@@ -199,26 +195,26 @@ where
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, S::Data>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, SnapshotData>>> {
         let Some((meta, bytes)) = lock(&self.inner).snapshot.clone() else {
             return Ok(None);
         };
-        let snapshot = self.snapshots.open(&bytes).await?;
+        let snapshot = Cursor::new(bytes.to_vec());
         Ok(Some(Snapshot { meta, snapshot }))
     }
 }
 
-impl<S: SnapshotStore, T: State, C: RaftTypeConfig> RaftSnapshotBuilder<C> for Machine<S, T, C> {
-    type SnapshotData = S::Data;
+impl<T: State, C: RaftTypeConfig> RaftSnapshotBuilder<C> for Machine<T, C> {
+    type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, S::Data>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, SnapshotData>> {
         let (meta, bytes) = {
             let (mut inner, mut bytes) = (lock(&self.inner), Vec::new());
             inner.state.checkpoint()?(&mut bytes)?;
             let snapshot = (inner.position.clone(), Bytes::from(bytes));
             inner.snapshot.insert(snapshot).clone()
         };
-        let snapshot = self.snapshots.open(&bytes).await?;
+        let snapshot = Cursor::new(bytes.to_vec());
         Ok(Snapshot { meta, snapshot })
     }
 }

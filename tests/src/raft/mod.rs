@@ -5,23 +5,18 @@
 //!
 //! - [`TypeConfig`]: the Raft types of the test groups, which replicate opaque bytes.
 //! - [`MemLog`]: the log and the vote, with delayed flushes and simulated power loss.
-//! - [`Machine`]: a state machine with snapshots in memory ([`InMemory`]) or in files
-//!   ([`InFiles`]). By default, its state is the [`History`] of all commands.
-//! - [`ChannelNetwork`]: in-process calls, which give an upper bound for any network's performance.
+//! - [`Machine`]: a state machine with snapshots in memory. By default, its state is the
+//!   [`History`] of all commands.
 //! - [`RaftNode`]: all of the above, combined into one node of one group.
 
-mod channel;
 mod history;
 mod log;
 mod machine;
 mod node;
-mod snapshots;
 mod types;
 
-pub use self::channel::{ChannelClient, ChannelFactory, ChannelNetwork};
 pub use self::history::{Applied, History};
 pub use self::log::MemLog;
 pub use self::machine::Machine;
-pub use self::node::{RaftNode, config};
-pub use self::snapshots::{InFiles, InMemory, SnapshotStore};
+pub use self::node::{Disk, RaftNode, config};
 pub use self::types::{Command, Recorded, TypeConfig};

@@ -12,7 +12,6 @@ use openraft::{Config, Raft, RaftNetworkFactory};
 
 use super::log::MemLog;
 use super::machine::Machine;
-use super::snapshots::SnapshotStore;
 use super::types::{Command, TypeConfig};
 
 /// Returns the example applications' settings: heartbeat 200 ms, election timeout 1,000 to 2,000
@@ -37,22 +36,41 @@ pub fn config() -> Config {
     .expect("the values are valid together")
 }
 
+/// The state of one group on one node that survives a crash. Clones share the same disk.
+#[derive(Debug, Clone, Default)]
+pub struct Disk {
+    /// The log and the vote.
+    pub log: MemLog,
+    /// The state machine.
+    pub machine: Machine,
+}
+
+impl Disk {
+    /// Returns an independent copy, which later writes to the original do not affect.
+    pub fn copy(&self) -> Self {
+        Self {
+            log: self.log.copy(),
+            machine: self.machine.copy(),
+        }
+    }
+}
+
 /// One node of one group: the Raft, its log and its state machine. Clones share the same node.
 ///
 /// Dropping it does not stop the Raft. Call [`RaftNode::stop`] for that.
 #[derive(Clone)]
-pub struct RaftNode<S: SnapshotStore> {
+pub struct RaftNode {
     /// The node ID.
     pub id: u64,
     /// The running Raft.
-    pub raft: Raft<TypeConfig, Machine<S>>,
+    pub raft: Raft<TypeConfig, Machine>,
     /// The node's log, for injecting faults and for restarting the node.
     pub log: MemLog,
     /// The node's state machine, for inspecting the applied commands.
-    pub machine: Machine<S>,
+    pub machine: Machine,
 }
 
-impl<S: SnapshotStore> std::fmt::Debug for RaftNode<S> {
+impl std::fmt::Debug for RaftNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RaftNode")
             .field("id", &self.id)
@@ -60,7 +78,7 @@ impl<S: SnapshotStore> std::fmt::Debug for RaftNode<S> {
     }
 }
 
-impl<S: SnapshotStore> RaftNode<S> {
+impl RaftNode {
     /// Builds a node from a new or existing log and state machine. The node does not campaign until
     /// [`Raft::run`] is called, so the network can make it reachable first.
     ///
@@ -72,13 +90,13 @@ impl<S: SnapshotStore> RaftNode<S> {
         config: Config,
         network: N,
         log: MemLog,
-        machine: Machine<S>,
+        machine: Machine,
     ) -> Result<Self, Box<dyn Error + Send + Sync>>
     where
         N: RaftNetworkFactory<TypeConfig>,
         N::Network: NetSnapshot<
                 TypeConfig,
-                SnapshotData = <Machine<S> as RaftStateMachine<TypeConfig>>::SnapshotData,
+                SnapshotData = <Machine as RaftStateMachine<TypeConfig>>::SnapshotData,
             >,
     {
         let raft = Raft::build(id, Arc::new(config), network, log.clone(), machine.clone()).await?;

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use openraft09::{Config, EmptyNode, Raft, SnapshotPolicy};
 use quicraft_transport::openraft_09::{MemorySnapshots, NodeIds, RaftFactory, serve_with_ids};
 use quicraft_transport::{GroupId, Registration};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Config09, Log09, Machine09, storage09};
-use crate::sim::{LIMIT, MS, SimCluster, SimNode};
+use crate::cluster::{MS, within};
+use crate::sim::{SimCluster, SimNode};
 
 /// Returns the example applications' settings: heartbeat 200 ms, election timeout 1,000 to 2,000
 /// ms. Snapshots are only built when a test triggers one.
@@ -117,7 +117,7 @@ impl Groups09 {
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`LIMIT`]. The other methods that wait use the same limit.
+    /// If that takes longer than [`LIMIT`](crate::cluster::LIMIT). The other methods that wait use the same limit.
     pub async fn start(cluster: &SimCluster, group: u64, config: Config) -> Self {
         Self::start_with_ids(cluster, group, config, NodeIds::same()).await
     }
@@ -177,13 +177,13 @@ impl Groups09 {
                 sleep(10 * MS).await;
             }
         };
-        within(LIMIT, "a leader", agreed).await
+        within(agreed).await
     }
 
     /// Commits a command through the leader.
     pub async fn commit(&self, command: impl Into<Bytes>) {
         let write = self.leader().await.raft.client_write(command.into());
-        if let Err(error) = within(LIMIT, "a commit", write).await {
+        if let Err(error) = within(write).await {
             panic!("{error}");
         }
     }
@@ -192,7 +192,7 @@ impl Groups09 {
     /// them.
     pub async fn applied(&self, count: usize) -> Vec<Bytes> {
         for node in self.nodes.values() {
-            within(LIMIT, "all commands", node.machine.wait_for(count)).await;
+            within(node.machine.wait_for(count)).await;
         }
         let mut all = self.nodes.values().map(|node| node.machine.applied());
         let first = all.next().unwrap_or_default();
@@ -200,13 +200,5 @@ impl Groups09 {
             assert_eq!(other, first, "nodes have applied different commands");
         }
         first
-    }
-}
-
-/// Awaits `future`, and panics if it takes longer than `limit`.
-async fn within<T>(limit: Duration, what: &str, future: impl Future<Output = T>) -> T {
-    match timeout(limit, future).await {
-        Ok(value) => value,
-        Err(_) => panic!("timed out after {limit:?} waiting for {what}"),
     }
 }

@@ -12,7 +12,7 @@ use quinn::AsyncUdpSocket;
 use quinn::udp::{RecvMeta, Transmit};
 use tokio::time::{Instant, sleep};
 
-use super::spec::MS;
+use crate::cluster::MS;
 use crate::half_open::HalfOpen;
 use crate::switch::{Counters, Switch};
 

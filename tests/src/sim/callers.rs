@@ -15,8 +15,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval};
 
 use super::cluster::SimCluster;
-use super::sink::{ECHO, Sink};
-use super::spec::MS;
+use super::sink::ECHO;
+use crate::cluster::MS;
 use crate::lock;
 
 /// One call and its outcome.
@@ -60,7 +60,7 @@ impl Callers {
     pub fn start(cluster: &SimCluster, period: Duration, limit: Duration) -> Self {
         let running = Running::default();
         let (stop, stopped) = watch::channel(false);
-        let nodes = 1..=cluster.spec().nodes;
+        let nodes = 1..=cluster.spec.nodes;
         let pairs = nodes.clone().flat_map(|from| {
             let others = nodes.clone().filter(move |&to| to != from);
             others.map(move |to| (from, to))
@@ -196,9 +196,9 @@ impl Calls {
 
     /// Describes the first call that violated a guarantee, if any. A call must either get its
     /// peer's response or fail, must not run twice, and must not outlast its deadline.
-    pub fn broken(&self, sink: impl Fn(u64) -> Sink) -> Option<String> {
+    pub fn broken(&self, cluster: &SimCluster) -> Option<String> {
         self.all.iter().find_map(|called| {
-            let given = sink(called.to).given(&called.body);
+            let given = cluster.sink(called.to).given(&called.body);
             let wrong = match &called.answer {
                 _ if given > 1 => format!("ran {given} times"),
                 Ok(answer) if *answer != called.body => format!("got {answer:?}"),

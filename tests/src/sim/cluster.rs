@@ -1,111 +1,175 @@
-//! A simulated cluster: starts its nodes and waits for links and leaders.
+//! A [`Cluster`] whose application uses the bare transport: it runs Raft groups without a manager,
+//! and optionally a [`Sink`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::BasicNode;
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::async_runtime::instant::Instant;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::type_config::alias::InstantOf;
 use quicraft_certs::{Authority, ClusterName, CredentialStore};
+use quicraft_manager::{GroupName, NodeRecord, RaftManagerConfig};
 use quicraft_transport::frame::Versions;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, serve};
-use quicraft_transport::{
-    GroupId, Incarnation, IncarnationError, PeerAddress, Roster, RosterEntry, Transport,
-};
-use tokio::time::{sleep, timeout};
+use quicraft_transport::{GroupId, PeerAddress, Registration, ShutdownReport, Transport};
 
-use super::faults::name_of;
-use super::home::{Disk, Home, issue, node_id};
-use super::names::Names;
-use super::node::{SimGroup, SimNode};
 use super::sink::{ECHO, Sink};
-use super::spec::{HOLE, LIMIT, MS, SimSpec};
-use crate::raft::{RaftNode, TypeConfig};
-use crate::switch::Switch;
+use super::spec::{Families, HOLE, SimSpec};
+use super::stranger::{STRANGER, Stranger};
+use crate::cluster::{
+    Application, Cluster, LIMIT, Node, NodeConfig, address_of, host_name, node_id, within,
+};
+use crate::directory::copied;
+use crate::raft::{Disk, RaftNode, TypeConfig};
+use crate::switch::{SocketOptions, address, address_v6};
+use crate::{lock, until};
 
-/// A cluster on a switch.
+/// A running node.
+pub type SimNode = Node<BareApp>;
+
+/// The groups of one incarnation of a node.
+#[derive(Debug, Clone)]
+pub struct BareApp {
+    /// The node's groups, by group ID.
+    pub groups: BTreeMap<u64, RaftNode>,
+    /// The registrations that keep the groups and the sink reachable.
+    pub serving: Arc<Mutex<BTreeMap<GroupId, Registration>>>,
+}
+
+impl Application for BareApp {
+    type Disk = BTreeMap<u64, Disk>;
+    type Replica = ();
+    type Manager = ();
+
+    fn copy(disks: &Self::Disk) -> Self::Disk {
+        disks.iter().map(|(&id, it)| (id, it.copy())).collect()
+    }
+
+    fn replica(&self, _: &GroupName) -> Option<()> {
+        None
+    }
+
+    async fn shut_down(&self, (): &()) {
+        lock(&self.serving).clear();
+        join_all(self.groups.values().map(RaftNode::stop)).await;
+    }
+}
+
+impl BareApp {
+    /// Returns one of this node's groups.
+    pub fn group(&self, group: u64) -> &RaftNode {
+        &self.groups[&group]
+    }
+
+    /// Returns the leader of `group` as known to this node.
+    pub fn current_leader(&self, group: u64) -> Option<u64> {
+        let metrics = self.group(group).raft.metrics();
+        metrics.borrow_watched().current_leader
+    }
+
+    /// Returns this node's current term in `group`.
+    pub fn term(&self, group: u64) -> u64 {
+        let metrics = self.group(group).raft.metrics();
+        metrics.borrow_watched().current_term
+    }
+}
+
+/// A [`Cluster`] whose nodes run a [`BareApp`], and are configured from a [`SimSpec`]. Methods that
+/// wait panic after [`LIMIT`].
 #[derive(Debug)]
 pub struct SimCluster {
-    /// The simulated network.
-    pub switch: Switch,
-    /// The CA that issues the cluster's certificates.
+    base: Cluster<BareApp>,
+    /// The CA that issues the nodes' certificates. It follows the clock of the spec, so that tests
+    /// can issue, revoke and expire certificates in any way.
     pub authority: Authority,
-    /// The cluster's name resolver.
-    pub names: Names,
-    spec: SimSpec,
-    homes: BTreeMap<u64, Home>,
-    nodes: BTreeMap<u64, SimNode>,
+    /// The settings that nodes use from their next start.
+    pub spec: SimSpec,
+    sinks: BTreeMap<u64, Sink>,
+}
+
+impl Deref for SimCluster {
+    type Target = Cluster<BareApp>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.base
+    }
+}
+
+impl DerefMut for SimCluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.base
+    }
 }
 
 impl SimCluster {
     /// Starts all nodes, waits for a link between each pair, and bootstraps all groups. Returns
     /// once every group has a leader that all nodes know and that accepts writes.
-    ///
-    /// # Panics
-    ///
-    /// If that takes longer than [`LIMIT`]. The other methods that wait use the same limit.
     pub async fn start(spec: SimSpec) -> Self {
         let cluster = Self::start_unlinked(spec).await;
         cluster.linked().await;
-        let members: BTreeMap<u64, BasicNode> = cluster
-            .homes
-            .keys()
-            .map(|&id| (id, BasicNode::default()))
-            .collect();
-        for group in cluster.groups() {
-            let raft = &cluster.node(1).group(group).raft;
-            if let Err(error) = raft.initialize(members.clone()).await {
-                panic!("cannot bootstrap group {group}: {error}");
-            }
+        let members = cluster.nodes().map(|node| (node.id, BasicNode::default()));
+        let members: BTreeMap<_, _> = members.collect();
+        for group in cluster.node(1).groups.values() {
+            group.raft.initialize(members.clone()).await.unwrap();
         }
         cluster.led().await;
-        for hosted in cluster.nodes().flat_map(|node| node.groups.values()) {
-            hosted.node.bootstrapped(LIMIT).await;
+        for group in cluster.nodes().flat_map(|node| node.groups.values()) {
+            group.bootstrapped(LIMIT).await;
         }
         cluster
     }
 
     /// Starts all nodes without waiting for links or bootstrapping groups.
     pub async fn start_unlinked(spec: SimSpec) -> Self {
-        let switch = Switch::new(spec.seed);
-        switch.set_default(spec.conditions.clone());
-        let cluster = ClusterName::new("sim.example");
-        let authority = cluster
-            .ok()
-            .and_then(|name| Authority::with_clock(name, spec.clock.clone()).ok());
-        let Some(authority) = authority else {
-            panic!("the cluster's name is valid, and so is its authority");
-        };
-        let homes = (1..=spec.nodes)
-            .map(|id| (id, Home::new(&authority, id, &spec)))
-            .collect();
+        let name = ClusterName::new("sim.example").unwrap();
+        let ids = 1..=spec.nodes;
         let mut cluster = Self {
-            switch,
-            authority,
-            names: Names::default(),
+            base: Cluster::new(spec.seed, spec.conditions.clone()),
+            authority: Authority::with_clock(name, spec.clock.clone()).unwrap(),
+            sinks: BTreeMap::new(),
             spec,
-            homes,
-            nodes: BTreeMap::new(),
         };
-        for (&id, home) in &cluster.homes {
-            cluster.names.set(&name_of(id).0, home.bound.clone());
+        for id in ids.clone() {
+            cluster.prepare_host(id);
         }
         for &(guarded, other) in &cluster.spec.guarded {
-            let (guarded, other) = (cluster.address(guarded), cluster.address(other));
-            cluster.switch.guard(guarded.ip(), other.ip(), HOLE);
+            let (guarded, other) = (cluster.ip(guarded), cluster.ip(other));
+            cluster.switch.guard(guarded, other, HOLE);
         }
-        for id in 1..=cluster.spec.nodes {
-            cluster.boot(id).await;
+        for id in ids {
+            cluster.restart(id).await;
         }
         cluster
     }
 
-    /// Returns the cluster's settings.
-    pub const fn spec(&self) -> &SimSpec {
-        &self.spec
+    /// Starts node 1 of two, and a scripted peer that has a certificate of node 2.
+    pub async fn with_stranger(spec: SimSpec) -> (Self, Stranger) {
+        let mut cluster = Self::start_unlinked(spec).await;
+        cluster.crash(STRANGER).await;
+        let stranger = Stranger::new(&cluster.switch, address(99), &cluster.credentials(STRANGER));
+        (cluster, stranger)
+    }
+
+    fn prepare_host(&mut self, id: u64) {
+        let credentials = self.credentials(id);
+        let disks = self.groups().map(|group| (group, Disk::default()));
+        let families = self.spec.families.get(&id).copied().unwrap_or_default();
+        let host = self.base.host(id);
+        (host.credentials, host.disk) = (credentials, disks.collect());
+        if families != Families::V4 {
+            host.bound = address_v6(u8::try_from(id).unwrap());
+            host.second = (families == Families::Both).then(|| address_of(id));
+        }
+        let addresses = host.addresses();
+        self.names.set(&host_name(id), addresses);
+        self.sinks
+            .extend(self.spec.echo.map(|rate| (id, Sink::new(rate))));
     }
 
     /// Returns the group IDs.
@@ -113,126 +177,126 @@ impl SimCluster {
         1..=self.spec.groups
     }
 
-    /// Returns a running node.
-    ///
-    /// # Panics
-    ///
-    /// If the node is not running.
-    pub fn node(&self, id: u64) -> &SimNode {
-        match self.nodes.get(&id) {
-            Some(node) => node,
-            None => panic!("node {id} is not running"),
-        }
+    /// Issues new credentials for `node`, so that a second process can use its identity.
+    pub fn credentials(&self, node: u64) -> Arc<CredentialStore> {
+        let issued = self.authority.issue(node_id(node)).unwrap();
+        CredentialStore::new(issued.credentials(&self.authority).unwrap())
     }
 
-    /// Returns the running nodes, ordered by ID.
-    pub fn nodes(&self) -> impl Iterator<Item = &SimNode> + Clone {
-        self.nodes.values()
+    /// Gives a node a new certificate and key.
+    pub fn renew(&mut self, node: u64) {
+        let issued = self.authority.issue(node_id(node)).unwrap();
+        let renewed = issued.credentials(&self.authority).unwrap();
+        self.host(node).credentials.replace(renewed).unwrap();
     }
 
-    /// Removes a running node from the cluster, so that the caller can stop it in its own way.
-    ///
-    /// # Panics
-    ///
-    /// If the node is not running.
-    pub fn take(&mut self, id: u64) -> SimNode {
-        match self.nodes.remove(&id) {
-            Some(node) => node,
-            None => panic!("node {id} is not running"),
-        }
+    /// Returns the sink that `node` serves across restarts if the spec sets `echo`.
+    pub fn sink(&self, node: u64) -> &Sink {
+        &self.sinks[&node]
     }
 
-    pub(super) async fn boot(&mut self, id: u64) {
-        let incarnation = self.incarnation(id).await;
-        let home = &self.homes[&id];
-        let socket = match home.bound[..] {
-            [address] => self.switch.socket(address),
-            [v6, v4] => self.switch.dual_socket(v6, v4),
-            _ => panic!("node {id} must have one address, or one of each family"),
+    /// Starts a stopped node at its bound address, with the data on its disks.
+    pub async fn restart(&mut self, id: u64) {
+        let process = self.new_process(id);
+        let members = (1..=self.spec.nodes).map(|node| self.advertised(node));
+        let (members, spec) = (members.collect(), &self.spec);
+        let config = NodeConfig {
+            members,
+            dial: spec.dial,
+            transport: spec.transport.clone(),
+            manager: RaftManagerConfig::default(),
+            versions: spec.versions.get(&id).copied().unwrap_or(Versions::SPOKEN),
+            release: spec.releases.get(&id).copied().unwrap_or_default(),
+            socket: SocketOptions::default(),
+            persisted: spec.persisted,
         };
-        let versions = self.spec.versions.get(&id).copied();
-        let started = Transport::builder(Arc::clone(&home.credentials))
-            .incarnation(incarnation)
-            .config(self.spec.transport.clone())
-            .roster(self.roster())
-            .resolver(Arc::new(self.names.clone()))
-            .abstract_socket(socket, self.switch.runtime())
-            .speaking(versions.unwrap_or(Versions::SPOKEN))
-            .release(self.spec.releases.get(&id).copied().unwrap_or_default())
-            .start();
-        let transport =
-            started.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"));
-        let serving = self.spec.echo.then(|| {
-            let serving = transport.register(ECHO, Arc::new(home.sink.clone()));
-            serving.unwrap_or_else(|error| panic!("node {id}: {error}"))
-        });
-        let mut groups = BTreeMap::new();
-        for (&group, disk) in &home.disks {
-            let hosted = host(&transport, id, group, disk.clone(), &self.spec).await;
-            groups.insert(group, hosted);
-        }
-        let node = SimNode {
-            id,
-            transport,
-            groups,
-            serving,
+        let transport = self.transport_of(&process, &config);
+        let app = self.open(id, &transport).await;
+        self.attach(process, transport, (), app);
+    }
+
+    fn advertised(&mut self, node: u64) -> NodeRecord {
+        let addresses = self.host(node).addresses();
+        let addresses: Vec<_> = match self.spec.advertised.get(&node) {
+            Some(advertised) => advertised.iter().map(ToString::to_string).collect(),
+            None if self.spec.named => vec![format!("{}:7000", host_name(node))],
+            None => addresses.iter().map(ToString::to_string).collect(),
         };
-        self.nodes.insert(id, node);
+        NodeRecord::new(node, addresses)
     }
 
-    /// Returns the roster that every node starts with.
-    fn roster(&self) -> Roster {
-        let roster = Roster::closed();
-        for &node in self.homes.keys() {
-            let mut entry = RosterEntry::new(node_id(node), self.advertised(node));
-            entry.dial = self.spec.dial;
-            if let Err(error) = roster.insert(entry) {
-                panic!("node {node} does not fit the roster: {error}");
-            }
+    async fn open(&mut self, id: u64, transport: &Transport) -> BareApp {
+        let (mut groups, mut serving) = (BTreeMap::new(), BTreeMap::new());
+        if let Some(sink) = self.sinks.get(&id).cloned().map(Arc::new) {
+            serving.insert(ECHO, transport.register(ECHO, sink).unwrap());
         }
-        roster
+        for (number, disk) in self.host(id).disk.clone() {
+            let (group, config) = (GroupId::new(number), self.spec.raft.clone());
+            let (node, registration) = start_raft(transport, group, config, disk).await;
+            groups.insert(number, node);
+            serving.insert(group, registration);
+        }
+        let serving = Arc::new(Mutex::new(serving));
+        BareApp { groups, serving }
     }
 
-    fn advertised(&self, node: u64) -> Vec<PeerAddress> {
-        if let Some(advertised) = self.spec.advertised.get(&node) {
-            return advertised.clone();
-        }
-        if self.spec.named {
-            return vec![name_of(node).1];
-        }
-        let bound = &self.homes[&node].bound;
-        bound.iter().map(|&address| address.into()).collect()
+    /// Restarts a stopped node at another address. Peers are not notified.
+    pub async fn restart_at(&mut self, id: u64, address: SocketAddr) {
+        self.host(id).bound = address;
+        self.restart(id).await;
     }
 
-    /// Returns a node's next incarnation. Waits for the previous one's lock, which is held until
-    /// its last task ends.
-    async fn incarnation(&self, id: u64) -> Incarnation {
-        if !self.spec.persisted {
-            return Incarnation::unordered();
-        }
-        let directory = self.homes[&id].directory.path();
-        let unlocked = async {
-            loop {
-                match Incarnation::persisted(directory) {
-                    Ok(incarnation) => return incarnation,
-                    Err(IncarnationError::Locked(_)) => sleep(MS).await,
-                    Err(error) => panic!("node {id}: {error}"),
-                }
-            }
-        };
-        match timeout(LIMIT, unlocked).await {
-            Ok(incarnation) => incarnation,
-            Err(_) => panic!("node {id} still runs {LIMIT:?} after it was dropped"),
-        }
+    /// Kills a node like `kill -9`: it sends nothing more, and peers are not notified. Unflushed
+    /// log entries survive, unless the test calls [`MemLog::lose_power`](crate::raft::MemLog).
+    pub async fn crash(&mut self, id: u64) {
+        let node = self.take(id);
+        node.process.disconnect();
+        drop(node.transport);
+        node.app.shut_down(&()).await;
+        self.release_directory(id);
     }
 
-    /// Waits until both ends of every pair of running nodes report a link.
-    pub async fn linked(&self) {
-        for node in self.nodes() {
-            for other in self.nodes().filter(|other| other.id != node.id) {
-                node.link_up(other.id).await;
-            }
+    /// Shuts a node down gracefully within `limit`.
+    pub async fn stop(&mut self, id: u64, limit: Duration) -> ShutdownReport {
+        let node = self.take(id);
+        join_all(node.groups.values().map(RaftNode::stop)).await;
+        lock(&node.serving).retain(|&group, _| group == ECHO);
+        let report = node.transport.shutdown(limit).await;
+        // Process exit closes the socket. quinn would otherwise hold it until every peer has had
+        // time to learn of the shutdown.
+        node.process.disconnect();
+        self.release_directory(id);
+        report
+    }
+
+    /// Gives the next incarnation a copy of the directory, because handles that the test still
+    /// holds keep the original locked.
+    fn release_directory(&mut self, id: u64) {
+        let host = self.host(id);
+        host.directory = copied(&host.directory);
+    }
+
+    /// Shuts a node down gracefully and restarts it with support for these protocol versions.
+    pub async fn upgrade(&mut self, id: u64, versions: Versions) {
+        self.stop(id, LIMIT).await;
+        self.spec.versions.insert(id, versions);
+        self.restart(id).await;
+    }
+
+    /// Shuts a node down gracefully and restarts it with another application release.
+    pub async fn release(&mut self, id: u64, release: u64) {
+        self.stop(id, LIMIT).await;
+        self.spec.releases.insert(id, release);
+        self.restart(id).await;
+    }
+
+    /// Sets a node's addresses in the rosters of all running nodes and all nodes started later.
+    pub fn advertise(&mut self, node: u64, addresses: Vec<PeerAddress>) {
+        for other in self.nodes() {
+            let roster = other.transport.roster();
+            roster.learn(node_id(node), addresses.clone()).unwrap();
         }
+        self.spec.advertised.insert(node, addresses);
     }
 
     /// Waits until every group has a leader that all running nodes know and that accepts writes.
@@ -243,104 +307,63 @@ impl SimCluster {
     /// Waits until `group` has a running leader that all running nodes know and that accepts
     /// writes, and returns that leader.
     pub async fn leader(&self, group: u64) -> &SimNode {
-        let leading = async {
+        within(async {
             loop {
-                if let Some(id) = self.agreed_leader(group) {
-                    // An earlier lease may have expired if the leader was partitioned.
-                    let since = Some(InstantOf::<TypeConfig>::now());
-                    let wait = self.node(id).group(group).raft.wait(Some(LIMIT));
-                    let replaced = async {
-                        while self.agreed_leader(group) == Some(id) {
-                            sleep(10 * MS).await;
-                        }
-                    };
-                    tokio::select! {
-                        biased;
-                        Ok(_) = wait.leader_with_quorum_acked(since, "a lease") => return id,
-                        () = replaced => {}
-                    }
+                until!(self.agreed_leader(group).is_some());
+                let id = self.agreed_leader(group).unwrap();
+                // An earlier lease may have expired if the leader was partitioned.
+                let since = Some(InstantOf::<TypeConfig>::now());
+                let wait = self.node(id).group(group).raft.wait(Some(LIMIT));
+                tokio::select! {
+                    biased;
+                    Ok(_) = wait.leader_with_quorum_acked(since, "a lease") => break self.node(id),
+                    () = async { until!(self.agreed_leader(group) != Some(id)) } => {}
                 }
-                sleep(10 * MS).await;
             }
-        };
-        match timeout(LIMIT, leading).await {
-            Ok(leader) => self.node(leader),
-            Err(_) => panic!("group {group} has no agreed leader with a lease after {LIMIT:?}"),
-        }
+        })
+        .await
+    }
+
+    fn agreed_leader(&self, group: u64) -> Option<u64> {
+        self.agreed(|node| node.current_leader(group))
     }
 
     /// Commits a command through the group's current leader. Like a client that follows leader
     /// hints, it retries a rejected write but not one whose outcome is unknown.
-    ///
-    /// # Panics
-    ///
-    /// If the outcome of the write is unknown, or no node accepts it within [`LIMIT`].
     pub async fn commit(&self, group: u64, bytes: &'static str) {
-        let committed = async {
+        within(async {
             loop {
-                let leader = self.leader(group).await;
-                match leader.group(group).write(bytes).await {
+                match self.leader(group).await.group(group).write(bytes).await {
                     Ok(_) => return,
                     Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {}
                     Err(error) => panic!("group {group}: {error}"),
                 }
             }
-        };
-        if timeout(LIMIT, committed).await.is_err() {
-            panic!("group {group} did not commit within {LIMIT:?}");
-        }
+        })
+        .await;
     }
 
-    fn agreed_leader(&self, group: u64) -> Option<u64> {
-        let mut known = self.nodes().map(|node| node.current_leader(group));
-        let first = known.next().flatten()?;
-        let agreed = known.all(|leader| leader == Some(first));
-        (agreed && self.nodes.contains_key(&first)).then_some(first)
-    }
-
-    /// Issues new credentials for `node`, so that a second process can use its identity.
-    pub fn credentials(&self, node: u64) -> Arc<CredentialStore> {
-        CredentialStore::new(issue(&self.authority, node))
-    }
-
-    /// Returns a node's address as seen on the network. For a dual-stack node, this is the IPv6
-    /// address.
-    pub fn address(&self, node: u64) -> SocketAddr {
-        self.seen(node)[0]
-    }
-
-    /// Returns the sink that `node` serves across restarts if the spec sets `echo`.
-    pub fn sink(&self, node: u64) -> &Sink {
-        &self.homes[&node].sink
-    }
-
-    pub(super) fn credentials_of(&self, node: u64) -> &Arc<CredentialStore> {
-        &self.homes[&node].credentials
-    }
-
-    pub(super) fn seen(&self, node: u64) -> &[SocketAddr] {
-        &self.homes[&node].seen
-    }
-
-    pub(super) fn home_mut(&mut self, node: u64) -> &mut Home {
-        match self.homes.get_mut(&node) {
-            Some(home) => home,
-            None => panic!("there is no node {node}"),
-        }
-    }
-
-    pub(super) const fn spec_mut(&mut self) -> &mut SimSpec {
-        &mut self.spec
+    /// Returns the terms of `groups` on every node. If two results are equal, no election took
+    /// place between them.
+    pub fn terms(&self, groups: &[u64]) -> Vec<u64> {
+        let of = |node: &SimNode| groups.iter().map(|&it| node.term(it)).collect::<Vec<_>>();
+        self.nodes().flat_map(of).collect()
     }
 }
 
-async fn host(transport: &Transport, id: u64, group: u64, disk: Disk, spec: &SimSpec) -> SimGroup {
-    let group = GroupId::new(group);
+/// Starts a Raft from the data on `disk`, and serves it on `transport` until the registration is
+/// dropped.
+pub async fn start_raft(
+    transport: &Transport,
+    group: GroupId,
+    config: openraft::Config,
+    disk: Disk,
+) -> (RaftNode, Registration) {
     let network = RaftFactory::new(transport, group, MemorySnapshots::new());
-    let built = RaftNode::build(id, spec.raft.clone(), network, disk.log, disk.machine).await;
-    let node = built.unwrap_or_else(|error| panic!("node {id}, group {group}: {error}"));
-    let served = serve(transport, group, node.raft.clone(), MemorySnapshots::new());
-    let serving = served.unwrap_or_else(|error| panic!("node {id}: {error}"));
+    let id = transport.node_id().get();
+    let node = RaftNode::build(id, config, network, disk.log, disk.machine).await;
+    let node = node.unwrap();
+    let serving = serve(transport, group, node.raft.clone(), MemorySnapshots::new());
     node.raft.run();
-    SimGroup { node, serving }
+    (node, serving.unwrap())
 }

@@ -71,18 +71,3 @@ impl IntoIterator for Latencies {
         self.0.into_iter()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quantiles_are_nearest_ranks() {
-        let hundred: Latencies = (1..=100).map(Duration::from_millis).collect();
-        assert_eq!(hundred.p50(), Duration::from_millis(50));
-        assert_eq!(hundred.p99(), Duration::from_millis(99));
-        assert_eq!(hundred.max(), Duration::from_millis(100));
-        let one = Latencies::from_iter([Duration::from_millis(7)]);
-        assert_eq!((one.p50(), one.p99()), (one.max(), one.max()));
-    }
-}

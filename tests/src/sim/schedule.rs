@@ -11,9 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::callers::Callers;
 use super::cluster::SimCluster;
-use super::faults::name_of;
-use super::home::node_id;
-use super::spec::MS;
+use crate::cluster::{MS, host_name, node_id};
 use crate::switch::address;
 
 /// One step of a schedule, which injects or clears a fault.
@@ -205,11 +203,6 @@ impl Schedule {
         Self { steps }
     }
 
-    /// Creates a schedule from explicit steps, for example to replay part of a generated one.
-    pub const fn of(steps: Vec<(Duration, Step)>) -> Self {
-        Self { steps }
-    }
-
     /// Applies each step at its offset from now, and returns the time of the last one.
     pub async fn play(&self, cluster: &mut SimCluster, callers: &Callers) -> Instant {
         let start = Instant::now();
@@ -242,7 +235,7 @@ impl Injector<'_> {
         let cluster = &mut *self.cluster;
         match step {
             Step::Cut(a, b) | Step::CutOneWay(a, b) => {
-                let hosts = (cluster.address(a).ip(), cluster.address(b).ip());
+                let hosts = (cluster.ip(a), cluster.ip(b));
                 self.cuts.entry((a, b)).or_default().push(hosts);
                 match step {
                     Step::Cut(..) => cluster.cut(a, b),
@@ -277,8 +270,8 @@ impl Injector<'_> {
                 cluster.rebind(node, address(self.moves));
             }
             Step::Rename(node) => {
-                let now = cluster.address(node);
-                cluster.names.set(&name_of(node).0, vec![now]);
+                let now = cluster.seen(node);
+                cluster.names.set(&host_name(node), vec![now]);
             }
             Step::SuspendPeer(at, peer) => {
                 self.change_roster(at, |roster| roster.suspend(node_id(peer)))

@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
-use quicraft_transport::link::SnapshotStreamBody;
+use quicraft_transport::link::{Peer, Request, SnapshotStreamBody};
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };
-use quicraft_transport::{GroupId, Refusal, RefusalCode};
+use quicraft_transport::{CallError, GroupId, Refusal, RefusalCode};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -28,6 +28,20 @@ const CHUNK: usize = 64 * 1024;
 
 /// The longest wake-up delay that the rate limiter compensates for.
 const LATE_MAX: Duration = Duration::from_millis(100);
+
+/// Sends `bytes` zeros to `group` as a snapshot, without buffering them, and returns the response.
+pub async fn send_zeros(
+    to: Peer,
+    group: GroupId,
+    bytes: u64,
+    stall_limit: Duration,
+) -> Result<Bytes, CallError> {
+    let (request, zeros) = (
+        Request::new(group, 0, Bytes::new()),
+        tokio::io::repeat(0).take(bytes),
+    );
+    to.snapshot_stream(request, bytes, zeros, stall_limit).await
+}
 
 /// A service that echoes calls and append streams, and counts how often it receives each call body.
 ///

@@ -9,14 +9,19 @@ use quicraft_transport::frame::Versions;
 use quicraft_transport::openraft_010::RaftTiming;
 use quicraft_transport::{Dial, PeerAddress, TransportConfig};
 
-use super::home::Families;
 use crate::switch::Conditions;
 
-/// A millisecond.
-pub const MS: Duration = Duration::from_millis(1);
-
-/// The timeout for anything that a test waits for. It allows for several elections in a row.
-pub const LIMIT: Duration = Duration::from_secs(30);
+/// The address families that a node uses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Families {
+    /// IPv4 only.
+    #[default]
+    V4,
+    /// IPv6 only.
+    V6,
+    /// One dual-stack socket.
+    Both,
+}
 
 /// How long a firewall accepts responses after an outgoing datagram. This is typical for UDP.
 pub const HOLE: Duration = Duration::from_secs(30);
@@ -43,8 +48,9 @@ pub struct SimSpec {
     pub persisted: bool,
     /// The clock used to issue and validate certificates.
     pub clock: WallClock,
-    /// Whether every node serves a [`Sink`](super::Sink) that survives its crashes.
-    pub echo: bool,
+    /// If set, every node serves a [`Sink`](super::Sink) that stores this many bytes per second and
+    /// survives its crashes.
+    pub echo: Option<u64>,
     /// When nodes dial each other.
     pub dial: Dial,
     /// Whether rosters hold names instead of addresses.
@@ -76,7 +82,7 @@ impl SimSpec {
             transport: TransportConfig::default(),
             persisted: true,
             clock: WallClock::system(),
-            echo: false,
+            echo: None,
             dial: Dial::Eager,
             named: false,
             families: BTreeMap::new(),
@@ -107,8 +113,13 @@ impl SimSpec {
     }
 
     /// Makes every node serve a sink.
-    pub const fn echoing(mut self) -> Self {
-        self.echo = true;
+    pub const fn echoing(self) -> Self {
+        self.echoing_at(1 << 20)
+    }
+
+    /// Makes every node serve a sink that stores transfers at this rate.
+    pub const fn echoing_at(mut self, bytes_per_second: u64) -> Self {
+        self.echo = Some(bytes_per_second);
         self
     }
 

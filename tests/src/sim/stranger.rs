@@ -7,11 +7,13 @@ use quicraft_certs::CredentialStore;
 use quicraft_transport::frame::{Frame, FrameAssembler};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
-use tokio::time::timeout;
 
 use super::hello::{RawHello, confirm};
-use super::spec::LIMIT;
+use crate::cluster::within;
 use crate::switch::Switch;
+
+/// The node whose certificate a scripted peer uses. It is in the roster but not running.
+pub const STRANGER: u64 = 2;
 
 /// A client that sends valid or invalid raw bytes to a node.
 #[derive(Debug)]
@@ -50,18 +52,6 @@ impl Stranger {
         let connecting = self.endpoint.connect(to, "stranger.sim.example");
         let connecting = connecting.unwrap_or_else(|error| panic!("cannot dial: {error}"));
         within(connecting).await
-    }
-
-    /// Starts connecting to `to` in the background.
-    ///
-    /// # Panics
-    ///
-    /// If the endpoint cannot dial.
-    pub fn begin(&self, to: SocketAddr) {
-        let connecting = self.endpoint.connect(to, "stranger.sim.example");
-        let connecting = connecting.unwrap_or_else(|error| panic!("cannot dial: {error}"));
-        // The attempt would be cancelled if the future were dropped.
-        tokio::spawn(connecting);
     }
 
     /// Connects, sends `bytes` on the first stream, and returns the connection and that stream.
@@ -140,12 +130,5 @@ impl Stranger {
                 other => panic!("no frame: {other:?}"),
             }
         }
-    }
-}
-
-async fn within<T>(waiting: impl Future<Output = T>) -> T {
-    match timeout(LIMIT, waiting).await {
-        Ok(value) => value,
-        Err(_) => panic!("timed out after {LIMIT:?}"),
     }
 }

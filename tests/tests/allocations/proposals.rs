@@ -8,8 +8,9 @@ use quicraft_manager::{
     Group, GroupName, GroupOperations as _, GroupSpec, NodeRecord, RaftManager, RaftManagerConfig,
     RequestOptions,
 };
-use quicraft_tests::raft::{Command, InMemory, Machine, MemLog, TypeConfig};
-use quicraft_tests::sim::{LIMIT, SimCluster, SimSpec};
+use quicraft_tests::cluster::LIMIT;
+use quicraft_tests::raft::{Command, Machine, MemLog, TypeConfig};
+use quicraft_tests::sim::{SimCluster, SimSpec};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::MemorySnapshots;
 use tokio::runtime::{Builder, Runtime};
@@ -19,7 +20,7 @@ use super::ROUND_TRIP;
 
 const COMMANDS: u64 = 1_024;
 
-type TestGroup = Group<TypeConfig, Machine<InMemory>>;
+type TestGroup = Group<TypeConfig, Machine>;
 
 /// Starts a group with a single voter, so that no network allocations are counted.
 async fn group_of_one(cluster: &SimCluster) -> (RaftManager, TestGroup) {
@@ -28,9 +29,9 @@ async fn group_of_one(cluster: &SimCluster) -> (RaftManager, TestGroup) {
     let spec = GroupSpec::new(
         GroupName::parse("orders/0").expect("a name"),
         GroupId::new(1),
-        Arc::new(cluster.spec().raft.clone()),
+        Arc::new(cluster.spec.raft.clone()),
         MemLog::new(),
-        Machine::new(InMemory),
+        Machine::new(),
         MemorySnapshots::new(),
     );
     let group = manager.start_group(spec).await.expect("the group starts");

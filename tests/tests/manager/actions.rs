@@ -1,159 +1,143 @@
-//! Operator actions on one group on one node. The outcome reports what happened, not merely that
-//! the action was queued.
+//! Operator actions on groups. The outcome reports what happened, not merely that the action was
+//! queued.
 
-use openraft::Config;
-use quicraft_manager::{
-    ActionOutcome, GroupAction, GroupOperations as _, OperationError, RaftManagerConfig,
-    RequestOptions,
-};
-use quicraft_tests::raft::Command;
-use quicraft_tests::sim::{LIMIT, MS};
-use tokio::time::{Instant, sleep};
+use super::*;
 
-use super::cluster::{Managed, TestGroup, start_group};
-
-async fn act(managed: &Managed, node: u64, action: GroupAction) -> ActionOutcome {
-    act_on(managed.group(node), action).await
+async fn act(cluster: &ManagedCluster, node: u64, action: GroupAction) -> ActionOutcome {
+    cluster.replica(node).act(action, soon()).await.unwrap()
 }
 
-async fn act_on(group: &TestGroup, action: GroupAction) -> ActionOutcome {
-    let acted = group.act(action, Instant::now() + LIMIT).await;
-    acted.unwrap_or_else(|error| panic!("{action:?}: {error}"))
+async fn snapshot(cluster: &ManagedCluster) -> u64 {
+    let outcome = act(cluster, 1, GroupAction::Snapshot).await;
+    assert_matches!(outcome, ActionOutcome::Snapshot { index } => index)
 }
 
-async fn write(group: &TestGroup, count: u64) -> u64 {
-    let mut last = 0;
-    for number in 0..count {
-        let options = RequestOptions::until(Instant::now() + LIMIT);
-        let command = Command::new(number.to_string());
-        let written = group.propose(command, options).await;
-        last = written.expect("written").log_id.index;
+/// Writes `count` commands, and returns the index of the last.
+async fn write(cluster: &ManagedCluster, count: u64) -> u64 {
+    for _ in 1..count {
+        cluster.write(1, "entry").await;
     }
-    last
+    cluster.write(1, "entry").await.log_id.index
 }
 
-fn assert_no_op(outcome: &ActionOutcome, why: &str) {
-    let ActionOutcome::Nothing { reason } = outcome else {
-        panic!("{outcome:?}");
-    };
-    assert!(reason.contains(why), "{reason}");
+#[track_caller]
+fn assert_no_op(outcome: ActionOutcome, why: &str) {
+    assert_matches!(outcome, ActionOutcome::Nothing { reason } if reason.contains(why));
 }
 
-/// A snapshot covers everything applied before it was requested, and the log can be purged up to
-/// its index.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_and_a_purge_report_what_they_did() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
+async fn snapshot_and_purge_report_what_they_did() {
+    let mut spec = ManagedSpec::without_groups(1, ROUND_TRIP);
     // Keep enough log that taking a snapshot purges nothing.
-    let raft = Config {
-        max_in_snapshot_log_to_keep: 1_000,
-        ..managed.cluster.spec().raft.clone()
-    };
-    let kept = start_group(managed.manager(1), "kept", 2, &raft).await;
-    let group = &kept.expect("the group starts").group;
-    group
-        .bootstrap(vec![managed.cluster.record(1)])
-        .await
-        .expect("bootstrapped");
-    let purge = |upto| GroupAction::Purge { upto };
-    assert_no_op(&act_on(group, purge(1)).await, "no snapshot");
-    let last = write(group, 20).await;
-    let outcome = act_on(group, GroupAction::Snapshot).await;
-    let ActionOutcome::Snapshot { index } = outcome else {
-        panic!("{outcome:?}");
-    };
+    spec.raft.max_in_snapshot_log_to_keep = 1_000;
+    let cluster = ManagedCluster::with_group_in(spec, &[1]).await;
+    let purge = |upto| act(&cluster, 1, GroupAction::Purge { upto });
+    assert_no_op(purge(1).await, "no snapshot");
+
+    let last = write(&cluster, 20).await;
+    let index = snapshot(&cluster).await;
     assert!(index >= last, "{index} of {last}");
-    assert_eq!(group.status().snapshot_index, Some(index));
-    // A second request reports the existing snapshot.
-    let again = act_on(group, GroupAction::Snapshot).await;
-    assert_eq!(again, ActionOutcome::Snapshot { index });
+    assert_eq!(cluster.status(1).snapshot_index, Some(index));
+    assert_eq!(snapshot(&cluster).await, index);
+
     // A purge stops at the requested index, and never goes past the snapshot.
-    let purged = act_on(group, purge(5)).await;
-    assert_eq!(purged, ActionOutcome::Purged { upto: 5 });
-    write(group, 5).await;
-    let purged = act_on(group, purge(u64::MAX)).await;
-    assert_eq!(purged, ActionOutcome::Purged { upto: index });
-    let fewer = act_on(group, purge(3)).await;
-    assert_eq!(fewer, ActionOutcome::Purged { upto: index });
+    assert_eq!(purge(5).await, ActionOutcome::Purged { upto: 5 });
+    write(&cluster, 5).await;
+    assert_eq!(purge(u64::MAX).await, ActionOutcome::Purged { upto: index });
+    assert_eq!(purge(3).await, ActionOutcome::Purged { upto: index });
 }
 
-/// A snapshot requested while another is being built still covers everything applied before the
-/// request.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_never_holds_less_than_was_applied() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
+async fn concurrent_snapshots_cover_everything_applied_before_the_request() {
+    let cluster = three_voters().await;
     for _ in 0..5 {
-        let last = write(managed.group(1), 3).await;
-        let snapshot = || act(&managed, 1, GroupAction::Snapshot);
-        let (one, two) = tokio::join!(snapshot(), snapshot());
-        for outcome in [one, two] {
-            let ActionOutcome::Snapshot { index } = outcome else {
-                panic!("{outcome:?}");
-            };
-            assert!(index >= last, "{index} of {last}");
-        }
+        let last = write(&cluster, 3).await;
+        let (one, two) = join!(snapshot(&cluster), snapshot(&cluster));
+        assert!(one.min(two) >= last, "{one} and {two} of {last}");
     }
 }
 
-/// A node campaigns only if it could win.
 #[tokio::test(start_paused = true)]
 async fn elect_action_does_not_depose_a_healthy_leader() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    let term = managed.group(leader).status().term;
-    let leads = act(&managed, leader, GroupAction::Elect).await;
-    assert_eq!(leads, ActionOutcome::Leads { term: term.clone() });
-    let outcome = act(&managed, follower, GroupAction::Elect).await;
-    assert_no_op(&outcome, &format!("node {leader} leads"));
-    assert_eq!(managed.group(leader).status().term, term);
-    assert_eq!(managed.led().await, leader);
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    let elect = |node| act(&cluster, node, GroupAction::Elect);
+    let term = cluster.status(leader).term;
+    assert_matches!(elect(leader).await, ActionOutcome::Leads { term: it } if it == term);
+    assert_no_op(elect(follower).await, &format!("node {leader} leads"));
+    assert_eq!(cluster.status(leader).term, term);
+    assert_eq!(cluster.leader().await, leader);
+
     // With the leader unreachable, the follower campaigns without waiting for its election timeout.
-    let other = 6 - follower - leader;
-    managed.cluster.cut(leader, follower);
-    managed.cluster.cut(leader, other);
-    let lease = managed.lease();
-    sleep(std::time::Duration::from_millis(lease)).await;
-    let outcome = act(&managed, follower, GroupAction::Elect).await;
-    let ActionOutcome::Leads { term: next } = outcome else {
-        panic!("{outcome:?}");
-    };
-    assert_ne!(next, term);
+    cluster.isolate(leader);
+    sleep(cluster.lease()).await;
+    assert_matches!(elect(follower).await, ActionOutcome::Leads { term: it } if it != term);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_a_leader_with_a_follower_steps_down() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    let outcome = act(&managed, follower, GroupAction::StepDown).await;
-    assert_no_op(&outcome, &format!("node {leader} does"));
-    let outcome = act(&managed, leader, GroupAction::StepDown).await;
-    let ActionOutcome::SteppedDown { leader: next } = outcome else {
-        panic!("{outcome:?}");
-    };
-    assert_ne!(next, leader);
-    assert_eq!(managed.led().await, next);
-    let alone = Managed::start(&[1], RaftManagerConfig::default()).await;
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    let outcome = act(&cluster, follower, GroupAction::StepDown).await;
+    assert_no_op(outcome, &format!("node {leader} does"));
+
+    let alone = ManagedCluster::with_group(1, &[1]).await;
     let outcome = act(&alone, 1, GroupAction::StepDown).await;
-    assert_no_op(&outcome, "its last voter");
+    assert_no_op(outcome, "its last voter");
 }
 
-/// An action that does not finish by its deadline returns a timeout error, not success.
 #[tokio::test(start_paused = true)]
-async fn an_action_ends_at_its_deadline() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
+async fn leader_steps_down_under_writes() {
+    let cluster = three_voters().await;
+    let writer = cluster.writer(1);
+    for _ in 0..5 {
+        sleep(100 * MS).await;
+        let leader = cluster.leader().await;
+        let (outcome, took) = timed(act(&cluster, leader, GroupAction::StepDown)).await;
+        let next = assert_matches!(outcome, ActionOutcome::SteppedDown { leader } => leader);
+        assert_ne!(next, leader);
+        assert_below(took, 500 * MS);
+        assert_eq!(cluster.leader().await, next);
+    }
+    assert_below(cluster.finish(writer, &[1]).await, 500 * MS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn action_that_does_not_finish_times_out_at_its_deadline() {
+    let cluster = three_voters().await;
+    let leader = cluster.leader().await;
     // Let the leader hear from both followers.
     sleep(300 * MS).await;
-    managed.cluster.cut(leader, follower);
-    managed.cluster.cut(leader, 6 - follower - leader);
-    let start = Instant::now();
-    let acted = managed
-        .group(leader)
-        .act(GroupAction::StepDown, start + 400 * MS)
-        .await;
-    assert!(
-        matches!(acted, Err(OperationError::Timeout { .. })),
-        "{acted:?}"
-    );
-    assert!(start.elapsed() <= 400 * MS);
+    cluster.isolate(leader);
+    let (group, deadline) = (cluster.replica(leader), after(400 * MS));
+    let acted = group.act(GroupAction::StepDown, deadline).await;
+    assert_matches!(acted, Err(OperationError::Timeout { .. }));
+    assert!(Instant::now() <= deadline);
+}
+
+/// Each node reports its outcome for each group. A node that is down is listed with the error.
+#[tokio::test(start_paused = true)]
+async fn action_runs_on_all_selected_nodes() {
+    let mut cluster = ManagedCluster::of(3, 2).await;
+    let manager = cluster.manager(1).clone();
+    let snapshots = async |nodes| {
+        let acted = manager.act_everywhere(nodes, only(0), GroupAction::Snapshot, after(SECOND));
+        acted.await.unwrap()
+    };
+    let made = |acted: &NodeActed| {
+        let group = assert_matches!(acted.groups.as_deref(), Ok([group]) => group);
+        assert_eq!(group.group, orders(0));
+        assert_matches!(group.outcome, Ok(ActionOutcome::Snapshot { index: 1.. }));
+        acted.node
+    };
+    assert!(snapshots(None).await.iter().map(made).eq([1, 2, 3]));
+    for node in 1..=3 {
+        assert!(cluster.status(node).snapshot_index.is_some());
+        assert_eq!(cluster.replica_of(node, 1).status().snapshot_index, None);
+    }
+
+    cluster.crash(3);
+    let acted = snapshots(Some([2, 3].into())).await;
+    assert_eq!((made(&acted[0]), acted[1].node, acted.len()), (2, 3, 2));
+    assert_says(acted[1].groups.as_ref().unwrap_err(), "node 3");
 }

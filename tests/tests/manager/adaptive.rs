@@ -1,22 +1,9 @@
 //! Adaptive timing: timeouts that follow the network, and idle groups that sleep.
 
-use std::time::Duration;
-
-use openraft::ReadPolicy;
-use quicraft_manager::{
-    GroupName, GroupOperations as _, RaftManagerConfig, RequestError, RequestOptions, raft_config,
-};
-use quicraft_tests::managed::{ManagedCluster, ManagedSpec, orders};
-use quicraft_tests::raft::Command;
-use quicraft_tests::sim::{LIMIT, MS};
-use quicraft_tests::switch::Conditions;
 use quicraft_transport::TransportConfig;
 use quicraft_transport::openraft_010::RaftTiming;
-use tokio::time::{Instant, sleep, timeout};
 
-use crate::recorded::Recorded;
-
-const SECOND: Duration = Duration::from_secs(1);
+use super::*;
 
 /// Describes three nodes with the settings that `kv` has by default.
 fn spec(groups: u32, round_trip: Duration) -> ManagedSpec {
@@ -29,154 +16,110 @@ fn spec(groups: u32, round_trip: Duration) -> ManagedSpec {
 }
 
 /// Forms a cluster, and waits until its groups sleep.
-async fn sleeping(spec: ManagedSpec) -> ManagedCluster {
-    let cluster = ManagedCluster::formed(spec).await;
+async fn sleeping(groups: u32, round_trip: Duration) -> ManagedCluster {
+    let cluster = ManagedCluster::formed(spec(groups, round_trip)).await;
     all_asleep(&cluster).await;
     cluster
 }
 
+/// Forms a cluster that has the same Raft settings, but fixed timing.
+async fn with_fixed_timing(groups: u32) -> ManagedCluster {
+    let spec = spec(groups, 2 * MS).with_manager(|it| *it = RaftManagerConfig::default());
+    ManagedCluster::formed(spec).await
+}
+
 async fn all_asleep(cluster: &ManagedCluster) {
-    let asleep = |cluster: &ManagedCluster| {
-        cluster.spec().groups.iter().all(|group| {
-            let samples = cluster.members(group).into_values();
-            let samples: Vec<_> = samples.map(|it| it.group.sample()).collect();
-            samples.iter().any(|it| it.asleep)
-                && samples.iter().all(|it| it.has_leader == Some(true))
-        })
+    let is_asleep = |group| {
+        let replicas = cluster.nodes().filter_map(|node| node.opened.get(group));
+        let samples = Vec::from_iter(replicas.map(|it| it.sample()));
+        samples.iter().any(|it| it.asleep) && samples.iter().all(|it| it.has_leader == Some(true))
     };
-    cluster.until(LIMIT, "all groups sleep", asleep).await;
+    until!(cluster.spec.groups.iter().all(is_asleep));
 }
 
-/// Returns the group's leader, followed by the other two nodes.
-fn roles(cluster: &ManagedCluster, group: &GroupName) -> [u64; 3] {
-    let leader = cluster.nodes().find_map(|it| it.leader(group));
-    let leader = leader.expect("the group has a leader");
-    [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
-}
-
-fn terms(cluster: &ManagedCluster) -> Vec<String> {
-    let groups = cluster.nodes().flat_map(|node| node.manager.group_status());
-    groups.map(|status| status.term).collect()
-}
-
-fn set_round_trip(cluster: &ManagedCluster, round_trip: Duration) {
-    let conditions = Conditions::delayed(round_trip / 2);
-    for (a, b) in [(1, 2), (1, 3), (2, 3)] {
-        let (a, b) = (cluster.address(a).ip(), cluster.address(b).ip());
-        cluster.switch.set_between(a, b, &conditions);
-    }
-}
-
-fn cut(cluster: &ManagedCluster, a: u64, b: u64) {
-    let (a, b) = (cluster.address(a).ip(), cluster.address(b).ip());
-    cluster.switch.block(a, b);
-}
-
-/// Writes on `node`, and returns how long that took.
-async fn write(cluster: &ManagedCluster, node: u64, group: &GroupName) -> Duration {
-    let start = Instant::now();
-    let options = RequestOptions::until(start + LIMIT).idempotent();
-    let group = &cluster.members(group)[&node].group;
-    let written = group.propose(Command::new("entry"), options).await;
-    written.unwrap_or_else(|error| panic!("node {node}: {error}"));
-    start.elapsed()
+/// Writes to `orders/0` on `node`, and returns how long that took.
+async fn write(cluster: &ManagedCluster, node: u64) -> Duration {
+    let (written, took) = timed(cluster.try_write(node, "entry")).await;
+    written.unwrap();
+    took
 }
 
 #[tokio::test(start_paused = true)]
 async fn serves_and_fails_over_at_any_round_trip() {
     for round_trip in [2, 70, 150, 300, 700].map(|millis| millis * MS) {
-        let mut cluster = sleeping(spec(2, round_trip)).await;
-        let (before, load) = (terms(&cluster), cluster.load(LIMIT));
-        load.more(30, LIMIT).await;
+        let mut cluster = sleeping(2, round_trip).await;
+        let (terms, load) = (cluster.terms(), cluster.load());
+        load.more(30).await;
         let requests = load.finish().await;
-        assert_eq!(terms(&cluster), before, "{round_trip:?}");
+        assert_eq!(cluster.terms(), terms, "{round_trip:?}");
 
-        let [leader, follower, _] = roles(&cluster, &orders(0));
+        let [leader, follower, _] = cluster.roles().await;
         cluster.crash(leader);
-        let took = write(&cluster, follower, &orders(0)).await;
-        assert!(
-            took < 600 * MS + 16 * round_trip,
-            "{took:?} at {round_trip:?}"
-        );
+        assert_below(write(&cluster, follower).await, 600 * MS + 16 * round_trip);
         cluster.assert_kept(&requests).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn growing_round_trip_causes_no_election_and_no_gap() {
-    let cluster = sleeping(spec(1, 70 * MS)).await;
-    let ([leader, ..], before) = (roles(&cluster, &orders(0)), terms(&cluster));
-    for round_trip in [210, 630].map(|millis| millis * MS) {
-        set_round_trip(&cluster, round_trip);
+    let cluster = sleeping(1, 70 * MS).await;
+    let (leader, terms) = (cluster.leader().await, cluster.terms());
+    for round_trip in [210 * MS, 630 * MS] {
+        cluster.switch.set_round_trip(round_trip);
         for _ in 0..20 {
-            let took = write(&cluster, leader, &orders(0)).await;
-            assert!(
-                took <= 2 * round_trip + 100 * MS,
-                "{took:?} at {round_trip:?}"
-            );
+            assert!(write(&cluster, leader).await <= 2 * round_trip + 100 * MS);
         }
     }
-    assert_eq!(terms(&cluster), before);
+    assert_eq!(cluster.terms(), terms);
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_traffic_does_not_depend_on_the_number_of_groups() {
     let mut sent = Vec::new();
     for groups in [1, 60] {
-        let cluster = sleeping(spec(groups, 2 * MS)).await;
+        let cluster = sleeping(groups, 2 * MS).await;
         sleep(3 * SECOND).await;
-        let (before, known) = (cluster.switch.total().sent, terms(&cluster));
+        let (before, terms) = (cluster.switch.total().sent, cluster.terms());
         sleep(20 * SECOND).await;
         sent.push(cluster.switch.total().sent - before);
-        assert_eq!(terms(&cluster), known);
+        assert_eq!(cluster.terms(), terms);
     }
     assert!(sent[1] * 10 <= sent[0] * 11, "{sent:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn first_request_to_a_sleeping_group_takes_one_round_trip() {
-    let (cluster, name) = (sleeping(spec(1, 70 * MS)).await, orders(0));
-    let [leader, ..] = roles(&cluster, &name);
-    let group = cluster.members(&name)[&leader].group.clone();
+    let cluster = sleeping(1, 70 * MS).await;
+    let leader = cluster.leader().await;
+    let group = cluster.replica(leader);
     sleep(30 * SECOND).await;
-    let status = group.status();
-    assert!(
-        status.since_quorum.is_some_and(|it| it < SECOND),
-        "{status:?}"
-    );
-    assert!(write(&cluster, leader, &name).await < 80 * MS);
+    assert_below(group.status().since_quorum.unwrap(), SECOND);
+    assert_below(write(&cluster, leader).await, 80 * MS);
 
     // A sleeping leader has no lease, so even a lease read asks a quorum.
     all_asleep(&cluster).await;
-    let start = Instant::now();
-    let read = group.read(ReadPolicy::LeaseRead, start + LIMIT).await;
-    read.expect("the leader reads");
-    assert!(
-        (70 * MS..80 * MS).contains(&start.elapsed()),
-        "{:?}",
-        start.elapsed()
-    );
+    let (read, took) = timed(group.read(ReadPolicy::LeaseRead, soon())).await;
+    read.unwrap();
+    assert!((70 * MS..80 * MS).contains(&took), "{took:?}");
 
     all_asleep(&cluster).await;
-    let direct = timeout(80 * MS, group.raft().client_write(Command::new("direct"))).await;
-    direct.expect("one round trip").expect("written");
+    let direct = group.raft().client_write(Command::new("direct"));
+    timeout(80 * MS, direct).await.unwrap().unwrap();
     assert!(!group.sample().asleep);
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_groups_fail_over_in_small_batches() {
-    let mut cluster = sleeping(spec(150, 2 * MS)).await;
+    let mut cluster = sleeping(150, 2 * MS).await;
     sleep(12 * SECOND).await;
-    let groups = cluster.spec().groups.clone();
-    let led = groups.iter().filter(|it| roles(&cluster, it)[0] == 1);
-    let led: Vec<_> = led.cloned().collect();
-    let used = led.last().expect("node 1 leads some groups");
+    let led = Vec::from_iter((0..150).filter(|&shard| cluster.leader_of(shard) == Some(1)));
+    let used = cluster.replica_of(2, *led.last().unwrap());
     cluster.crash(1);
     let replaced = || {
-        let leaders = led.iter().filter_map(|it| cluster.node(2).leader(it));
-        leaders.filter(|&leader| leader != 1).count()
+        let leaders = led.iter().map(|&it| cluster.node(2).leader(&orders(it)));
+        leaders.flatten().filter(|&leader| leader != 1).count()
     };
-    let largest_batch = async {
+    let largest_batch = timeout(2 * SECOND, async {
         let mut largest = 0;
         while replaced() < led.len() {
             let before = replaced();
@@ -184,211 +127,172 @@ async fn idle_groups_fail_over_in_small_batches() {
             largest = largest.max(replaced().saturating_sub(before));
         }
         largest
-    };
-    let (took, largest_batch) =
-        tokio::join!(write(&cluster, 2, used), timeout(2 * SECOND, largest_batch));
-    assert!(took < 700 * MS, "{took:?}");
+    });
+    let writing = timed(used.submit("entry", once().idempotent()));
+    let ((written, took), largest_batch) = join!(writing, largest_batch);
+    written.unwrap();
+    assert_below(took, 700 * MS);
     // Each of the two nodes starts an election every 2 ms, and some of them finish together.
-    let largest_batch = largest_batch.expect("all groups have a new leader");
-    assert!(largest_batch <= 18, "{largest_batch} of {}", led.len());
+    assert_below(largest_batch.unwrap(), 19);
 }
 
 #[tokio::test(start_paused = true)]
 async fn returning_node_catches_up_on_a_sleeping_group() {
-    let (mut cluster, name) = (sleeping(spec(1, 2 * MS)).await, orders(0));
-    let [leader, follower, _] = roles(&cluster, &name);
+    let mut cluster = sleeping(1, 2 * MS).await;
+    let [leader, follower, _] = cluster.roles().await;
     cluster.crash(follower);
-    write(&cluster, leader, &name).await;
+    write(&cluster, leader).await;
     all_asleep(&cluster).await;
     sleep(30 * SECOND).await;
-    let term = cluster.members(&name)[&leader].group.status().term;
+    let term = cluster.status(leader).term;
     cluster.begin(follower).await;
-    let caught_up = |cluster: &ManagedCluster| {
-        let hosted = cluster.node(follower).opened.get(&name);
-        hosted.is_some_and(|it| it.bodies() == ["entry"])
-    };
-    cluster
-        .until(2 * SECOND, "the node has the entry", caught_up)
-        .await;
+    until!(2 * SECOND, cluster.applied(follower) == ["entry"]);
     all_asleep(&cluster).await;
-    assert_eq!(cluster.members(&name)[&follower].group.status().term, term);
+    assert_eq!(cluster.status(follower).term, term);
 }
 
 #[tokio::test(start_paused = true)]
 async fn sleeping_leader_is_replaced_when_it_restarts_or_its_raft_stops() {
-    let (mut cluster, name) = (sleeping(spec(1, 2 * MS)).await, orders(0));
+    let mut cluster = sleeping(1, 2 * MS).await;
     for restarts in [true, false] {
-        let [leader, follower, _] = roles(&cluster, &name);
-        let group = cluster.members(&name)[&follower].group.clone();
-        let term = group.status().term;
+        all_asleep(&cluster).await;
+        let [leader, follower, _] = cluster.roles().await;
+        let term = cluster.status(follower).term;
         if restarts {
-            cluster.crash(leader);
-            cluster.begin(leader).await;
+            cluster.restart(leader).await;
         } else {
-            let raft = cluster.members(&name)[&leader].group.raft().clone();
-            raft.shutdown().await.expect("the Raft stops");
+            cluster.replica(leader).raft().shutdown().await.unwrap();
         }
-        let elected =
-            |_: &ManagedCluster| group.status().term != term && group.status().leader.is_some();
-        cluster.until(SECOND, "a new leader", elected).await;
-        if restarts {
-            all_asleep(&cluster).await;
-        }
+        let status = || cluster.status(follower);
+        until!(SECOND, status().term != term && status().leader.is_some());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn isolated_leader_refuses_writes_and_serves_no_stale_read() {
-    let (cluster, name) = (sleeping(spec(1, 2 * MS)).await, orders(0));
-    let [leader, follower, other] = roles(&cluster, &name);
-    let group = cluster.members(&name)[&leader].group.clone();
-    cut(&cluster, leader, follower);
-    cut(&cluster, leader, other);
-    write(&cluster, follower, &name).await;
-    let soon = || Instant::now() + SECOND;
-    assert!(group.read(ReadPolicy::LeaseRead, soon()).await.is_err());
+    let cluster = sleeping(1, 2 * MS).await;
+    let [leader, follower, _] = cluster.roles().await;
+    let group = cluster.replica(leader);
+    cluster.isolate(leader);
+    write(&cluster, follower).await;
+
+    let read = group.read(ReadPolicy::LeaseRead, after(SECOND)).await;
+    assert!(read.is_err());
     assert_eq!(group.sample().has_leader, Some(false));
     let last = group.status().last_log_index;
-    let refused = group.propose(Command::new("lost"), RequestOptions::until(soon()));
-    let error = refused.await.expect_err("there is no quorum");
-    assert!(matches!(error, RequestError::NoLeader { .. }), "{error}");
+    let refused = group.submit("lost", RequestOptions::until(after(SECOND)));
+    assert_matches!(refused.await, Err(RequestError::NoLeader { .. }));
     assert_eq!(group.status().last_log_index, last);
 
-    cluster.switch.heal();
-    let caught_up =
-        |cluster: &ManagedCluster| cluster.members(&name)[&leader].bodies() == ["entry"];
-    cluster
-        .until(2 * SECOND, "the old leader follows", caught_up)
-        .await;
+    cluster.heal();
+    until!(2 * SECOND, group.bodies() == ["entry"]);
 }
 
 /// Each follower loses the leader in turn. openraft's lease cannot be restored once a follower has
 /// ended it, so the second follower's pre-vote would win if the first one relied on that lease.
 #[tokio::test(start_paused = true)]
 async fn one_follower_that_loses_the_leader_cannot_depose_it() {
-    let (cluster, name) = (sleeping(spec(1, 2 * MS)).await, orders(0));
-    let [leader, follower, other] = roles(&cluster, &name);
-    let status = || cluster.members(&name)[&leader].group.status();
-    let term = status().term;
+    let cluster = sleeping(1, 2 * MS).await;
+    let [leader, follower, other] = cluster.roles().await;
+    let term = cluster.status(leader).term;
     for node in [follower, other] {
-        cut(&cluster, leader, node);
+        cluster.cut(leader, node);
         sleep(SECOND).await;
-        assert_eq!(
-            cluster.members(&name)[&node].group.sample().has_leader,
-            Some(false)
-        );
-        cluster.switch.heal();
+        assert_eq!(cluster.replica(node).sample().has_leader, Some(false));
+        cluster.heal();
         all_asleep(&cluster).await;
     }
-    assert_eq!((status().leader, status().term), (Some(leader), term));
+    let status = cluster.status(leader);
+    assert_eq!((status.leader, status.term), (Some(leader), term));
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_whose_transfer_is_lost_is_replaced() {
-    let (cluster, name) = (sleeping(spec(1, 2 * MS)).await, orders(0));
-    let [leader, follower, _] = roles(&cluster, &name);
-    let group = cluster.members(&name)[&leader].group.clone();
-    cut(&cluster, leader, follower);
-    let started = group.raft().trigger().transfer_leader(follower).await;
-    started.expect("the Raft runs");
+    let cluster = sleeping(1, 2 * MS).await;
+    let [leader, target, _] = cluster.roles().await;
+    let raft = cluster.replica(leader).raft().clone();
+    cluster.cut(leader, target);
+    raft.trigger().transfer_leader(target).await.unwrap();
     sleep(2 * MS).await;
-    let target = cluster.members(&name)[&follower].group.raft().clone();
-    target.shutdown().await.expect("the Raft stops");
-    cluster.switch.heal();
-    assert!(write(&cluster, leader, &name).await < 2 * SECOND);
+    cluster.replica(target).raft().shutdown().await.unwrap();
+    cluster.heal();
+    assert_below(write(&cluster, leader).await, 2 * SECOND);
 }
 
 #[tokio::test(start_paused = true)]
 async fn cluster_changes_from_fixed_timing_one_node_at_a_time() {
-    let mut fixed = spec(3, 2 * MS);
-    fixed.manager = RaftManagerConfig::default();
-    let mut cluster = ManagedCluster::formed(fixed).await;
-    let load = cluster.load(LIMIT);
+    let mut cluster = with_fixed_timing(3).await;
+    let load = cluster.load();
+    cluster.spec.manager = RaftManagerConfig::adaptive();
     for node in [1, 2, 3] {
         cluster.crash(node);
-        load.more(10, LIMIT).await;
-        cluster.spec_mut().manager = RaftManagerConfig::adaptive();
+        load.more(10).await;
         cluster.begin(node).await;
-        cluster.all_formed(LIMIT).await;
+        cluster.all_formed().await;
         // Lead from each side of the mixture in turn.
-        for (group, to) in (0..3).map(orders).zip([1, 2, 3]) {
-            let hosted = cluster.members(&group)[&to].group.clone();
-            let moved = hosted.transfer(to, Instant::now() + LIMIT).await;
-            moved.expect("the voter takes over");
+        for (shard, to) in (0..).zip([1, 2, 3]) {
+            cluster.transfer(to, &orders(shard), to).await;
         }
-        load.more(10, LIMIT).await;
-        let before = terms(&cluster);
+        load.more(10).await;
+        let terms = cluster.terms();
         sleep(2 * SECOND).await;
-        assert_eq!(terms(&cluster), before, "after node {node}");
+        assert_eq!(cluster.terms(), terms, "after node {node}");
     }
-    cluster.assert_kept(&load.finish().await).await;
+    cluster.verify(load).await;
     all_asleep(&cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn error_names_the_fixed_timeout_that_is_too_short() {
-    let mut fixed = spec(1, 2 * MS);
-    fixed.manager = RaftManagerConfig::default();
-    let cluster = ManagedCluster::formed(fixed).await;
-    let group = cluster.members(&orders(0))[&1].group.clone();
+    let cluster = with_fixed_timing(1).await;
     // A response that takes most of the heartbeat interval still counts.
-    set_round_trip(&cluster, 64 * MS);
+    cluster.switch.set_round_trip(64 * MS);
     sleep(3 * SECOND).await;
-    write(&cluster, 1, &orders(0)).await;
+    write(&cluster, 1).await;
 
-    set_round_trip(&cluster, 400 * MS);
+    cluster.switch.set_round_trip(400 * MS);
     sleep(10 * SECOND).await;
-    let options = RequestOptions::until(Instant::now() + 2 * SECOND);
-    let refused = group.propose(Command::new("late"), options).await;
-    let text = refused
-        .expect_err("the lease cannot be renewed")
-        .to_string();
-    assert!(text.contains("heartbeat_interval is 75ms"), "{text}");
-    assert!(text.contains("or use adaptive timing"), "{text}");
+    let options = RequestOptions::until(after(2 * SECOND));
+    let error = cluster.propose(1, "late", options).await.unwrap_err();
+    assert_says(&error, "heartbeat_interval is 75ms");
+    assert_says(&error, "or use adaptive timing");
 }
 
 /// Series of a group's metrics remain for as long as the process runs.
 #[tokio::test(start_paused = true)]
 async fn group_has_no_metrics_until_it_is_used() {
-    let (recorded, _guard) = Recorded::here();
-    let cluster = sleeping(spec(2, 2 * MS)).await;
-    let [leader, follower, _] = roles(&cluster, &orders(0));
-    write(&cluster, leader, &orders(0)).await;
+    let recorded = Recorded::restart();
+    let cluster = sleeping(2, 2 * MS).await;
+    let [leader, follower, _] = cluster.roles().await;
+    write(&cluster, leader).await;
     sleep(5 * SECOND).await;
     let lag = format!("quicraft_replication_lag_entries{{group=orders/0,peer={follower}}}");
     assert_eq!(recorded.values(&lag).last(), Some(&0.0));
     assert_eq!(recorded.with_label("group=orders/1"), [""; 0]);
 }
 
-/// Delays the datagrams between the nodes of each pair by 50 ms.
-fn slow_down(cluster: &ManagedCluster, pairs: &[(u64, u64)]) {
-    let conditions = Conditions::delayed(50 * MS);
-    for &(a, b) in pairs {
-        let (a, b) = (cluster.address(a).ip(), cluster.address(b).ip());
-        cluster.switch.set_between(a, b, &conditions);
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn leader_that_has_become_slow_is_replaced_once() {
-    let cluster = sleeping(spec(1, 2 * MS)).await;
-    let [leader, second, third] = roles(&cluster, &orders(0));
-    slow_down(&cluster, &[(leader, second), (leader, third)]);
+    let cluster = sleeping(1, 2 * MS).await;
+    let [leader, second, third] = cluster.roles().await;
+    cluster.set_round_trip(leader, second, 100 * MS);
+    cluster.set_round_trip(leader, third, 100 * MS);
     sleep(5 * SECOND).await;
-    assert!(write(&cluster, second, &orders(0)).await < 50 * MS);
-    let before = terms(&cluster);
+    assert_below(write(&cluster, second).await, 50 * MS);
+    let terms = cluster.terms();
     sleep(30 * SECOND).await;
-    assert_eq!(terms(&cluster), before);
+    assert_eq!(cluster.terms(), terms);
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_stays_if_one_path_or_every_path_has_become_slow() {
-    let cluster = sleeping(spec(1, 2 * MS)).await;
-    let ([leader, second, third], before) = (roles(&cluster, &orders(0)), terms(&cluster));
-    slow_down(&cluster, &[(leader, second)]);
+    let cluster = sleeping(1, 2 * MS).await;
+    let ([leader, second, third], terms) = (cluster.roles().await, cluster.terms());
+    cluster.set_round_trip(leader, second, 100 * MS);
     sleep(20 * SECOND).await;
-    assert!(cluster.node(second).manager.health().is_ready());
-    slow_down(&cluster, &[(leader, third), (second, third)]);
+    assert!(cluster.manager(second).health().is_ready());
+    cluster.set_round_trip(leader, third, 100 * MS);
+    cluster.set_round_trip(second, third, 100 * MS);
     sleep(20 * SECOND).await;
-    assert_eq!(terms(&cluster), before);
+    assert_eq!(cluster.terms(), terms);
 }

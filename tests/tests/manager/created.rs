@@ -1,505 +1,290 @@
 //! Creating and deleting groups on selected nodes of a running cluster.
 
-use std::time::Duration;
+use super::*;
 
-use quicraft_manager::{
-    ChangeOptions, ClusterError, GroupName, GroupOperations as _, GroupRole, GroupSelection,
-    MetaRefusal, NewGroup, RaftManager, RequestOptions,
-};
-use quicraft_tests::managed::{ManagedCluster, ManagedSpec, meta_name, orders};
-use quicraft_tests::raft::{Command, TypeConfig};
-use quicraft_tests::sim::LIMIT;
-use quicraft_transport::GroupId;
-use tokio::time::{Instant, sleep, timeout};
-
-const SECOND: Duration = Duration::from_secs(1);
-
-fn queue() -> GroupName {
-    GroupName::parse("queue/7").expect("a name")
+/// Describes `orders/0` with these voters.
+fn on(voters: &[u64]) -> NewGroup {
+    NewGroup::new(orders(0), voters.iter().copied())
 }
 
-fn deadline() -> Instant {
-    Instant::now() + LIMIT
+/// Forms a cluster of three nodes, and creates `orders/0` on `voters`.
+async fn with_group_on(voters: &[u64]) -> ManagedCluster {
+    let cluster = ManagedCluster::of(3, 0).await;
+    cluster.create(1, on(voters)).await.unwrap();
+    until!(cluster.hosts(0) == voters);
+    cluster
 }
 
-/// Returns the nodes on which `group` is open.
-fn hosts(cluster: &ManagedCluster, group: &GroupName) -> Vec<u64> {
-    cluster.members(group).into_keys().collect()
+fn is_recorded(cluster: &ManagedCluster) -> bool {
+    cluster.node(1).state().groups.contains_key(&orders(0))
 }
 
-async fn create(manager: &RaftManager, group: NewGroup) -> Result<(), ClusterError> {
-    manager.create_group(group, deadline()).await
-}
-
-/// Returns the group ID that the cluster assigned to `group`.
-fn number(cluster: &ManagedCluster, group: &GroupName) -> u64 {
-    cluster.node(1).state().groups[group].id
-}
-
-async fn write(cluster: &ManagedCluster, node: u64, body: &str) {
-    let hosted = cluster
-        .members(&queue())
-        .remove(&node)
-        .expect("the group is open");
-    let options = RequestOptions::until(deadline());
-    let written = hosted.group.propose(Command::new(body.to_owned()), options);
-    written.await.expect("the group has a leader");
-}
-
-/// Node 1 creates a group on nodes 2 and 3. The group is written to locally and remotely, then
-/// deleted.
 #[tokio::test(start_paused = true)]
 async fn group_is_created_and_deleted_on_the_chosen_nodes() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let manager = &cluster.node(1).manager;
-    let group = NewGroup::new(queue(), [2, 3]);
-    create(manager, group.clone()).await.expect("created");
-    create(manager, group.clone())
-        .await
-        .expect("creating is idempotent");
-    let both = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [2, 3];
-    cluster
-        .until(LIMIT, "the group is open on both nodes", both)
-        .await;
-    write(&cluster, 3, "a").await;
-    let id = number(&cluster, &queue());
-    let far = manager.remote_group::<TypeConfig>(queue(), GroupId::new(id), || vec![2, 3]);
-    let written = far.propose(Command::new("b"), RequestOptions::until(deadline()));
-    written.await.expect("the remote proposal succeeds");
-
-    let deleted = manager.delete_group(&queue(), deadline()).await;
-    deleted.expect("deleted");
-    let again = manager.delete_group(&queue(), deadline()).await;
-    again.expect("deleting is idempotent");
-    let nowhere = |cluster: &ManagedCluster| hosts(cluster, &queue()).is_empty();
-    cluster.until(LIMIT, "the group is closed", nowhere).await;
-    assert_eq!(hosts(&cluster, &orders(0)), [1, 2, 3]);
+    let cluster = with_group_on(&[2, 3]).await;
+    let (manager, other) = (cluster.manager(1), NewGroup::new(orders(1), [1, 2, 3]));
+    cluster.create(1, other).await.unwrap();
+    // Creating and deleting are idempotent.
+    cluster.create(1, on(&[2, 3])).await.unwrap();
+    cluster.write(3, "a").await;
+    let id = cluster.replica(2).id();
+    let remote = manager.remote_group::<TypeConfig>(orders(0), id, || vec![2, 3]);
+    remote.propose(Command::new("b"), once()).await.unwrap();
+    cluster.delete(1).await;
+    cluster.delete(1).await;
+    until!(cluster.hosts(0).is_empty());
+    assert_eq!(cluster.hosts(1), [1, 2, 3]);
 
     // The name can be reused for a new, empty group, but the group ID cannot.
-    create(manager, group.clone()).await.expect("created again");
-    assert!(number(&cluster, &queue()) > id);
-    write(&cluster, 2, "c").await;
-    let machine = cluster.members(&queue())[&2].machine.clone();
-    let applied: Vec<_> = machine.applied();
-    assert_eq!(
-        applied.len(),
-        1,
-        "the new group has no data from the deleted one"
-    );
-    let taken = NewGroup::new(orders(9), [1]).numbered(id);
-    let error = create(manager, taken)
-        .await
-        .expect_err("the group ID was already used");
-    let ClusterError::Refused(MetaRefusal::NumberTaken { id: refused, .. }) = error else {
-        panic!("{error:?}");
-    };
-    assert_eq!(refused, id);
+    cluster.create(1, on(&[2, 3])).await.unwrap();
+    cluster.write(2, "c").await;
+    assert!(cluster.replica(2).id().get() > id.get());
+    assert_eq!(cluster.applied(2), ["c"]);
+    let reused = NewGroup::new(orders(9), [1]).numbered(id.get());
+    let error = cluster.create(1, reused).await.unwrap_err();
+    let refusal = assert_matches!(error, ClusterError::Refused(refusal) => refusal);
+    assert_matches!(refusal, MetaRefusal::NumberTaken { id: it, .. } if it == id.get());
 }
 
-/// Invalid requests are refused with an error that names the problem.
 #[tokio::test(start_paused = true)]
 async fn invalid_group_requests_are_refused() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let manager = &cluster.node(2).manager;
-    let nowhere = NewGroup::new(queue(), []);
-    let stranger = NewGroup::new(queue(), [1, 4]);
-    let other = NewGroup::new(orders(0), [1]);
+    let cluster = ManagedCluster::of(3, 1).await;
     for (group, why) in [
-        (nowhere, "no voter"),
-        (stranger, "node 4"),
-        (other, "orders/0"),
+        (NewGroup::new(orders(1), []), "no voter"),
+        (NewGroup::new(orders(1), [1, 4]), "node 4"),
+        (on(&[1]), "orders/0"),
     ] {
-        let error = create(manager, group).await.expect_err(why);
-        assert!(error.to_string().contains(why), "{error}");
+        assert_says(cluster.create(2, group).await.unwrap_err(), why);
     }
-    let error = manager.delete_group(&meta_name(), deadline()).await;
-    let error = error.expect_err("the meta group cannot be deleted");
-    assert!(error.to_string().contains("meta"), "{error}");
-    assert_eq!(hosts(&cluster, &queue()), Vec::<u64>::new());
+    let deleted = cluster.manager(2).delete_group(&meta_name(), soon()).await;
+    assert_says(deleted.unwrap_err(), "meta");
+    assert!(cluster.hosts(1).is_empty());
 }
 
 /// The response to a deletion is lost. Before the deletion is retried, another node creates a group
 /// with the same name and writes to it.
 #[tokio::test(start_paused = true)]
 async fn retried_deletion_spares_a_new_group_with_the_same_name() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let manager = &cluster.node(1).manager;
-    let group = NewGroup::new(queue(), [1]);
-    create(manager, group.clone()).await.expect("created");
-    let asker = cluster.node(2).manager.clone();
-    let deleting = tokio::spawn(async move { asker.delete_group(&queue(), deadline()).await });
+    let cluster = with_group_on(&[1]).await;
+    let manager = cluster.manager(2).clone();
+    let deleting = tokio::spawn(async move { manager.delete_group(&orders(0), soon()).await });
     let mut states = cluster.node(1).meta.meta().changes();
-    let gone = states.wait_for(|state| !state.groups.contains_key(&queue()));
-    let gone = timeout(LIMIT, gone).await.expect("in time");
-    drop(gone.expect("still running"));
-    let host = |node: u64| cluster.address(node).ip();
-    cluster.switch.partition(&[host(2)], &[host(1), host(3)]);
-    create(manager, group).await.expect("created again");
-    write(&cluster, 1, "new").await;
+    let deleted = states.wait_for(|state| !state.groups.contains_key(&orders(0)));
+    drop(within(deleted).await.unwrap());
+    cluster.isolate(2);
+    cluster.create(1, on(&[1])).await.unwrap();
+    cluster.write(1, "new").await;
     // The response could still arrive until the link is lost.
-    let lost = |it: &ManagedCluster| it.node(2).link(1).links == 0;
-    cluster.until(LIMIT, "the link is lost", lost).await;
-    assert!(
-        !deleting.is_finished(),
-        "the response arrived despite the partition"
-    );
-    cluster.switch.heal();
-    let deleted = deleting.await.expect("it does not panic");
-    deleted.expect("the first one is gone");
-    assert!(cluster.node(1).state().groups.contains_key(&queue()));
-    assert_eq!(cluster.members(&queue())[&1].bodies(), ["new"]);
+    cluster.node(2).link_down(1).await;
+    assert!(!deleting.is_finished());
+
+    cluster.heal();
+    deleting.await.unwrap().unwrap();
+    assert!(is_recorded(&cluster));
+    assert_eq!(cluster.applied(1), ["new"]);
 }
 
-/// One group's disk hangs on its bootstrap node, which keeps serving other groups. The group counts
-/// as bootstrapped only once its membership is on disk. Otherwise a power loss would leave it
-/// empty, with no node to bootstrap it.
+/// A group counts as bootstrapped only once its membership is on disk. Otherwise a power loss would
+/// leave it empty, with no node to bootstrap it.
 #[tokio::test(start_paused = true)]
 async fn hanging_log_does_not_block_other_groups() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let manager = cluster.node(2).manager.clone();
-    let log = cluster.node(1).log(GroupId::new(9));
+    let mut cluster = ManagedCluster::of(3, 0).await;
+    let (log, hanging) = (cluster.node(1).log(GroupId::new(9)), on(&[1]).numbered(9));
     log.set_flush_delay(1_000 * LIMIT);
-    let hanging = NewGroup::new(queue(), [1]).numbered(9);
-    let created = manager.create_group(hanging.clone(), Instant::now() + 10 * SECOND);
-    created.await.expect_err("the membership is not on disk");
+    cluster.create(2, hanging.clone()).await.unwrap_err();
     let other = NewGroup::new(orders(9), [1]);
-    create(&manager, other).await.expect("created");
+    cluster.create(2, other).await.unwrap();
+
     log.set_flush_delay(Duration::ZERO);
     log.lose_power();
-    cluster.crash(1);
-    cluster.begin(1).await;
-    create(&manager, hanging)
-        .await
-        .expect("the group is eventually bootstrapped");
-    write(&cluster, 1, "a").await;
+    cluster.restart(1).await;
+    cluster.create(2, hanging).await.unwrap();
+    cluster.write(1, "a").await;
 }
 
 /// A node is partitioned while opening a group, and misses the group's deletion. It must not
 /// bootstrap the group, or it would accept writes that are then lost.
 #[tokio::test(start_paused = true)]
 async fn partitioned_node_does_not_bootstrap_a_group() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let manager = &cluster.node(1).manager;
-    cluster.node(3).opened.delay(&queue(), 12 * SECOND);
-    let group = NewGroup::new(queue(), [3]);
-    let soon = Instant::now() + 5 * SECOND;
-    let created = manager.create_group(group, soon).await;
-    created.expect_err("the group is not open yet");
-    let host = |node: u64| cluster.address(node).ip();
-    cluster.switch.partition(&[host(3)], &[host(1), host(2)]);
-    let deleted = manager.delete_group(&queue(), deadline()).await;
-    deleted.expect("deleted");
-    let open = |it: &ManagedCluster| hosts(it, &queue()) == [3];
-    cluster.until(LIMIT, "the group is open", open).await;
-    sleep(10 * SECOND).await;
-    let status = cluster.members(&queue())[&3].group.status();
-    assert_eq!(status.last_log_index, None, "{status:?}");
-    cluster.switch.heal();
-    let nowhere = |it: &ManagedCluster| hosts(it, &queue()).is_empty();
-    cluster.until(LIMIT, "the group is closed", nowhere).await;
+    let cluster = ManagedCluster::of(3, 0).await;
+    cluster.node(3).opened.delay(&orders(0), 12 * SECOND);
+    let created = cluster.manager(1).create_group(on(&[3]), after(5 * SECOND));
+    created.await.unwrap_err();
+    cluster.isolate(3);
+    cluster.delete(1).await;
+    until!(cluster.hosts(0) == [3]);
+    sleep(ELECTIONS).await;
+    assert_eq!(cluster.status(3).last_log_index, None);
+    cluster.heal();
+    until!(cluster.hosts(0).is_empty());
 }
 
-/// A node fails to delete a group's data. It retries, reports the reason in the meantime, and does
-/// not open a new group of the same name on the old log.
+/// The node reports the reason in the meantime, and does not open a new group of the same name on
+/// the old log.
 #[tokio::test(start_paused = true)]
 async fn failed_deletion_of_group_data_is_retried() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let manager = &cluster.node(1).manager;
-    let group = NewGroup::new(queue(), [1, 2]);
-    create(manager, group.clone()).await.expect("created");
-    let both = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [1, 2];
-    cluster
-        .until(LIMIT, "the group is open on both nodes", both)
-        .await;
-    write(&cluster, 1, "old").await;
-    cluster.node(2).opened.refuse(&queue());
-    let deleted = manager.delete_group(&queue(), deadline()).await;
-    deleted.expect("deleted");
+    let cluster = with_group_on(&[1, 2]).await;
+    cluster.write(1, "old").await;
+    cluster.node(2).opened.refuse(&orders(0));
+    cluster.delete(1).await;
     // Recreate the group immediately, so that the node may only ever see the new one.
-    create(manager, group)
-        .await
-        .expect("node 1 bootstraps the group");
-    let first = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [1];
-    cluster.until(LIMIT, "the old one is closed", first).await;
-    let node = &cluster.node(2).manager;
-    let waited = node.wait_for_cluster_formation(LIMIT).await;
-    let Err(ClusterError::NotFormed { pending, .. }) = waited else {
-        panic!("{waited:?}");
-    };
-    let problem = &pending["group queue/7"];
-    assert!(problem.contains("on purpose"), "{problem}");
-    assert_eq!(hosts(&cluster, &queue()), [1]);
-    cluster.node(2).opened.allow(&queue());
-    cluster
-        .until(LIMIT, "the group is open on both nodes", both)
-        .await;
-    write(&cluster, 2, "new").await;
-    let machine = cluster.members(&queue())[&2].machine.clone();
-    assert_eq!(machine.applied().len(), 1, "no data from the deleted group");
+    cluster.create(1, on(&[1, 2])).await.unwrap();
+    until!(cluster.hosts(0) == [1]);
+    let pending = formation::pending(&cluster, 2, LIMIT).await;
+    assert_says(&pending["group orders/0"], "on purpose");
+    assert_eq!(cluster.hosts(0), [1]);
+
+    cluster.node(2).opened.allow(&orders(0));
+    until!(cluster.hosts(0) == [1, 2]);
+    cluster.write(2, "new").await;
+    until!(cluster.applied(2) == ["new"]);
 }
 
-/// A node crashes before it can delete a group's data. After restarting, it does not use that data
-/// for a new group of the same name.
+/// The node crashes before it can delete the data.
 #[tokio::test(start_paused = true)]
 async fn leftover_data_of_a_deleted_group_is_not_reused() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let group = NewGroup::new(queue(), [1, 2]);
-    let both = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [1, 2];
-    let manager = cluster.node(1).manager.clone();
-    create(&manager, group.clone()).await.expect("created");
-    cluster
-        .until(LIMIT, "the group is open on both nodes", both)
-        .await;
-    write(&cluster, 1, "old").await;
-    cluster.node(2).opened.refuse(&queue());
-    let deleted = manager.delete_group(&queue(), deadline()).await;
-    deleted.expect("deleted");
-    let nowhere = |cluster: &ManagedCluster| hosts(cluster, &queue()).is_empty();
-    cluster.until(LIMIT, "the group is closed", nowhere).await;
+    let mut cluster = with_group_on(&[1, 2]).await;
+    cluster.write(1, "old").await;
+    cluster.node(2).opened.refuse(&orders(0));
+    cluster.delete(1).await;
+    until!(cluster.hosts(0).is_empty());
     cluster.crash(2);
-    create(&manager, group)
-        .await
-        .expect("node 1 bootstraps the group");
+    cluster.create(1, on(&[1, 2])).await.unwrap();
     cluster.begin(2).await;
-    cluster
-        .until(LIMIT, "the group is open on both nodes", both)
-        .await;
-    write(&cluster, 2, "new").await;
-    for (node, member) in cluster.members(&queue()) {
-        assert_eq!(member.bodies(), ["new"], "node {node}");
-    }
+    until!(cluster.hosts(0) == [1, 2]);
+    cluster.write(2, "new").await;
+    until!(cluster.applied(1) == ["new"] && cluster.applied(2) == ["new"]);
 }
 
-/// A node leaves a group but cannot delete the data yet. The caller does not wait for the deletion,
-/// and the node retries by itself.
+/// The caller does not wait for a deletion that fails, and the node retries by itself.
 #[tokio::test(start_paused = true)]
 async fn group_data_is_eventually_deleted_after_leaving() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
+    let cluster = ManagedCluster::of(3, 2).await;
     let node = cluster.node(3);
     node.opened.refuse(&orders(0));
-    let groups = GroupSelection::Some([orders(0)].into());
-    let options = ChangeOptions::until(deadline());
-    let left = cluster.node(1).manager.place(3, groups, None, &options);
-    left.await.expect("the node is removed from the group");
-    assert_eq!(hosts(&cluster, &orders(0)), [1, 2]);
-    assert_eq!(node.stored(), 2);
+    cluster.place(1, 3, None).await.unwrap();
+    assert_eq!((cluster.hosts(0), node.stored()), (vec![1, 2], 2));
     node.opened.allow(&orders(0));
-    let destroyed = |cluster: &ManagedCluster| cluster.node(3).stored() == 1;
-    cluster
-        .until(LIMIT, "the group data is deleted", destroyed)
-        .await;
+    until!(node.stored() == 1);
 }
 
-/// A node is removed from a group during a partition, so it cannot be notified. It finds out once
-/// the partition heals.
 #[tokio::test(start_paused = true)]
 async fn node_removed_during_a_partition_closes_the_group_later() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
-    let host = |node: u64| cluster.address(node).ip();
-    cluster.switch.partition(&[host(3)], &[host(1), host(2)]);
-    let groups = GroupSelection::Some([orders(0)].into());
-    let options = ChangeOptions::until(deadline());
-    let left = cluster.node(1).manager.place(3, groups, None, &options);
-    left.await.expect("the node is removed from the group");
-    assert_eq!(hosts(&cluster, &orders(0)), [1, 2, 3]);
-    cluster.switch.heal();
-    let ended = |it: &ManagedCluster| hosts(it, &orders(0)) == [1, 2] && it.node(3).stored() == 1;
-    cluster
-        .until(LIMIT, "node 3 has closed the group", ended)
-        .await;
-    assert_eq!(hosts(&cluster, &orders(1)), [1, 2, 3]);
+    let cluster = ManagedCluster::of(3, 2).await;
+    cluster.isolate(3);
+    cluster.place(1, 3, None).await.unwrap();
+    assert_eq!(cluster.hosts(0), [1, 2, 3]);
+    cluster.heal();
+    until!(cluster.hosts(0) == [1, 2] && cluster.node(3).stored() == 1);
+    assert_eq!(cluster.hosts(1), [1, 2, 3]);
 }
 
-/// Opening a group takes longer than `change_timeout`. The attempt is not restarted, and other
-/// groups do not wait for it.
+/// Creates `orders/0` on all nodes and then another group on node 3, on which opening `orders/0`
+/// takes `delay`. That is longer than `change_timeout`.
+async fn create_behind_a_slow_group(
+    spec: ManagedSpec,
+    delay: Duration,
+) -> (ManagedCluster, Instant) {
+    let spec = spec.with_manager(|it| it.change_timeout = 5 * SECOND);
+    let (cluster, start) = (ManagedCluster::formed(spec).await, Instant::now());
+    cluster.node(3).opened.delay(&orders(0), delay);
+    for group in [on(&[1, 2, 3]), NewGroup::new(orders(9), [3])] {
+        cluster.create(1, group).await.unwrap();
+    }
+    assert_eq!(cluster.hosts(0), [1, 2]);
+    (cluster, start)
+}
+
 #[tokio::test(start_paused = true)]
 async fn slowly_opening_group_opens_without_blocking_others() {
-    let mut spec = ManagedSpec::new([1, 2, 3], 1);
-    spec.manager.change_timeout = 5 * SECOND;
-    let cluster = ManagedCluster::formed(spec).await;
-    let manager = &cluster.node(1).manager;
-    cluster.node(3).opened.delay(&queue(), 12 * SECOND);
-    let begun = Instant::now();
-    let group = NewGroup::new(queue(), [1, 2, 3]);
-    create(manager, group).await.expect("created");
-    create(manager, NewGroup::new(orders(9), [3]))
-        .await
-        .expect("created");
-    assert!(begun.elapsed() < 3 * SECOND, "{:?}", begun.elapsed());
-    assert_eq!(hosts(&cluster, &queue()), [1, 2]);
-    let all = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2, 3];
-    cluster
-        .until(LIMIT, "the group is open on every node", all)
-        .await;
-    assert!(begun.elapsed() < 13 * SECOND, "{:?}", begun.elapsed());
+    let spec = ManagedSpec::new(1..=3, 0);
+    let (cluster, start) = create_behind_a_slow_group(spec, 12 * SECOND).await;
+    assert_below(start.elapsed(), 3 * SECOND);
+    until!(cluster.hosts(0) == [1, 2, 3]);
+    assert_below(start.elapsed(), 13 * SECOND);
 }
 
-/// A group that does not open within `change_timeout` gives up its slot to the next group.
 #[tokio::test(start_paused = true)]
-async fn group_that_never_opens_does_not_block_others() {
-    let mut spec = ManagedSpec::new([1, 2, 3], 1);
-    (spec.manager.change_timeout, spec.manager.parallelism) = (5 * SECOND, 1);
-    let cluster = ManagedCluster::formed(spec).await;
-    let manager = &cluster.node(1).manager;
-    cluster.node(3).opened.delay(&queue(), 1_000 * LIMIT);
-    for group in [
-        NewGroup::new(queue(), [1, 2, 3]),
-        NewGroup::new(orders(9), [3]),
-    ] {
-        create(manager, group).await.expect("created");
-    }
-    assert_eq!(hosts(&cluster, &queue()), [1, 2]);
+async fn group_that_never_opens_gives_up_its_slot() {
+    let spec = ManagedSpec::new(1..=3, 0).with_manager(|it| it.parallelism = 1);
+    create_behind_a_slow_group(spec, 1_000 * LIMIT).await;
 }
 
 /// A node is removed from a group and added back while it is still opening the group. It keeps that
 /// replica, because opening would otherwise start over and other members may already depend on it.
 #[tokio::test(start_paused = true)]
 async fn group_reassigned_while_opening_is_kept() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let manager = &cluster.node(1).manager;
-    cluster.node(3).opened.delay(&queue(), 12 * SECOND);
-    let begun = Instant::now();
-    let group = NewGroup::new(queue(), [1, 2, 3]);
-    create(manager, group).await.expect("created");
-    let groups = GroupSelection::Some([queue()].into());
-    for role in [None, Some(GroupRole::Voter)] {
-        let options = ChangeOptions::until(deadline());
-        let placed = manager.place(3, groups.clone(), role, &options).await;
-        placed.unwrap_or_else(|error| panic!("{role:?}: {error}"));
-    }
-    assert_eq!(hosts(&cluster, &queue()), [1, 2, 3]);
-    assert!(begun.elapsed() < 15 * SECOND, "{:?}", begun.elapsed());
+    let (cluster, start) = (ManagedCluster::of(3, 0).await, Instant::now());
+    cluster.node(3).opened.delay(&orders(0), 12 * SECOND);
+    cluster.create(1, on(&[1, 2, 3])).await.unwrap();
+    cluster.place(1, 3, None).await.unwrap();
+    cluster.place(1, 3, VOTER).await.unwrap();
+    assert_eq!(cluster.hosts(0), [1, 2, 3]);
+    assert_below(start.elapsed(), 15 * SECOND);
 }
 
 /// A node leaves a group while its state machine has a backlog that takes longer than
-/// `shutdown_timeout` to apply. The data is deleted only after the state machine stops, so that
-/// nothing is written afterwards.
+/// `shutdown_timeout` to apply. Nothing may be written after the data has been deleted.
 #[tokio::test(start_paused = true)]
 async fn group_data_is_deleted_after_the_last_entry_is_applied() {
-    const WRITES: usize = 15;
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    assert!(cluster.spec().manager.shutdown_timeout < 15 * SECOND);
-    let manager = &cluster.node(1).manager;
-    let group = NewGroup::new(queue(), [1, 2, 3]);
-    create(manager, group).await.expect("created");
-    let all = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2, 3];
-    cluster
-        .until(LIMIT, "the group is open on every node", all)
-        .await;
-    let machine = cluster.members(&queue())[&3].machine.clone();
+    let cluster = with_group_on(&[1, 2, 3]).await;
+    assert_below(cluster.spec.manager.shutdown_timeout, 15 * SECOND);
+    let machine = cluster.replica(3).machine;
     machine.set_stall(SECOND);
-    for number in 0..WRITES {
-        write(&cluster, 1, &number.to_string()).await;
+    for _ in 0..15 {
+        cluster.write(1, "entry").await;
     }
-    let groups = GroupSelection::Some([queue()].into());
-    let options = ChangeOptions::until(deadline());
-    let left = manager.place(3, groups, None, &options);
-    left.await.expect("the node is removed from the group");
-    assert!(machine.applied().len() < WRITES, "nothing is queued");
-    let destroyed = |it: &ManagedCluster| it.node(3).stored() == 1;
-    cluster
-        .until(LIMIT, "the group data is deleted", destroyed)
-        .await;
+    cluster.place(1, 3, None).await.unwrap();
+    assert_below(machine.applied().len(), 15);
+    until!(cluster.node(3).stored() == 0);
     let applied = machine.applied().len();
     sleep(LIMIT).await;
     assert_eq!(machine.applied().len(), applied);
 }
 
-/// A node can request its own placement in a group, even though the replica that it immediately
-/// opens knows no members yet.
+/// The replica that the node immediately opens knows no members yet.
 #[tokio::test(start_paused = true)]
 async fn node_can_add_itself_to_a_group() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let group = NewGroup::new(queue(), [1]);
-    let created = create(&cluster.node(1).manager, group).await;
-    created.expect("created");
-    write(&cluster, 1, "a").await;
-    let groups = GroupSelection::Some([queue()].into());
-    for (node, role) in [(2, GroupRole::Voter), (3, GroupRole::Learner)] {
-        let (manager, options) = (
-            &cluster.node(node).manager,
-            ChangeOptions::until(deadline()),
-        );
-        let placed = manager
-            .place(node, groups.clone(), Some(role), &options)
-            .await;
-        placed.unwrap_or_else(|error| panic!("node {node}: {error}"));
-    }
-    for (node, hosted) in cluster.members(&queue()) {
-        let status = hosted.group.status();
-        assert_eq!(
-            (status.voters, status.learners),
-            (vec![1, 2], vec![3]),
-            "node {node}"
-        );
-    }
-    write(&cluster, 2, "b").await;
+    let cluster = with_group_on(&[1]).await;
+    cluster.write(1, "a").await;
+    cluster.place(2, 2, VOTER).await.unwrap();
+    cluster.place(3, 3, LEARNER).await.unwrap();
+    cluster.settled(&[1, 2], &[3]).await;
+    cluster.write(2, "b").await;
 }
 
-/// Returns whether every replica of `group` has applied `writes` commands and lists exactly these
-/// learners.
-fn learned(cluster: &ManagedCluster, group: &GroupName, learners: &[u64], writes: usize) -> bool {
-    cluster.members(group).values().all(|member| {
-        let status = member.group.status();
-        status.learners == learners && member.bodies().len() == writes
-    })
-}
-
-/// Learners named when a group is created receive its log.
 #[tokio::test(start_paused = true)]
-async fn a_new_group_has_its_learners() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 0)).await;
-    let mut group = NewGroup::new(queue(), [1]);
+async fn learners_of_a_new_group_receive_its_log() {
+    let (cluster, mut group) = (ManagedCluster::of(3, 0).await, on(&[1]));
     group.learners = [2, 3].into();
-    let manager = &cluster.node(2).manager;
-    create(manager, group).await.expect("created");
-    write(&cluster, 1, "a").await;
-    let all = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2, 3];
-    cluster
-        .until(LIMIT, "the group is open on every node", all)
-        .await;
-    let learned = |it: &ManagedCluster| learned(it, &queue(), &[2, 3], 1);
-    cluster
-        .until(LIMIT, "both learners have the log", learned)
-        .await;
+    cluster.create(2, group).await.unwrap();
+    cluster.write(1, "a").await;
+    cluster.settled(&[1], &[2, 3]).await;
+    until!((1..=3).all(|node| cluster.applied(node) == ["a"]));
 }
 
-/// The cluster's bootstrap node may be a learner in the data groups.
 #[tokio::test(start_paused = true)]
 async fn bootstrap_node_is_a_learner_where_it_does_not_vote() {
     let mut spec = ManagedSpec::new([1, 2, 3], 2);
     spec.learners = vec![1];
     let cluster = ManagedCluster::formed(spec).await;
-    for group in &cluster.spec().groups {
-        assert_eq!(hosts(&cluster, group), [1, 2, 3]);
-        assert!(learned(&cluster, group, &[1], 0), "{group}");
+    for (node, shard) in (1..=3).flat_map(|node| [(node, 0), (node, 1)]) {
+        assert_eq!(cluster.replica_of(node, shard).status().learners, [1]);
     }
 }
 
 /// This happens when a cluster is scaled in just after it starts.
 #[tokio::test(start_paused = true)]
 async fn node_is_removed_only_after_bootstrapping_its_groups() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    cluster.node(3).opened.delay(&queue(), 3 * SECOND);
-    let manager = &cluster.node(1).manager;
-    let created = create(
-        manager,
-        NewGroup::new(queue(), [1, 2, 3]).bootstrapped_by(3),
-    );
-    let removed = async {
-        let is_noted = |it: &ManagedCluster| it.node(1).state().groups.contains_key(&queue());
-        cluster
-            .until(LIMIT, "the group is recorded in meta", is_noted)
-            .await;
-        assert!(!cluster.node(1).state().groups[&queue()].founded);
-        let options = ChangeOptions::until(deadline());
-        manager.remove_node(3, &options).await
-    };
-    let (created, removed) = tokio::join!(created, removed);
-    created.expect("created");
-    removed.expect("removed once the group was bootstrapped");
-    let moved = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2];
-    cluster
-        .until(LIMIT, "the group is open on the other nodes", moved)
-        .await;
+    let cluster = ManagedCluster::of(3, 0).await;
+    cluster.node(3).opened.delay(&orders(0), 3 * SECOND);
+    let creating = cluster.create(1, on(&[1, 2, 3]).bootstrapped_by(3));
+    let (created, removed) = join!(creating, async {
+        until!(is_recorded(&cluster));
+        assert!(!cluster.node(1).state().groups[&orders(0)].founded);
+        cluster.remove(1, 3).await
+    });
+    created.unwrap();
+    removed.unwrap();
+    until!(cluster.hosts(0) == [1, 2]);
 }

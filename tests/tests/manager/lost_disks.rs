@@ -1,290 +1,241 @@
 //! A node that has lost its disk must not bootstrap or vote under its old identity, and has to be
 //! replaced.
 
-use std::time::Duration;
+use super::*;
 
-use quicraft_manager::{ChangeOptions, ClusterError, GroupSelection, NewGroup, NodeStanding};
-use quicraft_tests::managed::{ManagedCluster, ManagedSpec, meta_name, orders};
-use quicraft_tests::sim::LIMIT;
-use tokio::time::{Instant, sleep, timeout};
-
-const SECOND: Duration = Duration::from_secs(1);
-
-fn until() -> ChangeOptions {
-    ChangeOptions::until(Instant::now() + LIMIT)
-}
-
-async fn assert_lost(cluster: &ManagedCluster, lost: u64) {
-    let node = cluster.node(lost);
-    let waited = node.manager.wait_for_cluster_formation(LIMIT).await;
-    let error = waited.expect_err("its disk is lost");
-    let uid = cluster.nodes().map(|node| node.state().uid).max();
-    assert!(
-        matches!(error, ClusterError::LostIdentity { node, uid: told } if node == lost && Some(told) == uid),
-        "{error}"
-    );
-    let told = error.to_string();
-    assert!(told.contains(&format!("replace_node({lost}")), "{told}");
+/// Waits until `node` reports that it has lost its disk, and asserts that it cannot vote.
+async fn assert_lost(cluster: &ManagedCluster, node: u64) {
+    let formed = cluster.manager(node).wait_for_cluster_formation(LIMIT);
+    let error = formed.await.unwrap_err();
+    let known = cluster.nodes().map(|node| node.state().uid).max().unwrap();
+    assert_matches!(error, ClusterError::LostIdentity { node: it, uid } if (it, uid) == (node, known));
+    assert_says(&error, &format!("replace_node({node}"));
     assert!(!error.is_retryable());
+    assert_excluded(cluster, node);
 }
 
-/// Asserts that node `lost` has no cluster ID and runs no groups, so it cannot vote.
-fn assert_out(cluster: &ManagedCluster, lost: u64) {
-    let node = cluster.node(lost);
-    assert_eq!(node.manager.group_names(), []);
-    assert_eq!((node.state().uid, node.transport.cluster_uid()), (0, 0));
+/// Asserts that `node` has no cluster ID and runs no groups.
+#[track_caller]
+fn assert_excluded(cluster: &ManagedCluster, node: u64) {
+    assert_eq!(cluster.manager(node).group_names(), []);
+    formation::assert_outside(cluster, node);
 }
 
-/// Returns the voters of the meta group.
-fn meta_voters(cluster: &ManagedCluster) -> Vec<u64> {
-    let meta = cluster.node(2).manager.operations(&meta_name());
-    meta.expect("every node hosts meta").status().voters
-}
-
-/// One of three nodes loses its disk (the bootstrap node in one case). The others stay available,
-/// and a new node replaces it in all its groups.
 #[tokio::test(start_paused = true)]
-async fn w07_a_node_that_lost_its_disk_is_replaced() {
-    for lost in [1, 3] {
-        let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
-        let load = cluster.load(LIMIT);
-        load.more(20, LIMIT).await;
+async fn node_that_lost_its_disk_is_replaced() {
+    for (lost, voters) in [(1, [2, 3, 4]), (3, [1, 2, 4])] {
+        let mut cluster = ManagedCluster::of(3, 2).await;
+        let load = cluster.load();
+        load.more(20).await;
         cluster.crash(lost);
-        cluster.start_empty(lost);
-        cluster.initialize(lost).await;
+        cluster.begin_empty(lost).await;
         assert_lost(&cluster, lost).await;
-        sleep(30 * SECOND).await;
-        assert_out(&cluster, lost);
+        sleep(ELECTIONS).await;
+        assert_excluded(&cluster, lost);
+
         cluster.begin(4).await;
-        let manager = &cluster.node(2).manager;
-        let replaced = manager
-            .replace_node(lost, cluster.record(4), &until())
-            .await;
-        let (new, old) = replaced.expect("replaced");
+        let (new, old) = cluster.replace(2, lost, 4).await;
         assert_eq!((new.node, new.groups.len(), old.node), (4, 3, lost));
-        let state = cluster.node(4).state();
-        assert_eq!(state.standing(4), Some(NodeStanding::Member));
-        let voters: Vec<_> = [1, 2, 3, 4].into_iter().filter(|&id| id != lost).collect();
-        assert_eq!(meta_voters(&cluster), voters);
-        let left = |cluster: &ManagedCluster| {
-            let state = cluster.node(4).state();
-            state.standing(lost) == Some(NodeStanding::Removed)
-        };
-        cluster.until(LIMIT, "the lost one is removed", left).await;
-        load.more(20, LIMIT).await;
-        let requests = load.finish().await;
-        cluster.assert_kept(&requests).await;
-        assert_out(&cluster, lost);
+        assert_eq!(cluster.standing(4, 4), Some(NodeStanding::Member));
+        assert_eq!(cluster.voters(2, &meta_name()), voters);
+        until!(cluster.standing(4, lost) == Some(NodeStanding::Removed));
+        load.more(20).await;
+        cluster.verify(load).await;
+        assert_excluded(&cluster, lost);
     }
 }
 
 /// `meta` has its maximum number of voters. The eighth node inherits the vote of the node that it
 /// replaces.
 #[tokio::test(start_paused = true)]
-async fn a_node_is_replaced_among_seven_voters_of_meta() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new(1..=7, 0)).await;
+async fn node_is_replaced_among_seven_voters_of_meta() {
+    let mut cluster = ManagedCluster::of(7, 0).await;
     cluster.crash(7);
     cluster.begin(8).await;
-    let manager = &cluster.node(2).manager;
-    let replaced = manager.replace_node(7, cluster.record(8), &until()).await;
-    replaced.expect("replaced");
-    assert_eq!(meta_voters(&cluster), [1, 2, 3, 4, 5, 6, 8]);
-}
-
-/// Creates a group on nodes 1, 2 and 4. Node 4 is about to be replaced.
-async fn create_on_the_old(cluster: &ManagedCluster) {
-    let group = NewGroup::new(orders(9), [1, 2, 4]);
-    let manager = &cluster.node(1).manager;
-    let created = manager.create_group(group, Instant::now() + LIMIT);
-    created.await.expect("created");
+    cluster.replace(2, 7, 8).await;
+    assert_eq!(cluster.voters(2, &meta_name()), [1, 2, 3, 4, 5, 6, 8]);
 }
 
 /// A group is created on the node being replaced, either while the driver is partitioned or while
 /// it waits for the new node. The group still ends up with three voters.
 #[tokio::test(start_paused = true)]
 async fn replacement_inherits_recently_created_groups() {
-    for cut_off in [true, false] {
-        let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3, 4], 1)).await;
-        let host = |node: u64| cluster.address(node).ip();
-        if cut_off {
-            let others = [host(1), host(2), host(4)];
-            cluster.switch.partition(&[host(3)], &others);
-            create_on_the_old(&cluster).await;
+    for is_partitioned in [true, false] {
+        let mut cluster = ManagedCluster::of(4, 1).await;
+        let (group, new) = (NewGroup::new(orders(9), [1, 2, 4]), cluster.record(5));
+        if is_partitioned {
+            cluster.isolate(3);
+            cluster.create(1, group.clone()).await.unwrap();
         }
-        let record = cluster.record(5);
-        let replacing = cluster
-            .node(3)
-            .run(move |manager| async move { manager.replace_node(4, record, &until()).await });
+        let replace = |it: RaftManager| async move { it.replace_node(4, new, &change()).await };
+        let replacing = cluster.node(3).run(replace);
         sleep(SECOND).await;
-        if cut_off {
-            cluster.switch.heal();
+        if is_partitioned {
+            cluster.heal();
         } else {
-            create_on_the_old(&cluster).await;
+            cluster.create(1, group).await.unwrap();
         }
         cluster.begin(5).await;
-        let replaced = replacing.ended().await.expect("the node is running");
-        replaced.unwrap_or_else(|error| panic!("{cut_off}: {error}"));
-        let group = cluster.node(1).manager.operations(&orders(9));
-        let voters = group.expect("the group is open").status().voters;
-        assert_eq!(voters, [1, 2, 5], "cut off: {cut_off}");
+        replacing.ended().await.unwrap().unwrap();
+        assert_eq!(cluster.voters(1, &orders(9)), [1, 2, 5]);
     }
 }
 
-/// Two of three nodes lose their disks. They must not outvote the node that still has the data,
-/// even though one of them is configured to bootstrap.
+/// One of the two empty nodes is even configured to bootstrap.
 #[tokio::test(start_paused = true)]
-async fn w07_two_empty_nodes_do_not_outvote_the_node_with_data() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
-    let load = cluster.load(LIMIT);
-    load.more(20, LIMIT).await;
-    let requests = load.finish().await;
-    for lost in [1, 2] {
-        cluster.crash(lost);
-    }
-    for lost in [1, 2] {
-        cluster.start_empty(lost);
-        cluster.initialize(lost).await;
-    }
-    for lost in [1, 2] {
-        assert_lost(&cluster, lost).await;
-        assert_out(&cluster, lost);
-    }
-    for (group, acknowledged) in &requests.acknowledged {
-        let kept = cluster.node(3).opened.get(group).expect("open").bodies();
-        assert!(
-            acknowledged.iter().all(|body| kept.contains(body)),
-            "{group}"
-        );
-    }
+async fn two_empty_nodes_do_not_outvote_the_node_with_data() {
+    let mut cluster = ManagedCluster::of(3, 2).await;
+    cluster.write(1, "acknowledged").await;
+    until!(cluster.applied(3) == ["acknowledged"]);
+    cluster.crash_all(&[1, 2]);
+    cluster.begin_empty(1).await;
+    cluster.begin_empty(2).await;
+    assert_lost(&cluster, 1).await;
+    assert_lost(&cluster, 2).await;
+    assert_eq!(cluster.applied(3), ["acknowledged"]);
 }
 
-/// A node that has lost its disk does not bootstrap while its peers are down. As soon as a peer
-/// responds, the node detects that it has lost its data.
+/// As soon as a peer responds, the node detects that it has lost its data.
 #[tokio::test(start_paused = true)]
-async fn w07_empty_bootstrap_node_does_not_bootstrap_alone() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    for id in [1, 2, 3] {
-        cluster.crash(id);
-    }
-    cluster.start_empty(1);
-    cluster.initialize(1).await;
-    sleep(120 * SECOND).await;
-    assert_out(&cluster, 1);
+async fn empty_bootstrap_node_does_not_bootstrap_alone() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.crash_all(&[1, 2, 3]);
+    cluster.begin_empty(1).await;
+    sleep(2 * LIMIT).await;
+    assert_excluded(&cluster, 1);
     cluster.begin(2).await;
     assert_lost(&cluster, 1).await;
     cluster.begin(3).await;
-    let load = cluster.load(LIMIT);
-    load.more(10, LIMIT).await;
-    let requests = load.finish().await;
-    cluster.assert_kept(&requests).await;
+    let load = cluster.load();
+    load.more(10).await;
+    cluster.verify(load).await;
 }
 
-/// A newly added node that loses its disk is not readmitted either.
 #[tokio::test(start_paused = true)]
-async fn w07_a_disk_that_is_lost_while_joining_is_noticed() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    cluster.begin(4).await;
-    cluster.add(1, 4).await;
+async fn added_node_that_loses_its_disk_is_not_readmitted() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.grow(1, &[4]).await;
     cluster.crash(4);
-    cluster.start_empty(4);
-    cluster.initialize(4).await;
+    cluster.begin_empty(4).await;
     assert_lost(&cluster, 4).await;
-    assert_out(&cluster, 4);
-    let manager = &cluster.node(1).manager;
-    manager.remove_node(4, &until()).await.expect("removed");
+    cluster.remove(1, 4).await.unwrap();
 }
 
 /// A new learner cannot reach the leader, and crashes before it stores any entry of `meta`. It has
 /// not lost any data, so it can join after restarting.
 #[tokio::test(start_paused = true)]
-async fn a_learner_that_dies_before_its_first_entry_comes_back() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
-    let meta = cluster.node(1).manager.operations(&meta_name());
-    let meta = meta.expect("the group is open");
-    let led = meta.transfer(1, Instant::now() + LIMIT).await;
-    led.expect("1 leads");
-    let host = |node: u64| cluster.address(node).ip();
-    cluster.switch.partition(&[host(4)], &[host(1)]);
+async fn learner_that_crashes_before_its_first_entry_joins_later() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.transfer(1, &meta_name(), 1).await;
+    cluster.cut(1, 4);
     cluster.begin(4).await;
-    let record = cluster.record(4);
-    let adding = cluster.node(2).run(move |manager| async move {
-        let groups = GroupSelection::All;
-        manager.add_learner(record, groups, &until()).await
-    });
-    let added = |_: &ManagedCluster| meta.status().learners == [4];
-    cluster.until(LIMIT, "4 is a learner", added).await;
+    let (new, all) = (cluster.record(4), GroupSelection::All);
+    let add = |it: RaftManager| async move { it.add_learner(new, all, &change()).await };
+    let adding = cluster.node(2).run(add);
+    let meta = cluster.manager(1).operations(&meta_name()).unwrap();
+    until!(meta.status().learners == [4]);
     // Give the driver time to record node 4 as a member.
     sleep(SECOND).await;
-    cluster.crash(4);
-    cluster.switch.heal();
-    cluster.begin(4).await;
-    let added = adding.ended().await.expect("the node is running");
-    added.expect("the learner is added");
-    cluster.all_formed(LIMIT).await;
-    let state = cluster.node(4).state();
-    assert_eq!(state.standing(4), Some(NodeStanding::Member));
+    cluster.heal();
+    cluster.restart(4).await;
+    adding.ended().await.unwrap().unwrap();
+    cluster.all_formed().await;
+    assert_eq!(cluster.standing(4, 4), Some(NodeStanding::Member));
 }
 
 /// The first node's member list contains only itself, so it bootstraps again on an empty disk.
 #[tokio::test(start_paused = true)]
 async fn second_cluster_stops_once_the_first_dials_its_node() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1], 1)).await;
-    for id in [2, 3] {
-        cluster.begin(id).await;
-        cluster.add(1, id).await;
-    }
+    let mut cluster = ManagedCluster::of(1, 1).await;
+    cluster.grow(1, &[2, 3]).await;
     let first = cluster.node(2).state().uid;
     cluster.crash(1);
-    cluster.start_empty(1);
-    cluster.initialize(1).await;
+    cluster.begin_empty(1).await;
     for _ in 0..2 {
-        let manager = &cluster.node(1).manager;
-        let excluded = timeout(LIMIT, manager.excluded()).await;
-        let error = excluded.expect("it finds out").expect("started");
-        assert!(
-            matches!(error, ClusterError::LostIdentity { node: 1, uid } if uid == first),
-            "{error}"
-        );
-        let stopped = |_: &ManagedCluster| manager.group_names().is_empty();
-        cluster.until(LIMIT, "its groups stop", stopped).await;
+        let error = within(cluster.manager(1).excluded()).await.unwrap();
+        assert_matches!(error, ClusterError::LostIdentity { node: 1, uid } if uid == first);
+        until!(cluster.manager(1).group_names().is_empty());
         // After a restart, it needs no peer to find out.
-        let [one, two, three] = [1, 2, 3].map(|node| cluster.address(node).ip());
-        cluster.switch.partition(&[one], &[two, three]);
-        cluster.crash(1);
-        cluster.begin(1).await;
+        cluster.isolate(1);
+        cluster.restart(1).await;
     }
 }
 
-/// A node of another cluster dials node 1 by mistake.
+/// Starts `node` as a member of another cluster, which dials node 1. Returns whether node 1 stops.
+async fn is_stopped_by_stranger(cluster: &mut ManagedCluster, node: u64) -> bool {
+    cluster.start(node);
+    cluster.node(node).transport.set_cluster_uid(7).unwrap();
+    let excluded = timeout(LIMIT, cluster.manager(1).excluded()).await;
+    let known = cluster.node(1).transport.expected_by_nodes(7);
+    assert_eq!(known.last(), Some(&node_id(node)));
+    excluded.is_ok()
+}
+
 #[tokio::test(start_paused = true)]
 async fn cluster_that_has_grown_is_not_stopped_by_another() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1], 1)).await;
-    cluster.begin(2).await;
-    cluster.add(1, 2).await;
-    cluster.start(3);
-    let stray = &cluster.node(3).transport;
-    stray.set_cluster_uid(7).expect("stored");
-    let mut expected = cluster.node(1).transport.expected_by();
-    let dialled = timeout(LIMIT, expected.wait_for(|uid| *uid == Some(7))).await;
-    assert!(dialled.is_ok_and(|seen| seen.is_ok()));
-    let excluded = timeout(30 * SECOND, cluster.node(1).manager.excluded()).await;
-    assert!(excluded.is_err(), "{excluded:?}");
+    let mut cluster = ManagedCluster::of(1, 1).await;
+    cluster.grow(1, &[2]).await;
+    assert!(!is_stopped_by_stranger(&mut cluster, 3).await);
 }
 
 /// One node of another cluster may just have a wrong address. Two are a sign of a lost disk.
 #[tokio::test(start_paused = true)]
 async fn single_node_with_data_is_stopped_by_two_strangers_but_not_by_one() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1], 1)).await;
-    let group = cluster.members(&orders(0)).remove(&1).expect("open").group;
-    group.raft().write_blank().await.expect("committed");
-    for (stranger, stops) in [(2, false), (3, true)] {
-        cluster.start(stranger);
-        let transport = &cluster.node(stranger).transport;
-        transport.set_cluster_uid(7).expect("stored");
-        let node = cluster.node(1);
-        let excluded = timeout(30 * SECOND, node.manager.excluded()).await;
-        assert_eq!(excluded.is_ok(), stops, "{excluded:?}");
-        let known = node.transport.expected_by_nodes(7);
-        assert_eq!(known.last().map(|it| it.get()), Some(stranger));
+    let mut cluster = ManagedCluster::of(1, 1).await;
+    cluster.replica(1).raft().write_blank().await.unwrap();
+    assert!(!is_stopped_by_stranger(&mut cluster, 2).await);
+    assert!(is_stopped_by_stranger(&mut cluster, 3).await);
+}
+
+/// Starts a node that is configured to take over `orders/0`.
+async fn begin_taking_over(cluster: &mut ManagedCluster, id: u64) {
+    cluster.start(id);
+    let spec = ClusterSpec::new(id, [1, 2, 3].map(|node| cluster.record(node)));
+    let spec = spec.taking_over(NewGroup::new(orders(0), 1..=3), GroupId::new(7));
+    let node = cluster.node(id);
+    node.begin(&node.manager, spec).await.unwrap();
+}
+
+/// Runs `orders/0` without a cluster, and then restarts one node at a time with a cluster.
+async fn taken_over() -> ManagedCluster {
+    let mut cluster = ManagedCluster::started(ManagedSpec::new(1..=3, 0));
+    for node in cluster.nodes() {
+        let opened = node.open(&node.manager, orders(0), GroupId::new(7));
+        opened.await.unwrap();
     }
+    let voters = (1..=3).map(|node| cluster.record(node)).collect();
+    cluster.replica(1).bootstrap(voters).await.unwrap();
+    cluster.try_write(1, "before").await.unwrap();
+    for id in 1..=3 {
+        cluster.crash(id);
+        begin_taking_over(&mut cluster, id).await;
+        sleep(ELECTIONS).await;
+    }
+    cluster.all_formed().await;
+    cluster
+}
+
+/// Only nodes 1 and 3 have a write. Node 1 is down and node 3 is empty, so node 2 must not win.
+#[tokio::test(start_paused = true)]
+async fn node_that_lost_its_disk_does_not_vote_in_a_group_that_was_taken_over() {
+    let mut cluster = taken_over().await;
+    cluster.crash(2);
+    sleep(ELECTIONS).await;
+    cluster.try_write(1, "acknowledged").await.unwrap();
+    cluster.crash_all(&[1, 3]);
+    cluster.host(3).wipe();
+    begin_taking_over(&mut cluster, 2).await;
+    begin_taking_over(&mut cluster, 3).await;
+
+    let formed = cluster.manager(3).wait_for_cluster_formation(LIMIT).await;
+    assert_matches!(formed, Err(ClusterError::LostIdentity { .. }));
+    cluster.try_write(2, "later").await.unwrap_err();
+    assert_eq!(cluster.manager(3).group_names(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_of_a_group_that_was_taken_over_can_be_reused() {
+    let (cluster, group) = (taken_over().await, NewGroup::new(orders(0), 1..=3));
+    cluster.delete(1).await;
+    cluster.create(1, group).await.unwrap();
 }

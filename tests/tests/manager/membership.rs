@@ -1,298 +1,286 @@
 //! Membership changes within one group. They run on the leader, whichever node is asked and
 //! whichever node fails.
 
+use GroupStep::{AddLearner, AwaitLag, Demote, Done, MoveLeader, Promote, Remove, SetNode, Settle};
 use openraft::ChangeMembers;
-use openraft::async_runtime::WatchReceiver as _;
-use quicraft_manager::{
-    GroupGoal, GroupOperations as _, GroupRefusal, GroupRole, GroupStep, NodeRecord,
-    OperationError, RaftManagerConfig,
-};
-use quicraft_tests::raft::TypeConfig;
-use quicraft_tests::sim::{LIMIT, MS};
 use quicraft_transport::openraft_010::compat::is_alpha;
-use tokio::time::{Instant, sleep};
 
-use super::cluster::Managed;
-use super::load::Load;
+use super::*;
 
-const VOTER: Option<GroupRole> = Some(GroupRole::Voter);
-const LEARNER: Option<GroupRole> = Some(GroupRole::Learner);
+/// Starts three voters, and `spare` more nodes on which the group is open.
+async fn with_spare_nodes(spare: u64) -> ManagedCluster {
+    let cluster = ManagedCluster::with_group(3 + spare, &[1, 2, 3]).await;
+    for node in 4..4 + spare {
+        cluster.open(node, 0).await.unwrap();
+    }
+    cluster
+}
 
-/// A node added through a follower, under load, starts as a learner and becomes a voter once it has
-/// caught up.
+/// Requests a single step towards `goal` on node `on`.
+async fn step(
+    cluster: &ManagedCluster,
+    on: u64,
+    goal: GroupGoal,
+) -> Result<GroupStep, OperationError> {
+    let changed = cluster.replica(on).change(goal, soon()).await;
+    changed.map(|changed| changed.step)
+}
+
+/// The node starts as a learner, and becomes a voter once it is close enough to a log that keeps
+/// growing.
 #[tokio::test(start_paused = true)]
-async fn a_node_is_added_under_load_through_a_follower() {
-    let mut config = RaftManagerConfig::default();
-    config.promote_lag_max = 5;
-    let mut managed = Managed::start_of(4, &[1, 2, 3], config).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    let load = Load::start(&managed, follower);
-    // Build up a log for the new node to catch up on.
-    sleep(1_000 * MS).await;
-    managed.open(4).await;
-    let steps = managed.drive(follower, &managed.goal(4, VOTER)).await;
-    let [
-        GroupStep::AddLearner,
-        waits @ ..,
-        GroupStep::Promote,
-        GroupStep::Done,
-    ] = &steps[..]
-    else {
-        panic!("{steps:?}");
-    };
-    assert!(
-        !waits.is_empty(),
-        "the learner was promoted before it responded"
-    );
+async fn node_is_added_under_load_through_a_follower() {
+    let cluster = configured(4, |it| it.promote_lag_max = 5).await;
+    let [leader, follower, _] = cluster.roles().await;
+    let writer = cluster.writer(follower);
+    sleep(SECOND).await;
+    cluster.open(4, 0).await.unwrap();
+    let steps = cluster.drive(follower, 4, VOTER).await;
+    let waits = assert_matches!(&steps[..], [AddLearner, waits @ .., Promote, Done] => waits);
+    assert!(!waits.is_empty(), "the learner had not responded yet");
     for wait in waits {
-        let GroupStep::AwaitLag { entries } = wait else {
-            panic!("{steps:?}");
-        };
-        assert!(entries.is_none_or(|entries| entries > 5), "{steps:?}");
+        assert_matches!(wait, AwaitLag { entries } if entries.is_none_or(|it| it > 5));
     }
-    managed.settled(&[1, 2, 3, 4], &[]).await;
-    let acked = load.stop().await;
-    for (&node, member) in &managed.members {
-        acked.are_on(node, member).await;
-    }
-    // The leader never changed.
-    assert_eq!(managed.led().await, leader);
-    assert_eq!(
-        managed.drive(follower, &managed.goal(4, VOTER)).await,
-        [GroupStep::Done]
-    );
+    cluster.settled(&[1, 2, 3, 4], &[]).await;
+    cluster.finish(writer, &[1, 2, 3, 4]).await;
+    assert_eq!(cluster.leader().await, leader);
+    assert_eq!(cluster.drive(follower, 4, VOTER).await, [Done]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_is_promoted_under_many_steady_writes() {
+    let cluster = with_spare_nodes(1).await;
+    let writers = Vec::from_iter((0..60).map(|client| cluster.writer(client % 3 + 1)));
+    sleep(300 * MS).await;
+    assert_below(timed(cluster.drive(2, 4, VOTER)).await.1, 5 * SECOND);
+    join_all(writers.into_iter().map(|it| cluster.finish(it, &[]))).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_can_move_between_all_roles() {
-    let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
-    managed.open(4).await;
-    let to = async |role| managed.drive(1, &managed.goal(4, role)).await;
-    let steps = to(LEARNER).await;
-    assert_eq!(steps, [GroupStep::AddLearner, GroupStep::Done]);
-    managed.settled(&[1, 2, 3], &[4]).await;
-    let steps = to(VOTER).await;
-    assert!(steps.ends_with(&[GroupStep::Promote, GroupStep::Done]));
-    managed.settled(&[1, 2, 3, 4], &[]).await;
-    assert_eq!(to(LEARNER).await, [GroupStep::Demote, GroupStep::Done]);
-    managed.settled(&[1, 2, 3], &[4]).await;
-    assert_eq!(to(None).await, [GroupStep::Remove, GroupStep::Done]);
-    managed.settled(&[1, 2, 3], &[]).await;
-    let steps = to(VOTER).await;
-    assert!(steps.ends_with(&[GroupStep::Promote, GroupStep::Done]));
-    assert_eq!(to(None).await, [GroupStep::Remove, GroupStep::Done]);
-    managed.settled(&[1, 2, 3], &[]).await;
+    let cluster = with_spare_nodes(1).await;
+    let to = |role| cluster.drive(1, 4, role);
+    assert_eq!(to(LEARNER).await, [AddLearner, Done]);
+    cluster.settled(&[1, 2, 3], &[4]).await;
+    assert!(to(VOTER).await.ends_with(&[Promote, Done]));
+    cluster.settled(&[1, 2, 3, 4], &[]).await;
+    assert_eq!(to(LEARNER).await, [Demote, Done]);
+    cluster.settled(&[1, 2, 3], &[4]).await;
+    assert_eq!(to(None).await, [Remove, Done]);
+    cluster.settled(&[1, 2, 3], &[]).await;
+    assert!(to(VOTER).await.ends_with(&[Promote, Done]));
+    assert_eq!(to(None).await, [Remove, Done]);
+    cluster.settled(&[1, 2, 3], &[]).await;
+}
+
+/// Node 4 does not host the group yet. Node 5 joins and then becomes unreachable.
+#[tokio::test(start_paused = true)]
+async fn dead_node_is_not_waited_for_and_not_promoted() {
+    let cluster = ManagedCluster::with_group(5, &[1, 2, 3]).await;
+    cluster.open(5, 0).await.unwrap();
+    cluster.drive(1, 5, LEARNER).await;
+    sleep(SECOND).await;
+    cluster.isolate(5);
+    sleep(cluster.lease() + 250 * MS).await;
+    for node in [[4; 5], [5; 5]].concat() {
+        let (step, took) = timed(step(&cluster, 1, cluster.goal(node, VOTER))).await;
+        assert_matches!(step, Ok(AddLearner | AwaitLag { entries: None }));
+        assert_below(took, 5 * ROUND_TRIP);
+    }
+    assert_eq!(cluster.status(1).learners, [4, 5]);
+
+    cluster.open(4, 0).await.unwrap();
+    cluster.heal();
+    cluster.drive(1, 4, VOTER).await;
+    cluster.drive(1, 5, VOTER).await;
+    cluster.settled(&[1, 2, 3, 4, 5], &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn addition_whose_step_is_cancelled_resumes_on_another_node() {
+    for steps in 0..4 {
+        let cluster = with_spare_nodes(1).await;
+        let next = || step(&cluster, 1, cluster.goal(4, VOTER));
+        for _ in 0..steps {
+            next().await.unwrap();
+        }
+        drop(timeout(ROUND_TRIP / 2, next()).await);
+        cluster.drive(3, 4, VOTER).await;
+        cluster.settled(&[1, 2, 3, 4], &[]).await;
+        assert_eq!(cluster.drive(1, 4, VOTER).await, [Done]);
+        cluster.drive(2, 4, None).await;
+        cluster.settled(&[1, 2, 3], &[]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_changes_lose_no_voter() {
+    let cluster = with_spare_nodes(3).await;
+    let mut metrics = cluster.replica(2).raft().metrics();
+    let watching = async {
+        while cluster.status(2).voters.starts_with(&[1, 2, 3]) {
+            metrics.changed().await.unwrap();
+        }
+    };
+    // Two drivers add node 4.
+    let additions = [(1, 4), (2, 5), (3, 6), (2, 4)];
+    tokio::select! {
+        () = watching => panic!("a voter was lost: {:?}", cluster.status(2)),
+        _ = join_all(additions.map(|(on, node)| cluster.drive(on, node, VOTER))) => {}
+    }
+    cluster.settled(&[1, 2, 3, 4, 5, 6], &[]).await;
+
+    let changes = [(1, 4, None), (2, 5, None), (3, 6, VOTER)];
+    join_all(changes.map(|(on, node, role)| cluster.drive(on, node, role))).await;
+    cluster.settled(&[1, 2, 3, 6], &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn corrected_address_replaces_the_old_one() {
+    let cluster = with_spare_nodes(1).await;
+    let metrics = cluster.replica(1).raft().metrics();
+    let known = || metrics.borrow_watched().membership_config.clone();
+    for role in [LEARNER, VOTER] {
+        for (address, is_correction) in [("10.9.9.9:1", false), ("10.9.9.9:2", true)] {
+            let goal = GroupGoal::new(NodeRecord::new(4, [address]), role);
+            let steps = cluster.drive_to(1, goal.clone()).await;
+            assert_eq!(steps.contains(&SetNode), is_correction, "{steps:?}");
+            until!(known().get_node(&4).is_some_and(|it| it.addr == address));
+            assert_eq!(cluster.drive_to(3, goal).await, [Done]);
+        }
+        cluster.drive(1, 4, None).await;
+    }
+    cluster.settled(&[1, 2, 3], &[]).await;
 }
 
 /// The leader is partitioned during a promotion, after the followers have received the joint
 /// configuration.
 #[tokio::test(start_paused = true)]
 async fn new_leader_completes_an_interrupted_promotion() {
-    let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    managed.open(4).await;
-    managed.drive(follower, &managed.goal(4, LEARNER)).await;
-    let goal = managed.goal(4, VOTER);
-    let cut = async {
-        let raft = managed.group(follower).raft();
-        let wait = raft.wait(Some(LIMIT));
-        let joint = wait.metrics(
-            |metrics| metrics.membership_config.voter_ids().any(|id| id == 4),
-            "the promotion",
-        );
-        joint.await.expect("the promotion begins");
-        for node in 1..=4 {
-            if node != leader {
-                managed.cluster.cut(leader, node);
-            }
-        }
-    };
-    let (steps, ()) = tokio::join!(managed.drive(follower, &goal), cut);
+    let cluster = with_spare_nodes(1).await;
+    cluster.drive(1, 4, LEARNER).await;
+    let [leader, follower, _] = cluster.roles().await;
+    let (steps, ()) = join!(cluster.drive(follower, 4, VOTER), async {
+        let wait = cluster.replica(follower).raft().wait(Some(LIMIT));
+        let joint = wait.metrics(|it| it.membership_config.voter_ids().any(|id| id == 4), "");
+        joint.await.unwrap();
+        cluster.isolate(leader);
+    });
     // openraft 0.10.2 promotes a single voter without a joint configuration.
-    let settles = steps.ends_with(&[GroupStep::Settle, GroupStep::Done]);
-    assert_eq!(settles, is_alpha::<TypeConfig>(), "{steps:?}");
-    managed.cluster.switch.heal();
-    managed.settled(&[1, 2, 3, 4], &[]).await;
-    managed.led().await;
+    assert_eq!(steps.ends_with(&[Settle, Done]), is_alpha::<TypeConfig>());
+    cluster.heal();
+    cluster.settled(&[1, 2, 3, 4], &[]).await;
+    cluster.leader().await;
 }
 
-/// A leader asked to remove itself under load transfers leadership first.
 #[tokio::test(start_paused = true)]
-async fn the_leader_is_removed_under_load() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    let load = Load::start(&managed, follower);
+async fn leader_that_removes_itself_under_load_transfers_leadership_first() {
+    let cluster = three_voters().await;
+    let [leader, follower, other] = cluster.roles().await;
+    let writer = cluster.writer(follower);
     sleep(200 * MS).await;
-    let steps = managed.drive(leader, &managed.goal(leader, None)).await;
-    let [
-        GroupStep::MoveLeader { to },
-        GroupStep::Remove,
-        GroupStep::Done,
-    ] = steps[..]
-    else {
-        panic!("{steps:?}");
-    };
-    let left: Vec<_> = [1, 2, 3].into_iter().filter(|&n| n != leader).collect();
-    assert!(left.contains(&to));
-    managed.settled(&left, &[]).await;
+    let steps = cluster.drive(leader, leader, None).await;
+    assert_matches!(steps[..], [MoveLeader { to }, Remove, Done] if to != leader);
+    cluster.settled(&[follower, other], &[]).await;
     sleep(200 * MS).await;
-    let acked = load.stop().await;
-    for node in left {
-        acked.are_on(node, &managed.members[&node]).await;
-    }
     // No write had to wait for an election timeout.
-    assert!(acked.longest < 500 * MS, "{:?}", acked.longest);
+    assert_below(cluster.finish(writer, &[follower, other]).await, 500 * MS);
 }
 
 /// openraft lets a removed leader lead for a moment, but asserts that it changes no membership.
 #[tokio::test(start_paused = true)]
-async fn a_removed_leader_is_added_back_before_it_steps_down() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let leader = managed.led().await;
+async fn removed_leader_is_added_back_before_it_steps_down() {
+    let cluster = three_voters().await;
+    let leader = cluster.leader().await;
+    let raft = cluster.replica(leader).raft().clone();
     let removal = ChangeMembers::RemoveVoters([leader].into());
-    let raft = managed.group(leader).raft();
     raft.change_membership(removal, false).await.unwrap();
     let wait = raft.wait(Some(LIMIT));
-    let removed = wait.metrics(
-        |metrics| {
-            metrics
-                .committed_membership_config
-                .get_node(&leader)
-                .is_none()
-        },
-        "the removal",
-    );
+    let removed = wait.metrics(|it| it.committed_membership_config.nodes().count() == 2, "");
     assert!(removed.await.unwrap().state.is_leader());
-    let started = Instant::now();
-    managed.drive(leader, &managed.goal(leader, VOTER)).await;
-    assert!(started.elapsed() < 2_000 * MS, "{:?}", started.elapsed());
-    managed.settled(&[1, 2, 3], &[]).await;
+    let (_, took) = timed(cluster.drive(leader, leader, VOTER)).await;
+    assert_below(took, 2 * SECOND);
+    cluster.settled(&[1, 2, 3], &[]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_voter_stays() {
-    let managed = Managed::start(&[2], RaftManagerConfig::default()).await;
+async fn last_voter_stays() {
+    let cluster = ManagedCluster::with_group(2, &[2]).await;
     for role in [None, LEARNER] {
-        let goal = managed.goal(2, role);
-        let error = managed.group(2).change(goal, Instant::now() + LIMIT).await;
-        let error = error.expect_err("no voter would remain");
-        assert!(
-            matches!(
-                &error,
-                OperationError::Refused { refusal: GroupRefusal::LastVoter { node: 2 }, leader, .. }
-                    if leader.node == 2
-            ),
-            "{error}"
-        );
+        let error = step(&cluster, 2, cluster.goal(2, role)).await.unwrap_err();
         assert!(!error.is_retryable());
+        assert_matches!(error, OperationError::Refused { refusal, leader, .. } => {
+            assert_eq!((refusal, leader.node), (GroupRefusal::LastVoter { node: 2 }, 2));
+        });
     }
-    managed.settled(&[2], &[]).await;
+    cluster.settled(&[2], &[]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn invalid_node_record_is_refused_locally() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let start = Instant::now();
+    let (cluster, start) = (three_voters().await, Instant::now());
     for record in [NodeRecord::new(0, ["a:1"]), NodeRecord::new(4, [""; 0])] {
-        let goal = GroupGoal::new(record.clone(), VOTER);
-        let error = managed.group(1).change(goal, start + LIMIT).await;
-        let error = error.expect_err("the record is invalid");
-        assert!(
-            matches!(error, OperationError::InvalidNode { .. }),
-            "{error}"
-        );
-        assert!(!error.is_retryable());
-        let founded = managed.group(1).bootstrap(vec![record]).await;
-        assert!(
-            matches!(founded, Err(OperationError::InvalidNode { .. })),
-            "{founded:?}"
-        );
+        let changed = step(&cluster, 1, GroupGoal::new(record.clone(), VOTER)).await;
+        assert_matches!(changed, Err(it @ OperationError::InvalidNode { .. }) if !it.is_retryable());
+        let bootstrapped = cluster.replica(1).bootstrap(vec![record]).await;
+        assert_matches!(bootstrapped, Err(OperationError::InvalidNode { .. }));
     }
-    assert_eq!(start.elapsed(), std::time::Duration::ZERO);
+    assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
-/// A second bootstrap changes nothing, even with different members.
 #[tokio::test(start_paused = true)]
-async fn second_group_bootstrap_is_ignored() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let again = managed
-        .group(1)
-        .bootstrap(vec![managed.cluster.record(1)])
-        .await;
-    again.expect("bootstrapping is idempotent");
-    managed.settled(&[1, 2, 3], &[]).await;
+async fn second_bootstrap_is_ignored_even_with_other_members() {
+    let cluster = three_voters().await;
+    let alone = vec![cluster.record(1)];
+    cluster.replica(1).bootstrap(alone).await.unwrap();
+    cluster.settled(&[1, 2, 3], &[]).await;
 }
 
-/// A partitioned leader has an outdated membership, so it must not report a change as done.
 #[tokio::test(start_paused = true)]
 async fn stale_leader_does_not_report_a_change_as_done() {
-    let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    managed.open(4).await;
+    let cluster = ManagedCluster::with_group(4, &[1, 2, 3]).await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.open(4, 0).await.unwrap();
     // Confirm the leader's leadership first.
-    managed.drive(leader, &managed.goal(4, None)).await;
-    for node in 1..=4 {
-        if node != leader {
-            managed.cluster.cut(leader, node);
-        }
-    }
-    managed.drive(follower, &managed.goal(4, VOTER)).await;
-    let metrics = managed.group(leader).raft().metrics();
-    let seen = metrics.borrow_watched().membership_config.clone();
-    assert!(
-        seen.get_node(&4).is_none(),
-        "the old leader already sees node 4"
-    );
+    cluster.drive(leader, 4, None).await;
+    cluster.isolate(leader);
+    cluster.drive(follower, 4, VOTER).await;
+    let status = cluster.status(leader);
+    assert_eq!((status.voters, status.learners), (vec![1, 2, 3], vec![]));
+
     // In the old leader's membership, node 4 is already absent.
-    let goal = managed.goal(4, None);
-    let error = managed
-        .group(leader)
-        .change(goal.clone(), Instant::now() + LIMIT)
-        .await;
-    let error = error.expect_err("the node is no longer the leader");
-    assert!(
-        matches!(error, OperationError::NoLeader { .. }),
-        "{error:?}"
-    );
-    assert!(error.is_retryable());
-    managed.cluster.switch.heal();
-    let steps = managed.drive(leader, &goal).await;
-    assert_eq!(steps.last(), Some(&GroupStep::Done));
-    assert!(steps.contains(&GroupStep::Remove), "{steps:?}");
-    managed.settled(&[1, 2, 3], &[]).await;
+    let changed = step(&cluster, leader, cluster.goal(4, None)).await;
+    assert_matches!(changed, Err(it @ OperationError::NoLeader { .. }) if it.is_retryable());
+    cluster.heal();
+    assert!(cluster.drive(leader, 4, None).await.contains(&Remove));
+    cluster.settled(&[1, 2, 3], &[]).await;
 }
 
-/// Every node reports the group's progress as the leader sees it.
 #[tokio::test(start_paused = true)]
 async fn every_node_reports_the_leaders_view_of_progress() {
-    let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
-    let leader = managed.led().await;
+    let cluster = ManagedCluster::with_group(4, &[1, 2, 3]).await;
+    let leader = cluster.leader().await;
     // The group is not open on node 4.
-    let goal = managed.goal(4, LEARNER);
-    let added = managed.group(1).change(goal, Instant::now() + LIMIT).await;
-    assert_eq!(added.expect("added").step, GroupStep::AddLearner);
-    sleep(1_000 * MS).await;
+    let added = step(&cluster, 1, cluster.goal(4, LEARNER)).await;
+    assert_eq!(added.unwrap(), AddLearner);
+    sleep(SECOND).await;
     for node in 1..=3 {
-        let progress = managed.group(node).progress(Instant::now() + LIMIT).await;
-        let progress = progress.unwrap_or_else(|error| panic!("{node}: {error}"));
-        assert_eq!(progress.leader, leader);
+        let progress = cluster.replica(node).progress(soon()).await.unwrap();
+        assert_eq!((progress.leader, progress.joint), (leader, false));
         assert_eq!(
-            (&progress.voters[..], &progress.learners[..]),
-            (&[1, 2, 3][..], &[4][..])
+            (progress.voters, progress.learners),
+            (vec![1, 2, 3], vec![4])
         );
-        assert!(!progress.joint);
         for voter in 1..=3 {
-            assert_eq!(progress.lag[&voter], Some(0), "{voter}: {progress:?}");
-            let acked = progress.since_acked[&voter];
-            assert!(acked.is_some_and(|acked| acked < 500 * MS), "{progress:?}");
+            assert_eq!(progress.lag[&voter], Some(0));
+            assert_below(progress.since_acked[&voter].unwrap(), 500 * MS);
         }
-        assert_eq!(progress.lag[&4], None, "{progress:?}");
-        assert_eq!(progress.since_acked[&4], None, "{progress:?}");
+        assert_eq!((progress.lag[&4], progress.since_acked[&4]), (None, None));
     }
-    managed.open(4).await;
-    sleep(1_000 * MS).await;
-    let progress = managed.group(1).progress(Instant::now() + LIMIT).await;
-    assert_eq!(progress.expect("led").lag[&4], Some(0));
+    cluster.open(4, 0).await.unwrap();
+    sleep(SECOND).await;
+    let progress = cluster.replica(1).progress(soon()).await.unwrap();
+    assert_eq!(progress.lag[&4], Some(0));
 }
 
 /// A step is valid only for the membership on which it was planned. Raft stalls while removing a
@@ -300,20 +288,15 @@ async fn every_node_reports_the_leaders_view_of_progress() {
 /// add the node back.
 #[tokio::test(start_paused = true)]
 async fn step_planned_on_an_outdated_membership_is_replanned() {
-    let managed = Managed::start_of(4, &[1], RaftManagerConfig::default()).await;
-    managed.drive(1, &managed.goal(4, LEARNER)).await;
-    let disk = &managed.members[&1].log;
-    disk.set_stall(50 * MS);
-    let (group, deadline) = (managed.group(1), Instant::now() + LIMIT);
-    let removing = group.change(managed.goal(4, None), deadline);
-    let moving = async {
+    let cluster = ManagedCluster::with_group(4, &[1]).await;
+    cluster.drive(1, 4, LEARNER).await;
+    cluster.replica(1).log.set_stall(50 * MS);
+    let steps = join!(step(&cluster, 1, cluster.goal(4, None)), async {
         // The removal is appended at 0 ms and committed at 50 ms.
         sleep(75 * MS).await;
         let moved = GroupGoal::new(NodeRecord::new(4, ["elsewhere:4000"]), LEARNER);
-        group.change(moved, deadline).await
-    };
-    let (removed, moved) = tokio::join!(removing, moving);
-    assert_eq!(removed.expect("removed").step, GroupStep::Remove);
+        step(&cluster, 1, moved).await
+    });
     // Node 4 is no longer a member, so the replanned step adds it.
-    assert_eq!(moved.expect("changed").step, GroupStep::AddLearner);
+    assert_matches!(steps, (Ok(Remove), Ok(AddLearner)));
 }

@@ -1,123 +1,98 @@
 //! Proposals and reads on any node find the leader, wait for one if necessary, and never run twice.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use openraft::async_runtime::WatchReceiver as _;
-use openraft::{Config, ReadPolicy};
-use quicraft_manager::{GroupOperations as _, RaftManagerConfig, RequestError, RequestOptions};
-use quicraft_tests::raft::{Command, TypeConfig};
-use quicraft_tests::sim::{LIMIT, MS, node_id};
-use quicraft_tests::switch::host;
 use quicraft_transport::limits::ENTRY_BYTES_MAX;
-use quicraft_transport::link::{CallLane, Request};
+use quicraft_transport::link::CallLane;
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
-use quicraft_transport::{CallError, GroupId, RefusalCode};
-use tokio::time::{Instant, sleep};
+use quicraft_transport::{CallError, RefusalCode};
 
-use super::cluster::{Managed, ROUND_TRIP, name, start_group};
+use super::*;
 
-fn until(limit: Duration) -> RequestOptions {
-    RequestOptions::until(Instant::now() + limit)
-}
-
-fn side(node: u64) -> std::net::IpAddr {
-    host(u8::try_from(node).expect("the value fits"))
-}
-
-/// A proposal is applied once, whichever node receives it. It takes one more round trip on a
-/// follower than on the leader.
 #[tokio::test(start_paused = true)]
-async fn any_node_proposes() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let leader = managed.led().await;
+async fn proposal_takes_one_round_trip_on_the_leader_and_two_on_a_follower() {
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
     // The first proposal waits until the leader has confirmed its leadership.
-    let first = managed
-        .group(leader)
-        .propose(Command::new("first"), until(LIMIT))
-        .await;
-    let mut last = first.expect("proposed").log_id.index;
-    for node in [1, 2, 3] {
-        let start = Instant::now();
-        let command = Command::new(format!("from {node}"));
-        let proposed = managed.group(node).propose(command, until(LIMIT)).await;
-        let proposed = proposed.unwrap_or_else(|error| panic!("{node}: {error}"));
-        let round_trips = if node == leader { 1 } else { 2 };
-        let took = start.elapsed();
-        assert!(
-            took < ROUND_TRIP * round_trips + 15 * MS,
-            "{node}: {took:?}"
-        );
+    cluster.write(leader, "first").await;
+    for (node, round_trips, body) in [(leader, 1, "local"), (follower, 2, "forwarded")] {
+        let (proposed, took) = timed(cluster.write(node, body)).await;
+        assert_below(took, round_trips * ROUND_TRIP + 15 * MS);
         assert_eq!(proposed.leader, leader);
         assert_eq!(proposed.response.index, proposed.log_id.index);
-        assert!(proposed.log_id.index > last);
-        last = proposed.log_id.index;
     }
-    let applied = managed.members[&leader].applied();
-    let bodies = ["first", "from 1", "from 2", "from 3"];
-    assert_eq!(applied, bodies.map(|body| body.as_bytes().to_vec()));
+    assert_eq!(cluster.applied(leader), ["first", "local", "forwarded"]);
 }
 
-/// A read on any node sees every write that was acknowledged before the read began.
 #[tokio::test(start_paused = true)]
 async fn read_on_any_node_sees_acknowledged_writes() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    for (number, policy) in [ReadPolicy::ReadIndex, ReadPolicy::LeaseRead]
-        .into_iter()
-        .enumerate()
-    {
-        for (place, writer) in [1, 2, 3].into_iter().enumerate() {
-            let body = format!("{number} {writer}");
-            let written = managed
-                .group(writer)
-                .propose(Command::new(body.clone()), until(LIMIT));
-            let index = written.await.expect("written").log_id.index;
-            let reader = [2, 3, 1][place];
-            let deadline = Instant::now() + LIMIT;
-            let read = managed.group(reader).read(policy.clone(), deadline).await;
-            assert!(read.expect("read") >= index);
-            let seen = managed.members[&reader].applied();
-            assert_eq!(
-                seen.last(),
-                Some(&body.into_bytes()),
-                "{reader} after {writer}"
-            );
+    let cluster = three_voters().await;
+    for policy in [ReadPolicy::ReadIndex, ReadPolicy::LeaseRead] {
+        for (writer, reader) in [(1, 2), (2, 3), (3, 1)] {
+            let (body, reader) = (format!("{policy:?} {writer}"), cluster.replica(reader));
+            let index = cluster.write(writer, body.clone()).await.log_id.index;
+            assert!(reader.read(policy.clone(), soon()).await.unwrap() >= index);
+            assert_eq!(reader.bodies().last(), Some(&body));
         }
     }
 }
 
-/// A proposal made while there is no leader waits for the next leader and is applied once.
 #[tokio::test(start_paused = true)]
-async fn a_proposal_waits_out_an_election() {
-    let mut managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    let gone = managed
-        .members
-        .remove(&leader)
-        .expect("this node is the leader");
-    let others: Vec<_> = [1, 2, 3]
-        .into_iter()
-        .filter(|&n| n != leader)
-        .map(side)
-        .collect();
-    managed.cluster.switch.partition(&[side(leader)], &others);
+async fn proposal_waits_for_the_next_leader_and_is_applied_once() {
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.isolate(leader);
     // Wait until the follower loses its link, so that nothing is sent to the old leader.
-    let down = managed.cluster.node(follower);
-    down.link_until(leader, |link| link.links == 0).await;
-    let proposed = managed
-        .group(follower)
-        .propose(Command::new("late"), until(LIMIT))
-        .await;
-    let proposed = proposed.expect("the next leader accepts the command");
-    assert_ne!(proposed.leader, leader);
-    let applied = managed.members[&proposed.leader].applied();
-    assert_eq!(applied, [b"late".to_vec()]);
+    cluster.node(follower).link_down(leader).await;
+    let next = cluster.write(follower, "late").await.leader;
+    assert_ne!(next, leader);
+    assert_eq!(cluster.applied(next), ["late"]);
+
     // The isolated leader waits until the deadline, then reports that the command did not run.
-    let start = Instant::now();
-    let alone = gone.group.propose(Command::new("lost"), until(LIMIT)).await;
-    let alone = alone.expect_err("no majority");
-    assert_eq!(start.elapsed(), LIMIT);
-    assert!(alone.is_retryable() && !alone.is_unknown(), "{alone}");
+    let alone = timed(cluster.propose(leader, "lost", once())).await;
+    assert_matches!(alone, (Err(it), LIMIT) if it.is_retryable() && !it.is_unknown());
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_write_fails_in_a_failover() {
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    let writer = cluster.writer(follower);
+    sleep(200 * MS).await;
+    cluster.isolate(leader);
+    sleep(8 * SECOND).await;
+    let longest = cluster.finish(writer, &[follower]).await;
+    assert!((cluster.lease() / 2..5 * SECOND).contains(&longest));
+}
+
+#[tokio::test(start_paused = true)]
+async fn former_leader_forwards_proposals() {
+    let cluster = three_voters().await;
+    let ([first, second, third], group) = (cluster.roles().await, orders(0));
+    let ((), proposed) = join!(cluster.transfer(first, &group, second), async {
+        sleep(ROUND_TRIP / 4).await;
+        cluster.write(first, "during a transfer").await
+    });
+    assert_eq!(proposed.leader, second);
+
+    cluster.isolate(second);
+    assert_ne!(cluster.try_write(third, "b").await.unwrap().leader, second);
+    assert_eq!(cluster.status(second).leader, Some(second));
+    cluster.heal();
+    assert_ne!(cluster.write(second, "c").await.leader, second);
+}
+
+#[tokio::test(start_paused = true)]
+async fn isolated_leader_serves_no_read() {
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.write(leader, "old").await;
+    cluster.isolate(leader);
+    let written = cluster.try_write(follower, "new").await;
+    assert_ne!(written.unwrap().leader, leader);
+    assert_eq!(cluster.status(leader).leader, Some(leader));
+    for policy in [ReadPolicy::ReadIndex, ReadPolicy::LeaseRead] {
+        let read = cluster.replica(leader).read(policy, soon()).await;
+        assert!(read.unwrap_err().is_retryable());
+    }
 }
 
 /// The group is removed gracefully from its leader while a peer awaits a response. This is not a
@@ -125,48 +100,26 @@ async fn a_proposal_waits_out_an_election() {
 /// get a `Stopped` error.
 #[tokio::test(start_paused = true)]
 async fn graceful_leader_stop_does_not_fail_peer_requests() {
-    let managed = Managed::start_of(5, &[1, 2, 3, 4, 5], RaftManagerConfig::default()).await;
-    let leader = managed.led().await;
-    let asker = leader % 5 + 1;
-    let first = managed
-        .group(asker)
-        .propose(Command::new("a"), until(LIMIT));
-    let first = first.await.expect("the group has a leader").log_id.index;
+    let cluster = ManagedCluster::with_group(5, &[1, 2, 3, 4, 5]).await;
+    let [leader, peer, _] = cluster.roles().await;
+    let first = cluster.write(peer, "a").await.log_id.index;
     // Without a quorum, the leader accepts requests but cannot complete them.
-    for other in (1..=5).filter(|other| ![leader, asker].contains(other)) {
-        managed.cluster.cut(leader, other);
-        managed.cluster.cut(asker, other);
-    }
-    let deadline = Instant::now() + LIMIT;
-    let read = managed.group(asker).read(ReadPolicy::ReadIndex, deadline);
-    let write = managed
-        .group(asker)
-        .propose(Command::new("b"), until(LIMIT).idempotent());
-    let own = async {
-        let read = managed.group(leader).read(ReadPolicy::ReadIndex, deadline);
-        (read.await, Instant::now())
+    let others = Vec::from_iter((1..=5).filter(|it| ![leader, peer].contains(it)));
+    cluster.partition(&[leader, peer], &others);
+    let local = async { (cluster.read(leader).await, Instant::now()) };
+    let stopping = async {
+        until!(cluster.status(leader).last_log_index > Some(first));
+        let stopped = cluster.manager(leader).stop_group(&orders(0)).await;
+        stopped.unwrap();
+        cluster.heal();
+        Instant::now()
     };
-    let ending = async {
-        let mut metrics = managed.group(leader).raft().metrics();
-        while metrics.borrow_watched().last_log_index <= Some(first) {
-            metrics.changed().await.expect("still running");
-        }
-        let orders = name("orders/0");
-        let removed = managed.manager(leader).stop_group(&orders).await;
-        removed.expect("the group stops gracefully");
-        let ended = Instant::now();
-        managed.cluster.switch.heal();
-        ended
-    };
-    let (read, write, (own, told), ended) = tokio::join!(read, write, own, ending);
-    assert!(read.expect("the next leader responds") >= first);
-    assert_ne!(
-        write.expect("the next leader accepts the command").leader,
-        leader
-    );
-    assert!(matches!(own, Err(RequestError::Stopped { .. })), "{own:?}");
-    let retry = RaftManagerConfig::default().retry_max;
-    assert!(told <= ended + retry, "{:?}", told - ended);
+    let (read, write) = (cluster.read(peer), cluster.try_write(peer, "b"));
+    let (read, write, (local, failed_at), stopped_at) = join!(read, write, local, stopping);
+    assert!(read.unwrap() >= first);
+    assert_ne!(write.unwrap().leader, leader);
+    assert_matches!(local, Err(RequestError::Stopped { .. }));
+    assert!(failed_at <= stopped_at + cluster.spec.manager.retry_max);
 }
 
 /// A new leader is elected long before the link to the old one times out. As soon as the new leader
@@ -174,294 +127,184 @@ async fn graceful_leader_stop_does_not_fail_peer_requests() {
 /// outcome.
 #[tokio::test(start_paused = true)]
 async fn no_request_waits_for_a_leader_that_was_replaced() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let hasty = Config {
-        heartbeat_interval: 50,
-        election_timeout_min: 200,
-        election_timeout_max: 400,
-        ..managed.cluster.spec().raft.clone()
-    };
-    let mut members = BTreeMap::new();
-    for node in managed.cluster.nodes() {
-        let member = start_group(&node.manager, "hasty/0", 2, &hasty).await;
-        members.insert(node.id, member.expect("the group starts"));
-    }
-    let voters = [1, 2, 3].map(|node| managed.cluster.record(node));
-    let founded = members[&1].group.bootstrap(voters.into()).await;
-    founded.expect("bootstrapped");
-    let first = members[&1].group.propose(Command::new("a"), until(LIMIT));
-    let leader = first.await.expect("the group has a leader").leader;
-    let follower = leader % 3 + 1;
-    let group = &members[&follower].group;
-    // Make sure that the follower knows the leader.
-    let known = group.propose(Command::new("b"), until(LIMIT)).await;
-    assert_eq!(known.expect("the group has a leader").leader, leader);
+    let mut spec = ManagedSpec::without_groups(3, ROUND_TRIP);
+    spec.raft.heartbeat_interval = 50;
+    spec.raft.election_timeout_min = 200;
+    spec.raft.election_timeout_max = 400;
+    let cluster = ManagedCluster::with_group_in(spec, &[1, 2, 3]).await;
+    let [leader, follower, _] = cluster.roles().await;
+    assert_eq!(cluster.write(follower, "a").await.leader, leader);
 
-    let others = [1, 2, 3].into_iter().filter(|&node| node != leader);
-    let others: Vec<_> = others.map(side).collect();
-    managed.cluster.switch.partition(&[side(leader)], &others);
-    let twice = group.propose(Command::new("c"), until(LIMIT).idempotent());
-    let once = group.propose(Command::new("d"), until(LIMIT));
-    let (twice, once) = tokio::join!(twice, once);
-    assert_ne!(twice.expect("two voters remain").leader, leader);
-    assert!(
-        matches!(once, Err(RequestError::Unknown { .. })),
-        "{once:?}"
-    );
-    let link = managed.cluster.node(follower).link(leader);
-    assert_eq!(
-        link.links, 1,
-        "the requests finished before the link was lost"
-    );
+    cluster.isolate(leader);
+    let idempotent = cluster.try_write(follower, "b");
+    let (idempotent, other) = join!(idempotent, cluster.propose(follower, "c", once()));
+    assert_ne!(idempotent.unwrap().leader, leader);
+    assert_matches!(other, Err(RequestError::Unknown { .. }));
+    assert_eq!(cluster.node(follower).link(leader).links, 1);
 }
 
-/// Sets the flush delay of every node except `fast`.
-fn slow_down_all_but(managed: &Managed, fast: u64, flush: Duration) {
-    for node in [1, 2, 3].into_iter().filter(|&node| node != fast) {
-        managed.members[&node].log.set_flush_delay(flush);
-    }
+/// Proposes on a follower while the other disks are slow, and transfers leadership to that follower
+/// once it has the entry. From then on, flushes on the other nodes take `flush`. If `stops` is set,
+/// the old leader then shuts down.
+async fn propose_across_a_transfer(flush: Duration, stops: bool) -> Result<(), RequestError> {
+    let cluster = three_voters().await;
+    let [leader, follower, other] = cluster.roles().await;
+    let index = cluster.write(follower, "a").await.log_id.index + 1;
+    let slow_down =
+        |flush| [leader, other].map(|it| cluster.replica(it).log.set_flush_delay(flush));
+    slow_down(300 * MS);
+    let (proposed, ()) = join!(cluster.propose(follower, "b", once()), async {
+        let wait = cluster.replica(follower).raft().wait(Some(LIMIT));
+        wait.log_index_at_least(Some(index), "").await.unwrap();
+        slow_down(flush);
+        cluster.transfer(leader, &orders(0), follower).await;
+        if stops {
+            assert_eq!(cluster.applied(leader), ["a"]);
+            cluster.manager(leader).shutdown().await;
+        }
+    });
+    proposed.map(|it| assert_eq!((it.leader, it.log_id.index), (leader, index)))
 }
 
-/// Waits until `follower` has the entry at `index`, then transfers leadership to it. From then on,
-/// flushes on the other nodes take `flush`.
-async fn transfer_after_index(
-    managed: &Managed,
-    index: u64,
-    leader: u64,
-    follower: u64,
-    flush: Duration,
-) {
-    let wait = managed.group(follower).raft().wait(Some(LIMIT));
-    let appended = wait.log_index_at_least(Some(index), "the command").await;
-    appended.expect("the entry is replicated");
-    slow_down_all_but(managed, follower, flush);
-    let moved = managed
-        .group(leader)
-        .transfer(follower, Instant::now() + LIMIT);
-    moved.await.expect("handed over");
-}
-
-/// A leader transfers leadership and shuts down while a command waits for slow disks. Only that
-/// leader can report the outcome, once its successor has committed. Both the caller and the
-/// shutdown wait for that.
+/// Only the old leader can report the outcome, once its successor has committed. Both the caller
+/// and the shutdown wait for that.
 #[tokio::test(start_paused = true)]
 async fn gracefully_stopping_leader_responds_to_forwarded_commands() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    let group = managed.group(follower);
-    let before = group.propose(Command::new("a"), until(LIMIT)).await;
-    let index = before.expect("the group has a leader").log_id.index + 1;
-    slow_down_all_but(&managed, follower, 300 * MS);
-    let stopping = async {
-        transfer_after_index(&managed, index, leader, follower, 300 * MS).await;
-        assert_eq!(
-            managed.members[&leader].applied().len(),
-            1,
-            "it is not committed"
-        );
-        managed.manager(leader).shutdown().await;
-    };
-    let (proposed, ()) = tokio::join!(group.propose(Command::new("b"), until(LIMIT)), stopping);
-    let proposed = proposed.expect("the outcome is known");
-    assert_eq!((proposed.leader, proposed.log_id.index), (leader, index));
+    propose_across_a_transfer(300 * MS, true).await.unwrap();
 }
 
-/// After a transfer, the old leader learns a command's outcome from its successor's first commit.
-/// The caller waits for at most one second plus a liveness check.
+/// The old leader learns a command's outcome from its successor's first commit. The caller waits
+/// for at most one second plus a liveness check.
 #[tokio::test(start_paused = true)]
 async fn replaced_leader_has_one_second_to_report_an_outcome() {
-    for (first_commit, is_known) in [(1_000 * MS, true), (1_100 * MS, false)] {
-        let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-        let (follower, leader) = managed.follower_and_leader().await;
-        let group = managed.group(follower);
-        let before = group.propose(Command::new("a"), until(LIMIT)).await;
-        let index = before.expect("the group has a leader").log_id.index + 1;
-        slow_down_all_but(&managed, follower, 300 * MS);
-        let handing_over = transfer_after_index(&managed, index, leader, follower, first_commit);
-        let (proposed, ()) =
-            tokio::join!(group.propose(Command::new("b"), until(LIMIT)), handing_over);
-        match proposed {
-            Ok(proposed) if is_known => assert_eq!(proposed.log_id.index, index),
-            Err(RequestError::Unknown { .. }) if !is_known => {}
-            other => panic!("{other:?} with a first commit of {first_commit:?}"),
-        }
-    }
+    propose_across_a_transfer(SECOND, false).await.unwrap();
+    let late = propose_across_a_transfer(1_100 * MS, false).await;
+    assert_matches!(late, Err(RequestError::Unknown { .. }));
 }
 
-/// If the response is lost, the caller gets an unknown outcome, unless the command is marked
-/// idempotent.
 #[tokio::test(start_paused = true)]
 async fn lost_response_is_retried_only_if_idempotent() {
-    for idempotent in [false, true] {
-        let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-        let (follower, leader) = managed.follower_and_leader().await;
-        let mut options = until(LIMIT);
-        if idempotent {
-            options = options.idempotent();
-        }
-        let proposing = managed
-            .group(follower)
-            .propose(Command::new("once"), options);
-        let cut = async {
+    for is_idempotent in [false, true] {
+        let cluster = three_voters().await;
+        let [leader, follower, _] = cluster.roles().await;
+        let options = if is_idempotent {
+            once().idempotent()
+        } else {
+            once()
+        };
+        let (proposed, ()) = join!(cluster.propose(follower, "once", options), async {
             // The command is in flight, and its response will be dropped.
             sleep(ROUND_TRIP / 4).await;
-            managed.cluster.cut_one_way(leader, follower);
-            let peer = managed.cluster.node(follower);
-            peer.link_until(leader, |link| link.links == 0).await;
-            managed.cluster.switch.heal();
-        };
-        let (proposed, ()) = tokio::join!(proposing, cut);
-        let count = managed.members[&leader].applied().len();
-        if idempotent {
-            proposed.expect("asked again");
-            assert_eq!(count, 2);
+            cluster.cut_one_way(leader, follower);
+            cluster.node(follower).link_down(leader).await;
+            cluster.heal();
+        });
+        if is_idempotent {
+            proposed.unwrap();
+            assert_eq!(cluster.applied(leader), ["once", "once"]);
         } else {
-            let error = proposed.expect_err("the response was lost");
-            assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
-            assert!(
-                error
-                    .to_string()
-                    .contains(&format!("node {leader} at 10.0.0.")),
-                "{error}"
-            );
-            assert_eq!(count, 1);
+            let error = proposed.unwrap_err();
+            assert_matches!(&error, RequestError::Unknown { asked, .. } if asked.node == leader);
+            assert!(error.is_unknown() && !error.is_retryable());
+            assert_says(error, &format!("node {leader} at 10.0.0."));
+            assert_eq!(cluster.applied(leader), ["once"]);
         }
     }
 }
 
-/// A request beyond `requests_max` is refused immediately and has no effect.
 #[tokio::test(start_paused = true)]
-async fn requests_are_bounded() {
-    let mut config = RaftManagerConfig::default();
-    config.requests_max = 2;
-    let managed = Managed::start(&[1, 2, 3], config).await;
-    let leader = managed.led().await;
-    let group = managed.group(leader);
-    let propose = |text: &'static str| group.propose(Command::new(text), until(LIMIT));
-    let (one, two, three) = tokio::join!(propose("1"), propose("2"), propose("3"));
-    one.expect("the first");
-    two.expect("the second");
-    let error = three.expect_err("one too many");
-    assert!(
-        matches!(error, RequestError::Overloaded { limit: 2, .. }),
-        "{error}"
-    );
-    propose("4").await.expect("there is room again");
-    let applied = managed.members[&leader].applied();
-    assert!(!applied.contains(&b"3".to_vec()));
+async fn request_beyond_the_limit_is_refused_and_has_no_effect() {
+    let cluster = configured(3, |it| it.requests_max = 2).await;
+    let leader = cluster.leader().await;
+    let propose = |body| cluster.propose(leader, body, once());
+    let results = join!(propose("1"), propose("2"), propose("3"));
+    let error = assert_matches!(results, (Ok(_), Ok(_), Err(error)) => error);
+    assert_matches!(error, RequestError::Overloaded { limit: 2, .. });
+    propose("4").await.unwrap();
+    assert!(!cluster.applied(leader).contains(&"3".to_owned()));
 }
 
-/// The leader's disk fails while its process keeps running. A proposal on that node is forwarded to
-/// the other voters, or fails immediately if there are none.
+/// The leader's disk fails while its process keeps running.
 #[tokio::test(start_paused = true)]
-async fn node_with_a_failed_replica_forwards_to_other_voters() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let failed = managed.fail_leader().await;
-    let group = managed.group(failed);
-    let proposed = group.propose(Command::new("once"), until(LIMIT)).await;
-    assert_ne!(proposed.expect("two voters remain").leader, failed);
+async fn node_with_a_failed_replica_forwards_to_other_voters_if_there_are_any() {
+    let cluster = three_voters().await;
+    let failed = cluster.fail_leader().await;
+    assert_ne!(cluster.write(failed, "once").await.leader, failed);
 
-    let alone = Managed::start(&[2], RaftManagerConfig::default()).await;
+    let alone = ManagedCluster::with_group(2, &[2]).await;
     alone.fail_leader().await;
-    let start = Instant::now();
-    let proposed = alone.group(2).propose(Command::new("no"), until(LIMIT));
-    let error = proposed.await.expect_err("no other voter exists");
-    assert!(matches!(error, RequestError::Failed { .. }), "{error}");
-    assert!(start.elapsed() < ROUND_TRIP, "{:?}", start.elapsed());
+    let (proposed, took) = timed(alone.propose(2, "no", once())).await;
+    assert_matches!(proposed, Err(RequestError::Failed { .. }));
+    assert_below(took, ROUND_TRIP);
 }
 
-/// A command may have run if the leader failed while handling it. An idempotent command is retried
-/// on the next leader.
 #[tokio::test(start_paused = true)]
 async fn idempotent_command_survives_a_leader_failure() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    managed.members[&leader].log.fail();
-    let group = managed.group(follower);
-    let proposed = group.propose(Command::new("a"), until(LIMIT).idempotent());
-    assert_ne!(proposed.await.expect("two voters remain").leader, leader);
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.replica(leader).log.fail();
+    let written = cluster.try_write(follower, "a").await;
+    assert_ne!(written.unwrap().leader, leader);
 }
 
 /// A command too large for followers to accept is refused on every node, because its entry would
 /// block all later commits. A command exactly at the limit is applied.
 #[tokio::test(start_paused = true)]
 async fn oversized_command_is_refused() {
-    let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    let (led, following) = (managed.group(leader), managed.group(follower));
-    let elsewhere = managed.manager(4);
-    let remote =
-        elsewhere.remote_group::<TypeConfig>(name("orders/0"), GroupId::new(1), || vec![1, 2, 3]);
-    let large = || Command::new(vec![7_u8; ENTRY_BYTES_MAX]);
-    let answers = [
-        led.propose(large(), until(LIMIT)).await,
-        following.propose(large(), until(LIMIT).idempotent()).await,
-        remote.propose(large(), until(LIMIT)).await,
+    let cluster = ManagedCluster::with_group(4, &[1, 2, 3]).await;
+    let [leader, follower, _] = cluster.roles().await;
+    let (remote, large) = (remote::remote(&cluster, 4, &[1, 2, 3]), || {
+        vec![7; ENTRY_BYTES_MAX]
+    });
+    let results = [
+        cluster.propose(leader, large(), once()).await,
+        cluster.try_write(follower, large()).await,
+        remote.propose(Command::new(large()), once()).await,
     ];
-    let limits = answers.map(|answer| match answer {
+    let limits = results.map(|result| match result {
         Err(RequestError::TooLarge { size, limit, .. }) if size > ENTRY_BYTES_MAX => limit,
         other => panic!("{other:?}"),
     });
+
     // The encoding puts a 5-byte length before the command.
-    let at = limits[0] - 5;
-    let largest = following.propose(Command::new(vec![7_u8; at]), until(LIMIT));
-    largest.await.expect("followers accept the entry");
-    let past = led.propose(Command::new(vec![7_u8; at + 1]), until(LIMIT));
-    let past = past.await.expect_err("one byte too many");
-    assert!(matches!(past, RequestError::TooLarge { .. }), "{past}");
+    cluster.write(follower, vec![7; limits[0] - 5]).await;
+    let past = cluster.try_write(leader, vec![7; limits[0] - 4]).await;
+    assert_matches!(past, Err(RequestError::TooLarge { .. }));
 }
 
 /// Protocol rule M1: the leader checks the size of a command itself, because the sender may have
 /// different limits.
 #[tokio::test(start_paused = true)]
 async fn oversized_forwarded_command_is_refused() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let (follower, leader) = managed.follower_and_leader().await;
-    let mut body = bytes::BytesMut::new();
-    let large = Command::new(vec![7_u8; ENTRY_BYTES_MAX]);
-    RaftCodec::encode(&large, &mut body).expect("the command encodes");
-    let (group, propose) = (GroupId::new(1), 0x100);
-    let peer = managed
-        .cluster
-        .node(follower)
-        .transport
-        .peer(node_id(leader));
-    let request = Request::new(group, propose, body.freeze());
-    let answer = peer
-        .call(CallLane::Call, request, Instant::now() + LIMIT)
-        .await;
-    match answer {
-        Err(CallError::Refused { refusal, .. }) => assert_eq!(refusal.code, RefusalCode::TooLarge),
-        other => panic!("{other:?}"),
-    }
-    let led = managed.group(leader);
-    let next = led.propose(Command::new("next"), until(LIMIT)).await;
-    next.expect("the log is not blocked");
-    assert_eq!(managed.members[&leader].applied(), [b"next".to_vec()]);
+    const PROPOSE: u16 = 0x100;
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    let (sender, mut body) = (cluster.node(follower), bytes::BytesMut::new());
+    RaftCodec::encode(&Command::new(vec![7; ENTRY_BYTES_MAX]), &mut body).unwrap();
+    let sent = sender.call(
+        leader,
+        CallLane::Call,
+        GroupId::new(1),
+        PROPOSE,
+        body,
+        LIMIT,
+    );
+    let refusal = assert_matches!(sent.await, Err(CallError::Refused { refusal, .. }) => refusal);
+    assert_eq!(refusal.code, RefusalCode::TooLarge);
+    cluster.write(leader, "next").await;
+    assert_eq!(cluster.applied(leader), ["next"]);
 }
 
 /// A leader with an expired lease is still the leader, so its requests wait instead of searching
 /// for another one.
 #[tokio::test(start_paused = true)]
 async fn request_waits_for_an_expired_lease_to_be_renewed() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let leader = managed.led().await;
-    let others: Vec<_> = [1, 2, 3]
-        .into_iter()
-        .filter(|&n| n != leader)
-        .map(side)
-        .collect();
-    managed.cluster.switch.partition(&[side(leader)], &others);
-    // The lease lasts as long as the maximum election timeout.
-    let lease = managed.lease();
-    sleep(Duration::from_millis(lease + 100)).await;
-    let proposing = managed
-        .group(leader)
-        .propose(Command::new("kept"), until(LIMIT));
-    let heal = async {
+    let cluster = three_voters().await;
+    let leader = cluster.leader().await;
+    cluster.isolate(leader);
+    sleep(cluster.lease() + 100 * MS).await;
+    join!(cluster.write(leader, "kept"), async {
         sleep(200 * MS).await;
-        managed.cluster.switch.heal();
-    };
-    let (proposed, ()) = tokio::join!(proposing, heal);
-    proposed.expect("the proposal succeeds after the partition");
+        cluster.heal();
+    });
 }

@@ -1,51 +1,41 @@
 //! Situations in which openraft 0.10.0-alpha.37 goes wrong without Quicraft's workarounds.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use openraft::{BasicNode, ReadPolicy};
-use quicraft_tests::raft::{InMemory, Machine, MemLog, RaftNode, config};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimNode, SimSpec};
-use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, serve};
-use quicraft_transport::{GroupId, Registration};
-use tokio::time::{sleep, timeout};
 
-async fn start(
-    on: &SimNode,
-    log: MemLog,
-    machine: Machine<InMemory>,
-) -> (RaftNode<InMemory>, Registration) {
-    let (handle, group) = (on.transport.handle(), GroupId::new(1));
-    let network = RaftFactory::new(&handle, group, MemorySnapshots::new());
-    let node = RaftNode::build(on.id, config(), network, log, machine).await;
-    let node = node.expect("the Raft builds");
-    let serving = serve(&handle, group, node.raft.clone(), MemorySnapshots::new());
-    node.raft.run();
-    (node, serving.expect("the group is free"))
+use crate::*;
+
+async fn start(on: &SimNode, log: MemLog, machine: Machine) -> (RaftNode, Registration) {
+    start_raft(
+        &on.transport,
+        GroupId::new(1),
+        config(),
+        Disk { log, machine },
+    )
+    .await
 }
 
 #[tokio::test(start_paused = true)]
 async fn learner_catches_up_after_a_crash_left_the_state_machine_ahead_of_the_log() {
     let cluster = SimCluster::start(SimSpec::new(2, 0, 2 * MS)).await;
-    let (leader, serving) = start(cluster.node(1), MemLog::new(), Machine::new(InMemory)).await;
+    let (leader, serving) = start(cluster.node(1), MemLog::new(), Machine::new()).await;
     let members = BTreeMap::from([(1, BasicNode::default())]);
-    leader.raft.initialize(members).await.expect("bootstrap");
+    leader.raft.initialize(members).await.unwrap();
     leader.lease(LIMIT).await;
-    let first = leader.write("in the snapshot").await.expect("a write");
-    leader.raft.trigger().snapshot().await.expect("a trigger");
+    let first = leader.write("in the snapshot").await.unwrap();
+    leader.raft.trigger().snapshot().await.unwrap();
     let built = leader.raft.wait(Some(LIMIT));
-    built.snapshot(first.log_id, "").await.expect("a snapshot");
+    built.snapshot(first.log_id, "").await.unwrap();
     let shorter_log = leader.log.copy();
     for _ in 0..5 {
-        leader.write("only applied").await.expect("a write");
+        leader.write("only applied").await.unwrap();
     }
     drop(serving);
     leader.stop().await;
 
     let (leader, _serving) = start(cluster.node(1), shorter_log, leader.machine.copy()).await;
-    let (learner, _serving) = start(cluster.node(2), MemLog::new(), Machine::new(InMemory)).await;
+    let (learner, _serving) = start(cluster.node(2), MemLog::new(), Machine::new()).await;
     leader.lease(LIMIT).await;
-    leader.write("after the crash").await.expect("a write");
+    leader.write("after the crash").await.unwrap();
     let added = leader.raft.add_learner(2, BasicNode::default(), false);
     added.await.expect("the learner is added");
     let caught_up = timeout(LIMIT, learner.machine.wait_for(7)).await;
@@ -77,6 +67,6 @@ async fn reads_succeed_while_the_disks_of_all_followers_stall() {
         }
     }
     assert!(!write.is_finished(), "a write must wait for a flush");
-    let written = timeout(LIMIT, write).await.expect("the disks resume");
-    written.expect("no panic").expect("the write commits");
+    let written = within(write).await;
+    written.unwrap().expect("the write commits");
 }

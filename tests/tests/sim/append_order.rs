@@ -1,24 +1,17 @@
 //! A follower passes the frames of an append stream to openraft in the order in which they arrived.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
-use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::{StreamExt as _, stream};
+use futures_util::stream;
 use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver as _;
-use quicraft_tests::raft::{InMemory, Machine, MemLog, RaftNode, config};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftService};
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };
-use quicraft_transport::{GroupId, Refusal};
-use tokio::time::{sleep, timeout};
+
+use crate::*;
 
 const GROUP: GroupId = GroupId::new(1);
 
@@ -60,9 +53,9 @@ async fn write_across_a_stall(waiting: u32) {
     for node in cluster.nodes() {
         let handle = node.transport.handle();
         let network = RaftFactory::new(&handle, GROUP, MemorySnapshots::new());
-        let (log, machine) = (MemLog::new(), Machine::new(InMemory));
+        let (log, machine) = (MemLog::new(), Machine::new());
         let built = RaftNode::build(node.id, config(), network, log, machine).await;
-        let built = built.expect("the Raft builds");
+        let built = built.unwrap();
         let service = RaftService::new(&handle, GROUP, built.raft.clone(), MemorySnapshots::new());
         let late = Arc::clone(&late);
         serving.push(handle.register(GROUP, Arc::new(Late { service, late })));
@@ -77,10 +70,10 @@ async fn write_across_a_stall(waiting: u32) {
         .await
         .expect("the group bootstraps");
     leader.lease(LIMIT).await;
-    leader.write("first").await.expect("written");
+    leader.write("first").await.unwrap();
     sleep(100 * MS).await;
 
-    follower.log.set_flush_delay(Duration::from_secs(1));
+    follower.log.set_flush_delay(SECOND);
     let mut writes = Vec::new();
     for number in 0..waiting + 40 {
         late.store(number >= waiting, Ordering::Relaxed);
@@ -96,7 +89,7 @@ async fn write_across_a_stall(waiting: u32) {
     late.store(false, Ordering::Relaxed);
     let mut written = 0;
     for write in writes {
-        let write = timeout(LIMIT, write).await.expect("the write completes");
+        let write = within(write).await;
         written += u32::from(write.expect("the write does not panic"));
     }
     let state = leader.raft.metrics().borrow_watched().running_state.clone();

@@ -1,47 +1,25 @@
 //! How a node responds to malformed input from a peer with a valid certificate. Invalid `Hello`
 //! messages are covered in `wrong/hellos.rs`.
 
-use std::time::Duration;
-
-use bytes::{Bytes, BytesMut};
-use quicraft_tests::sim::{
-    ECHO, LIMIT, MS, RawHello, SimCluster, SimNode, SimSpec, Sink, Stranger,
-};
-use quicraft_tests::switch::address;
-use quicraft_transport::close::CloseCode;
 use quicraft_transport::frame::{Frame, FrameKind, HEADER_BYTES, Lane};
-use quicraft_transport::link::CallLane;
-use quicraft_transport::{
-    Event, LinkState, RefusalCode, Registration, Roster, RosterEntry, Transport,
-};
 use quinn::{Connection, RecvStream, SendStream};
-use tokio::time::{Instant, sleep, timeout};
+
+use crate::*;
 
 const CONTROL_LIMIT: usize = 64 << 10;
 const FRAME_LIMIT: usize = 8 << 20;
-/// The node whose certificate the scripted peer uses. It is in the roster but not running.
-const STRANGER: u64 = 2;
 
 /// Node 1, which runs an echo service, and a scripted peer with the certificate of node 2.
 struct Victim {
     cluster: SimCluster,
     stranger: Stranger,
-    _serving: Registration,
 }
 
 impl Victim {
     async fn new() -> Self {
-        let spec = SimSpec::new(2, 0, 10 * MS);
-        let mut cluster = SimCluster::start_unlinked(spec).await;
-        cluster.crash(STRANGER).await;
-        let stranger = Stranger::new(&cluster.switch, address(99), &cluster.credentials(STRANGER));
-        let echo = std::sync::Arc::new(Sink::new(1_000_000));
-        let serving = cluster.node(1).transport.register(ECHO, echo);
-        Self {
-            cluster,
-            stranger,
-            _serving: serving.expect("registered"),
-        }
+        let (cluster, stranger) =
+            SimCluster::with_stranger(SimSpec::new(2, 0, 10 * MS).echoing()).await;
+        Self { cluster, stranger }
     }
 
     fn node(&self) -> &SimNode {
@@ -88,8 +66,8 @@ fn announced(lane: Lane, size: usize) -> Bytes {
 
 /// Opens a new stream and sends `bytes` on it.
 async fn stream(connection: &Connection, bytes: &[u8]) -> (SendStream, RecvStream) {
-    let (mut send, recv) = connection.open_bi().await.expect("a stream");
-    send.write_all(bytes).await.expect("sent");
+    let (mut send, recv) = connection.open_bi().await.unwrap();
+    send.write_all(bytes).await.unwrap();
     (send, recv)
 }
 
@@ -131,13 +109,11 @@ async fn second_stream_is_blocked_until_confirm() {
     let victim = Victim::new().await;
     let hello = RawHello::new(STRANGER, 1);
     let (connection, mut send, _recv) = victim.stranger.say(address(1), &hello.encode()).await;
-    let early = timeout(Duration::from_secs(1), connection.open_bi()).await;
+    let early = timeout(SECOND, connection.open_bi()).await;
     assert!(early.is_err(), "a stream before confirm");
-    send.write_all(&quicraft_tests::sim::confirm(1))
-        .await
-        .expect("sent");
-    let later = timeout(Duration::from_secs(1), connection.open_bi()).await;
-    later.expect("a stream after confirm").expect("a stream");
+    send.write_all(&confirm(1)).await.unwrap();
+    let later = timeout(SECOND, connection.open_bi()).await;
+    later.expect("a stream after confirm").unwrap();
     assert_alive(&connection).await;
 }
 
@@ -178,18 +154,15 @@ async fn bad_bytes_on_control_end_the_link() {
         // A frame exactly at the limit gets a response.
         send.write_all(&echo(Lane::Control, CONTROL_LIMIT))
             .await
-            .expect("sent");
+            .unwrap();
         assert_eq!(
             Stranger::frame(&mut recv).await.body.len(),
             CONTROL_LIMIT,
             "{what}"
         );
-        send.write_all(&bytes).await.expect("sent");
+        send.write_all(&bytes).await.unwrap();
         assert_eq!(code(&connection).await, Some(expected), "{what}");
-        victim
-            .node()
-            .link_until(STRANGER, |link| link.links == 0)
-            .await;
+        victim.node().link_down(STRANGER).await;
     }
 }
 
@@ -228,7 +201,7 @@ async fn bad_bytes_on_other_lanes_end_their_stream() {
     }
     // Open a second stream that claims to be the Control lane.
     let (send, _recv) = stream(&connection, &echo(Lane::Control, 1)).await;
-    let stopped = timeout(LIMIT, send.stopped()).await.expect("a stop");
+    let stopped = within(send.stopped()).await;
     assert!(stopped.expect("the link is up").is_some());
     assert_alive(&connection).await;
     let link = victim.node().link(STRANGER);
@@ -253,7 +226,7 @@ async fn bad_bytes_inside_a_session_end_it() {
         (FrameKind::Reply, 1)
     );
     let past = next(FRAME_LIMIT + 1);
-    send.write_all(&past[..HEADER_BYTES]).await.expect("sent");
+    send.write_all(&past[..HEADER_BYTES]).await.unwrap();
     let answer = Stranger::frame(&mut recv).await;
     assert_eq!(
         (answer.header.kind, answer.header.id),
@@ -269,9 +242,9 @@ async fn bad_bytes_inside_a_session_end_it() {
     let (mut send, mut recv) = stream(&connection, &echo(Lane::Append, 10)).await;
     let answer = Stranger::frame(&mut recv).await;
     assert_eq!(answer.header.kind, FrameKind::Reply);
-    send.write_all(&unknown_kind).await.expect("sent");
+    send.write_all(&unknown_kind).await.unwrap();
     assert_eq!(stop_code(&send).await, 0x201, "malformed");
-    let read = timeout(LIMIT, recv.read_to_end(0)).await.expect("an end");
+    let read = within(recv.read_to_end(0)).await;
     let reset = quinn::ReadToEndError::Read(quinn::ReadError::Reset(0x201_u32.into()));
     assert_eq!(read, Err(reset));
     assert_alive(&connection).await;
@@ -307,7 +280,7 @@ async fn a_transfer_that_lies_about_its_length_is_refused() {
 
     let length = 100_u64.to_be_bytes();
     let (mut send, mut recv) = stream(&connection, &transfer(&length, 99)).await;
-    send.finish().expect("open");
+    send.finish().unwrap();
     let answer = Stranger::frame(&mut recv).await;
     refused(&answer, RefusalCode::Corrupt, "1 bytes missing");
 
@@ -329,8 +302,8 @@ async fn a_transfer_that_lies_about_its_length_is_refused() {
 
 /// Returns the code with which the peer stops the stream.
 async fn stop_code(send: &SendStream) -> u64 {
-    let stopped = timeout(LIMIT, send.stopped()).await.expect("a stop");
-    let code = stopped.expect("the link is up").expect("a code");
+    let stopped = within(send.stopped()).await;
+    let code = stopped.expect("the link is up").unwrap();
     code.into_inner()
 }
 
@@ -338,75 +311,32 @@ async fn stop_code(send: &SendStream) -> u64 {
 /// Protocol rules A2, C2, C4: retry-after.
 #[tokio::test(start_paused = true)]
 async fn non_member_is_admitted_once_added_to_the_roster() {
-    let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
-    cluster.linked().await;
-    cluster.crash(1).await;
-    let id = |node| quicraft_transport::NodeId::new(node).expect("not 0");
-    // Start node 1 afresh, along with a third node whose roster does not list it.
-    let alone = Transport::builder(cluster.credentials(3))
-        .roster(Roster::closed())
+    let cluster = SimCluster::start(SimSpec::new(1, 0, 10 * MS).echoing()).await;
+    let (member, roster) = (cluster.node(1), Roster::closed());
+    roster
+        .insert(RosterEntry::new(node_id(1), vec![address(1).into()]))
+        .unwrap();
+    let joining = Transport::builder(cluster.credentials(3))
+        .roster(roster)
         .abstract_socket(cluster.switch.socket(address(3)), cluster.switch.runtime())
         .start()
-        .expect("started");
-    let knows = Roster::closed();
-    knows
-        .insert(RosterEntry::new(id(3), vec![address(3).into()]))
-        .expect("the roster has room");
-    let mut refused = alone.events();
-    let joining = Transport::builder(cluster.credentials(1))
-        .roster(knows)
-        .abstract_socket(cluster.switch.socket(address(1)), cluster.switch.runtime())
-        .start()
-        .expect("started");
-    let mut told = joining.events();
-    let there = timeout(LIMIT, async {
-        loop {
-            if let Event::RefusedByPeer { peer, code, .. } = told.recv().await.expect("events") {
-                return (peer.get(), code);
-            }
-        }
+        .unwrap();
+    let (mut here, mut there) = (member.transport.events(), joining.events());
+    let refused = next_event(&mut there, |event| match event {
+        Event::RefusedByPeer { peer, code, .. } => Some((peer.get(), *code)),
+        _ => None,
     });
-    assert_eq!(there.await.expect("a refusal"), (3, CloseCode::NotMember));
-    let here = timeout(LIMIT, async {
-        loop {
-            if let Event::Refused { peer, code, .. } = refused.recv().await.expect("events") {
-                return (peer.get(), code);
-            }
-        }
-    });
-    assert_eq!(here.await.expect("a refusal"), (1, CloseCode::NotMember));
-    assert!(matches!(
-        joining.peer(id(3)).status().state,
-        LinkState::Down(_)
-    ));
+    assert_eq!(refused.await, (1, CloseCode::NotMember));
+    assert_eq!(next_refusal(&mut here).await, (3, CloseCode::NotMember));
+    let peer = joining.peer(node_id(1));
+    assert_matches!(peer.status().state, LinkState::Down(_));
 
-    alone
-        .roster()
-        .insert(RosterEntry::new(id(1), Vec::new()))
-        .expect("the roster has room");
-    let start = Instant::now();
-    while joining.peer(id(3)).status().state != LinkState::Up {
-        timeout(LIMIT, told.recv())
-            .await
-            .expect("an event")
-            .expect("events");
-    }
+    let entry = RosterEntry::new(node_id(3), Vec::new());
+    member.transport.roster().insert(entry).unwrap();
     // The close code asks for a one-second delay.
-    assert!(
-        start.elapsed() < Duration::from_secs(2),
-        "{:?}",
-        start.elapsed()
-    );
-    let deadline = Instant::now() + LIMIT;
-    let request = quicraft_transport::link::Request::new(ECHO, 0, Bytes::new());
-    let served = joining
-        .peer(id(3))
-        .call(CallLane::Call, request, deadline)
-        .await;
-    assert!(
-        matches!(served, Err(quicraft_transport::CallError::Refused { .. })),
-        "{served:?}"
-    );
+    until!(2 * SECOND, peer.status().state == LinkState::Up);
+    let request = Request::new(ECHO, 0, Bytes::new());
+    peer.call(CallLane::Call, request, soon()).await.unwrap();
 }
 
 /// A peer that never reads would force the node to buffer every response, so its link is closed.
@@ -419,7 +349,7 @@ async fn peer_that_does_not_read_responses_loses_the_link() {
         let call = echo(Lane::Control, CONTROL_LIMIT);
         while send.write_all(&call).await.is_ok() {}
     };
-    timeout(LIMIT, asked).await.expect("an end of the stream");
+    within(asked).await;
     assert_eq!(code(&connection).await, Some(CloseCode::Overloaded));
 }
 
@@ -439,13 +369,13 @@ async fn peer_with_too_many_incomplete_frames_loses_the_link() {
     }
     held.push(stream(&connection, &unfinished(Lane::Append)).await);
     // Completing one of the eight frames makes room for another.
-    send.write_all(&[7]).await.expect("sent");
+    send.write_all(&[7]).await.unwrap();
     assert_eq!(Stranger::frame(&mut recv).await.body.len(), FRAME_LIMIT);
     held.push(stream(&connection, &unfinished(Lane::Append)).await);
     // Each frame is one byte short, so eight more bytes fit.
     let (mut last, _recv) = stream(&connection, &unfinished(Lane::Call)[..HEADER_BYTES + 8]).await;
-    sleep(Duration::from_secs(1)).await;
+    sleep(SECOND).await;
     assert_alive(&connection).await;
-    last.write_all(&[7]).await.expect("sent");
+    last.write_all(&[7]).await.unwrap();
     assert_eq!(code(&connection).await, Some(CloseCode::Overloaded));
 }

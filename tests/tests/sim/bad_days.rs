@@ -3,13 +3,12 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
 
-use quicraft_tests::sim::{Callers, MS, Schedule, SimCluster, SimSpec};
-use quicraft_tests::switch::Conditions;
-use quicraft_transport::{Dial, LinkState};
+use quicraft_transport::Dial;
 use tokio::runtime::{Builder, Handle};
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::sleep_until;
+
+use crate::*;
 
 const NODES: u64 = 3;
 const FAULTS: usize = 15;
@@ -59,7 +58,7 @@ async fn simulate(seed: u64, schedule: &Schedule) -> Result<(), String> {
     let callers = Callers::start(&cluster, 100 * MS, CALL_LIMIT);
     let last = schedule.play(&mut cluster, &callers).await;
     sleep_until(last + SETTLED).await;
-    let by_need = cluster.spec().dial == Dial::ByNeed;
+    let by_need = cluster.spec.dial == Dial::ByNeed;
     let mut settled = one_link_each(&cluster);
     let calls = callers.finish().await;
     if by_need {
@@ -67,7 +66,7 @@ async fn simulate(seed: u64, schedule: &Schedule) -> Result<(), String> {
         settled = no_link_left(&cluster);
     }
     let answered = calls.all().len() - calls.failed().len();
-    if let Some(broken) = calls.broken(|node| cluster.sink(node).clone()) {
+    if let Some(broken) = calls.broken(&cluster) {
         return Err(broken);
     }
     // A run in which almost every call failed would prove nothing.

@@ -1,13 +1,9 @@
 //! Either end may dial. Reachability in one direction is enough, and simultaneous dials produce one
 //! link.
 
-use std::time::Duration;
-
-use quicraft_tests::sim::{Callers, LIMIT, MS, SimCluster, SimSpec};
-use quicraft_tests::switch::{Conditions, host};
 use quicraft_transport::limits::DRAIN_LIMIT;
-use quicraft_transport::{LinkState, RosterEntry};
-use tokio::time::{Instant, sleep, timeout};
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const PAIRS: [(u64, u64); 3] = [(1, 2), (1, 3), (2, 3)];
@@ -54,7 +50,7 @@ async fn raft_works_where_only_the_larger_id_can_open() {
         assert_one_link(&cluster, smaller, larger, "at the start");
         let refused = cluster
             .switch
-            .counters(host(smaller as u8), host(larger as u8));
+            .counters(cluster.ip(smaller), cluster.ip(larger));
         assert!(refused.dropped.guarded > 0, "{refused:?}");
     }
 
@@ -64,17 +60,17 @@ async fn raft_works_where_only_the_larger_id_can_open() {
     }
     for (one, two) in PAIRS {
         for (node, peer) in [(one, two), (two, one)] {
-            let down = cluster.node(node).link_until(peer, |link| link.links == 0);
+            let down = cluster.node(node).link_down(peer);
             down.await;
         }
     }
-    cluster.switch.heal();
+    cluster.heal();
     let start = Instant::now();
     cluster.linked().await;
     let took = start.elapsed();
-    let config = &cluster.spec().transport;
+    let config = &cluster.spec.transport;
     let limit = config.dial_limit + config.dial_backoff_max + 10 * ROUND_TRIP;
-    assert!(took < limit, "{took:?}");
+    assert_below(took, limit);
     lead_in_turn(&cluster).await;
 
     for id in [1, 3] {
@@ -97,11 +93,10 @@ async fn two_firewalls_open_for_each_other() {
         ..SimSpec::new(2, 0, ROUND_TRIP)
     };
     let start = Instant::now();
-    let cluster = SimCluster::start_unlinked(spec).await;
-    cluster.linked().await;
-    let config = &cluster.spec().transport;
+    let cluster = SimCluster::start(spec).await;
+    let config = &cluster.spec.transport;
     let limit = config.dial_grace + config.dial_limit + 10 * ROUND_TRIP;
-    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
+    assert_below(start.elapsed(), limit);
     assert_one_link(&cluster, 1, 2, "at the start");
 }
 
@@ -121,13 +116,10 @@ async fn simultaneous_dials_make_one_link_and_fail_no_call() {
         cluster.switch.set_path(host(1), host(2), delayed(there));
         cluster.switch.set_path(host(2), host(1), delayed(back));
         let callers = Callers::start(&cluster, 3 * MS, LIMIT);
-        sleep(Duration::from_secs(1)).await;
+        sleep(SECOND).await;
         let calls = callers.finish().await;
         let when = format!("{there} and {back} ms");
-        let (failed, broken) = (
-            calls.failed(),
-            calls.broken(|node| cluster.sink(node).clone()),
-        );
+        let (failed, broken) = (calls.failed(), calls.broken(&cluster));
         assert!(failed.is_empty(), "{when}: {failed:?}");
         assert_eq!(broken, None, "{when}");
         assert!(calls.all().len() > 600, "{when}: {}", calls.all().len());
@@ -142,19 +134,16 @@ async fn simultaneous_dials_make_one_link_and_fail_no_call() {
 #[tokio::test(start_paused = true)]
 async fn a_stranded_close_does_not_block_the_next_link() {
     for (closing, deaf) in [(1, 2), (2, 1)] {
-        let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-        cluster.linked().await;
+        let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
         let before = cluster.node(closing).link(deaf).link_id;
-        cluster.switch.silence(host(closing as u8));
+        cluster.switch.silence(cluster.ip(closing));
         let peer = cluster.node(closing).peer(deaf).id();
         assert!(cluster.node(closing).transport.suspend_peer(peer));
-        let closed = cluster
-            .node(closing)
-            .link_until(deaf, |link| link.links == 0);
+        let closed = cluster.node(closing).link_down(deaf);
         closed.await;
         sleep(100 * MS).await;
         assert_eq!(cluster.node(deaf).link(closing).state, LinkState::Up);
-        cluster.switch.heal();
+        cluster.heal();
         assert!(cluster.node(closing).transport.resume_peer(peer));
 
         let start = Instant::now();
@@ -169,7 +158,7 @@ async fn a_stranded_close_does_not_block_the_next_link() {
         let again = timeout(LIMIT, again).await;
         again.expect("a new link");
         // The only delay is the dial grace period of the larger ID.
-        let limit = cluster.spec().transport.dial_grace + 10 * ROUND_TRIP;
+        let limit = cluster.spec.transport.dial_grace + 10 * ROUND_TRIP;
         let took = start.elapsed();
         assert!(took < limit, "{closing} closed: {took:?}");
         // The end that missed the close may drain the half-open connection for up to `DRAIN_LIMIT`.
@@ -185,19 +174,18 @@ async fn a_resumed_peer_is_dialled_once() {
     for (suspending, suspended) in [(1, 2), (2, 1)] {
         let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
         spec.advertised.insert(suspending, Vec::new());
-        let cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let cluster = SimCluster::start(spec).await;
         let peer = cluster.node(suspending).peer(suspended).id();
         let node = cluster.node(suspending);
         let waiting = RosterEntry::new(node.transport.node_id(), Vec::new()).by_need();
         let roster = cluster.node(suspended).transport.roster();
         roster.insert(waiting).expect("there is room");
         assert!(node.transport.suspend_peer(peer));
-        node.link_until(suspended, |link| link.links == 0).await;
-        sleep(Duration::from_secs(1)).await;
+        node.link_down(suspended).await;
+        sleep(SECOND).await;
         assert!(node.transport.resume_peer(peer));
         cluster.linked().await;
-        sleep(Duration::from_secs(10)).await;
+        sleep(10 * SECOND).await;
         for (node, peer) in [(1, 2), (2, 1)] {
             let link = cluster.node(node).link(peer);
             assert_eq!(
@@ -214,11 +202,10 @@ async fn a_resumed_peer_is_dialled_once() {
 async fn one_way_path_makes_no_link() {
     const LASTS: Duration = Duration::from_secs(60);
     for (from, to) in [(1, 2), (2, 1)] {
-        let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-        cluster.linked().await;
+        let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
         cluster.cut_one_way(from, to);
         for (node, peer) in [(1, 2), (2, 1)] {
-            let down = cluster.node(node).link_until(peer, |link| link.links == 0);
+            let down = cluster.node(node).link_down(peer);
             down.await;
         }
         sleep(LASTS).await;
@@ -229,12 +216,12 @@ async fn one_way_path_makes_no_link() {
             // maximum delay. The first few delays are shorter.
             assert!(link.handshakes < 60, "{from} to {to}: {link:?}");
         }
-        cluster.switch.heal();
+        cluster.heal();
         let start = Instant::now();
         cluster.linked().await;
-        let config = &cluster.spec().transport;
+        let config = &cluster.spec.transport;
         let limit = config.dial_limit + config.dial_backoff_max + 10 * ROUND_TRIP;
-        assert!(start.elapsed() < limit, "{:?}", start.elapsed());
+        assert_below(start.elapsed(), limit);
         sleep(DRAIN_LIMIT).await;
         assert_one_link(&cluster, 1, 2, "after the heal");
     }
@@ -246,15 +233,14 @@ async fn one_way_path_makes_no_link() {
 async fn node_reconnects_immediately_after_a_graceful_restart() {
     for id in [1, 2, 3] {
         for away in [0, 20, 1_000, 20_000] {
-            let mut cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, ROUND_TRIP)).await;
-            cluster.linked().await;
+            let mut cluster = SimCluster::start(SimSpec::new(3, 0, ROUND_TRIP)).await;
             let report = cluster.stop(id, Duration::from_secs(2)).await;
             assert!(report.tasks_ended, "{report:?}");
             sleep(away * MS).await;
             cluster.restart(id).await;
             let start = Instant::now();
             cluster.linked().await;
-            let limit = cluster.spec().transport.dial_grace + 5 * ROUND_TRIP;
+            let limit = cluster.spec.transport.dial_grace + 5 * ROUND_TRIP;
             let took = start.elapsed();
             assert!(took < limit, "node {id}, away for {away} ms: {took:?}");
             sleep(DRAIN_LIMIT).await;

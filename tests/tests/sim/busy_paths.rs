@@ -1,17 +1,9 @@
 //! Other traffic still gets through a slow path that one end saturates with appends.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use bytes::Bytes;
 use futures_util::join;
-use quicraft_tests::sim::{ECHO, LIMIT, MS, STORE, SimCluster, SimNode, SimSpec, Sink};
-use quicraft_tests::switch::{Conditions, megabits};
-use quicraft_transport::link::{CallLane, Request};
-use quicraft_transport::{CallError, Registration};
-use tokio::io::AsyncReadExt;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The size of the largest log entry. One entry takes over three seconds to send, and the windows
@@ -19,33 +11,16 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 const ENTRY_BYTES: usize = 4 << 20;
 const BYTES_PER_SECOND: u64 = megabits(10);
 
-/// Two nodes on a path of 10 Mbit/s in each direction, with services that are faster than the path.
-struct Pair {
-    cluster: SimCluster,
-    _serving: [Registration; 2],
-}
-
-impl Pair {
-    async fn new() -> Self {
-        let conditions = Conditions {
-            bandwidth: Some(BYTES_PER_SECOND),
-            queue_bytes: Some(BYTES_PER_SECOND / 5),
-            ..Conditions::delayed(ROUND_TRIP / 2)
-        };
-        let spec = SimSpec::new(2, 0, ROUND_TRIP).on(conditions);
-        let cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
-        let _serving = [1, 2].map(|node| {
-            let sink = Arc::new(Sink::new(100 * BYTES_PER_SECOND));
-            let serving = cluster.node(node).transport.register(ECHO, sink);
-            serving.expect("registered")
-        });
-        Self { cluster, _serving }
-    }
-
-    fn nodes(&self) -> (&SimNode, &SimNode) {
-        (self.cluster.node(1), self.cluster.node(2))
-    }
+/// Starts two nodes on a path of 10 Mbit/s in each direction, with sinks that are faster than the
+/// path.
+async fn start() -> SimCluster {
+    let conditions = Conditions {
+        bandwidth: Some(BYTES_PER_SECOND),
+        queue_bytes: Some(BYTES_PER_SECOND / 5),
+        ..Conditions::delayed(ROUND_TRIP / 2)
+    };
+    let spec = SimSpec::new(2, 0, ROUND_TRIP).on(conditions);
+    SimCluster::start(spec.echoing_at(100 * BYTES_PER_SECOND)).await
 }
 
 /// Saturates the path from `from` to `to` with appends, and runs `doing` while they continue.
@@ -55,19 +30,19 @@ async fn during_appends<T>(from: &SimNode, to: u64, doing: impl Future<Output = 
     let appends = async {
         let entry = Bytes::from(vec![7; ENTRY_BYTES]);
         loop {
-            sender.send(entry.clone()).await.expect("sent");
+            sender.send(entry.clone()).await.unwrap();
         }
     };
     let answers = async {
-        let first = receiver.next().await.expect("the stream stays open");
-        first.expect("a response");
+        let first = receiver.next().await.unwrap();
+        first.unwrap();
         fills.send(()).expect("the receiver is alive");
         while let Some(answer) = receiver.next().await {
-            answer.expect("a response");
+            answer.unwrap();
         }
     };
     let done = async {
-        filled.await.expect("a response");
+        filled.await.unwrap();
         doing.await
     };
     tokio::select! {
@@ -77,26 +52,17 @@ async fn during_appends<T>(from: &SimNode, to: u64, doing: impl Future<Output = 
     }
 }
 
-/// Sends a snapshot that consists of zeros.
-async fn snapshot(from: &SimNode, to: u64, bytes: u64) -> Result<Bytes, CallError> {
-    let request = Request::new(ECHO, 0, Bytes::new());
-    let zeros = tokio::io::repeat(0).take(bytes);
-    from.peer(to)
-        .snapshot_stream(request, bytes, zeros, LIMIT)
-        .await
-}
-
 /// Protocol rule L1: calls share bandwidth with appends, both on the shared stream (small calls)
 /// and on a dedicated one (large calls).
 #[tokio::test(start_paused = true)]
 async fn calls_progress_during_appends() {
-    let pair = Pair::new().await;
-    let (one, _) = pair.nodes();
+    let cluster = start().await;
+    let one = cluster.node(1);
     let calls = async {
         for (size, limit) in [(100, 250 * MS), (1 << 20, 4_000 * MS)] {
             let (start, body) = (Instant::now(), vec![7; size]);
             let answer = one.call(2, CallLane::Call, ECHO, 0, body, LIMIT).await;
-            assert_eq!(answer.expect("a response").len(), size);
+            assert_eq!(answer.unwrap().len(), size);
             let took = start.elapsed();
             assert!(took < limit, "{size} bytes: {took:?}");
         }
@@ -108,15 +74,12 @@ async fn calls_progress_during_appends() {
 /// would never catch up.
 #[tokio::test(start_paused = true)]
 async fn snapshot_progresses_during_appends() {
-    let pair = Pair::new().await;
-    let (one, _) = pair.nodes();
+    let cluster = start().await;
+    let one = cluster.node(1);
     let bytes = 2 << 20;
-    let sent = during_appends(one, 2, async {
-        let start = Instant::now();
-        (snapshot(one, 2, bytes).await, start.elapsed())
-    });
+    let sent = during_appends(one, 2, timed(send_zeros(one.peer(2), ECHO, bytes, LIMIT)));
     let (answer, took) = sent.await;
-    assert_eq!(answer.expect("a response"), bytes.to_be_bytes()[..]);
+    assert_eq!(answer.unwrap(), bytes.to_be_bytes()[..]);
     let alone = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND as f64);
     assert!((alone..alone * 3).contains(&took), "{took:?}");
 }
@@ -125,42 +88,35 @@ async fn snapshot_progresses_during_appends() {
 /// return path.
 #[tokio::test(start_paused = true)]
 async fn snapshot_progress_reports_are_not_blocked_by_appends() {
-    let pair = Pair::new().await;
-    let (one, two) = pair.nodes();
+    let cluster = start().await;
+    let (one, two) = (cluster.node(1), cluster.node(2));
     // Twice the amount that may be in flight without a progress report.
     let bytes = 8 << 20;
-    let sent = during_appends(two, 1, async {
-        let start = Instant::now();
-        (snapshot(one, 2, bytes).await, start.elapsed())
-    });
+    let sent = during_appends(two, 1, timed(send_zeros(one.peer(2), ECHO, bytes, LIMIT)));
     let (answer, took) = sent.await;
-    assert_eq!(answer.expect("a response"), bytes.to_be_bytes()[..]);
+    assert_eq!(answer.unwrap(), bytes.to_be_bytes()[..]);
     let alone = Duration::from_secs(bytes / BYTES_PER_SECOND);
-    assert!(took < alone * 2, "{took:?}");
+    assert_below(took, alone * 2);
 }
 
 /// Protocol rules L1, L5: a snapshot's head is not queued behind appends. If a later stream arrives
 /// first, the receiver waits at most 2 s for the head.
 #[tokio::test(start_paused = true)]
 async fn snapshot_head_is_not_blocked_by_appends() {
-    let pair = Pair::new().await;
-    let (one, _) = pair.nodes();
+    let cluster = start().await;
+    let one = cluster.node(1);
     let later = async {
         let (mut sender, mut receiver) = one.peer(2).append_stream(ECHO, STORE, LIMIT);
-        sender.send(Bytes::from_static(b"x")).await.expect("sent");
-        receiver
-            .next()
-            .await
-            .expect("the stream stays open")
-            .expect("a response");
+        sender.send(Bytes::from_static(b"x")).await.unwrap();
+        receiver.next().await.unwrap().unwrap();
     };
     let both = async {
         let start = Instant::now();
         // An empty snapshot gets its response as soon as its head arrives.
-        let (answer, ()) = join!(snapshot(one, 2, 0), later);
+        let (answer, ()) = join!(send_zeros(one.peer(2), ECHO, 0, LIMIT), later);
         (answer, start.elapsed())
     };
     let (answer, took) = during_appends(one, 2, both).await;
-    assert_eq!(answer.expect("a response"), 0_u64.to_be_bytes()[..]);
-    assert!(took < 500 * MS, "{took:?}");
+    assert_eq!(answer.unwrap(), 0_u64.to_be_bytes()[..]);
+    assert_below(took, 500 * MS);
 }

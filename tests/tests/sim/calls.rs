@@ -1,29 +1,19 @@
 //! Both ends of the Call lane: what a caller sends and receives, how a node responds, and the
 //! limits of a shared stream. A scripted peer plays the other end.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
-use quicraft_tests::sim::{ECHO, LIMIT, RawHello, SimCluster, SimNode, SimSpec, Stranger};
-use quicraft_tests::switch::address;
+use quicraft_transport::LinkEnd;
 use quicraft_transport::frame::{Frame, FrameAssembler, FrameKind, HEADER_BYTES, Lane};
 use quicraft_transport::limits::{
     CALL_ANSWERS_MAX, CALL_SHARED_BYTES_MAX, CALLS_IN_FLIGHT_MAX, FRAME_BODY_BYTES_MAX,
     REPLY_BUDGET_BYTES, REPLY_FREE_BYTES_MAX, REPLY_TAKEN_LIMIT,
 };
-use quicraft_transport::link::CallLane;
 use quicraft_transport::service::{CallContext, Service};
-use quicraft_transport::{CallError, LinkEnd, Refusal, RefusalCode, Registration};
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// The node whose certificate the scripted peer uses.
-const STRANGER: u64 = 2;
 
 /// The method IDs of [`TestService`].
 const ECHOES: u16 = 0;
@@ -87,12 +77,10 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-        cluster.crash(STRANGER).await;
+        let (cluster, stranger) = SimCluster::with_stranger(SimSpec::new(2, 0, ROUND_TRIP)).await;
         let (tell, dropped) = mpsc::channel(4 * CALLS_IN_FLIGHT_MAX);
         let service = Arc::new(TestService { dropped: tell });
         let serving = cluster.node(1).transport.register(ECHO, service);
-        let stranger = Stranger::new(&cluster.switch, address(99), &cluster.credentials(STRANGER));
         let hello = RawHello::new(STRANGER, 1);
         let (connection, send, recv) = stranger.enter(address(1), &hello).await;
         cluster.node(1).link_up(STRANGER).await;
@@ -102,7 +90,7 @@ impl Fixture {
             connection,
             _control: (send, recv),
             dropped,
-            _serving: serving.expect("registered"),
+            _serving: serving.unwrap(),
         }
     }
 
@@ -118,15 +106,23 @@ impl Fixture {
 
     /// Opens a stream from the scripted peer.
     async fn open(&self) -> Wire {
-        let (send, recv) = self.connection.open_bi().await.expect("a stream");
+        let (send, recv) = self.connection.open_bi().await.unwrap();
         Wire::new(send, recv)
     }
 
     /// Accepts the next stream that the node opens.
     async fn accept(&self) -> Wire {
         let accepted = timeout(LIMIT, self.connection.accept_bi()).await;
-        let (send, recv) = accepted.expect("a stream").expect("a stream");
+        let (send, recv) = accepted.unwrap().unwrap();
         Wire::new(send, recv)
+    }
+
+    /// Accepts the next stream that the node opens, and echoes its first call.
+    async fn respond(&self) -> Wire {
+        let mut wire = self.accept().await;
+        let call = wire.frame().await;
+        wire.write(&[reply_to(&call)]).await;
+        wire
     }
 
     /// Returns the request body of the next handler that was dropped.
@@ -168,23 +164,23 @@ impl Wire {
             frame.header.encode(&mut bytes);
             bytes.extend_from_slice(&frame.body);
         }
-        self.send.write_all(&bytes).await.expect("sent");
+        self.send.write_all(&bytes).await.unwrap();
     }
 
     /// Returns the next frame, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Frame> {
         loop {
-            if let Some(frame) = self.frames.next_frame().expect("a frame") {
+            if let Some(frame) = self.frames.next_frame().unwrap() {
                 return Some(frame);
             }
             let chunk = timeout(LIMIT, self.recv.read_chunk(64 << 10, true)).await;
-            let chunk = chunk.expect("a frame in time").expect("readable")?;
+            let chunk = chunk.expect("a frame in time").unwrap()?;
             self.frames.push(chunk.bytes);
         }
     }
 
     async fn frame(&mut self) -> Frame {
-        self.next().await.expect("a frame")
+        self.next().await.unwrap()
     }
 
     /// Returns whether no frame arrives for 20 round trips.
@@ -195,8 +191,8 @@ impl Wire {
     /// Returns the code with which the node stops this stream.
     async fn stop_code(&self) -> u64 {
         let stopped = timeout(LIMIT, self.send.stopped()).await;
-        let code = stopped.expect("a stop").expect("the link is up");
-        code.expect("a code").into_inner()
+        let code = stopped.unwrap().expect("the link is up");
+        code.unwrap().into_inner()
     }
 }
 
@@ -205,7 +201,7 @@ fn call(id: u64, method: u16, body: impl Into<Bytes>) -> Frame {
 }
 
 fn large(id: u64, size: usize) -> Frame {
-    let size = u32::try_from(size).expect("a frame");
+    let size = u32::try_from(size).unwrap();
     call(id, LARGE, size.to_be_bytes().to_vec())
 }
 
@@ -261,9 +257,9 @@ async fn the_end_of_a_stream_stops_its_handlers() {
         assert_eq!(wire.frame().await.body, "there");
         let code = VarInt::from_u32(0x200);
         if reset {
-            wire.send.reset(code).expect("open");
+            wire.send.reset(code).unwrap();
         } else {
-            wire.recv.stop(code).expect("open");
+            wire.recv.stop(code).unwrap();
         }
         let mut dropped = [fixture.dropped().await, fixture.dropped().await];
         dropped.sort();
@@ -279,7 +275,7 @@ async fn calls_complete_after_the_caller_finishes_the_stream() {
     let mut wire = fixture.open().await;
     wire.write(&[call(1, LATER, "later"), call(2, ECHOES, "now")])
         .await;
-    wire.send.finish().expect("open");
+    wire.send.finish().unwrap();
     assert_eq!(wire.frame().await.body, "now");
     assert_eq!(wire.frame().await.body, "later");
     assert_eq!(wire.next().await, None);
@@ -318,14 +314,14 @@ async fn a_body_that_comes_too_late_is_refused() {
         late.header.deadline_ms = 100;
         let mut bytes = BytesMut::new();
         late.header.encode(&mut bytes);
-        wire.send.write_all(&bytes).await.expect("sent");
+        wire.send.write_all(&bytes).await.unwrap();
         if ends {
             let answer = wire.frame().await;
             assert!(is_refused(&answer, 2, RefusalCode::DeadlinePassed));
             assert_eq!(wire.stop_code().await, 0x200);
         } else {
             assert_eq!(wire.frame().await.body, "before");
-            wire.send.write_all(&late.body).await.expect("sent");
+            wire.send.write_all(&late.body).await.unwrap();
             let answer = wire.frame().await;
             assert!(is_refused(&answer, 2, RefusalCode::DeadlinePassed));
             wire.write(&[call(3, ECHOES, "behind")]).await;
@@ -380,7 +376,7 @@ async fn unacknowledged_reply_ends_its_stream() {
     wire.write(&[large(1, REPLY_FREE_BYTES_MAX + 1)]).await;
     assert_eq!(wire.frame().await.header.id, 1);
     let stopped = timeout(2 * REPLY_TAKEN_LIMIT, wire.send.stopped()).await;
-    assert_eq!(stopped.expect("a stop"), Ok(Some(VarInt::from_u32(0x200))));
+    assert_eq!(stopped.unwrap(), Ok(Some(VarInt::from_u32(0x200))));
     let took = start.elapsed();
     assert!(took >= REPLY_TAKEN_LIMIT, "{took:?}");
     fixture.assert_alive().await;
@@ -421,7 +417,7 @@ async fn unread_responses_apply_backpressure() {
         recv,
         frames: _,
     } = fixture.open().await;
-    let (unused, mut unread) = fixture.connection.open_bi().await.expect("a stream");
+    let (unused, mut unread) = fixture.connection.open_bi().await.unwrap();
     drop(unread.stop(VarInt::from_u32(0)));
     let (mut asking, mut reading) = (Wire::new(send, unread), Wire::new(unused, recv));
     let body = Bytes::from(vec![7; REPLY_FREE_BYTES_MAX]);
@@ -475,7 +471,7 @@ async fn malformed_frame_after_a_call_ends_the_stream_and_its_calls() {
     ] {
         let mut wire = fixture.open().await;
         wire.write(&[call(1, NEVER, what)]).await;
-        wire.send.write_all(&wrong).await.expect("sent");
+        wire.send.write_all(&wrong).await.unwrap();
         assert_eq!(wire.stop_code().await, 0x201, "{what}");
         assert_eq!(fixture.dropped().await, what);
         fixture.assert_alive().await;
@@ -529,9 +525,9 @@ async fn small_calls_share_a_stream_and_a_large_one_has_its_own() {
     };
     let (answers, large, _open) = tokio::join!(calls, large, answering);
     for (answer, body) in answers.into_iter().zip(bodies) {
-        assert_eq!(answer.expect("a response"), body);
+        assert_eq!(answer.unwrap(), body);
     }
-    assert_eq!(large.expect("a response"), too_large);
+    assert_eq!(large.unwrap(), too_large);
 }
 
 /// Protocol rules L5, L12: refusing a large call before its whole body has arrived does not affect
@@ -544,12 +540,12 @@ async fn stream_of_a_refused_large_call_is_not_reused() {
     let refusing = async {
         let mut wire = fixture.accept().await;
         let begun = wire.recv.read_chunk(1, true).await;
-        assert!(begun.expect("readable").is_some());
+        assert!(begun.unwrap().is_some());
         let code = RefusalCode::DeadlinePassed.to_wire();
         let refusal = Frame::new(FrameKind::Refusal, Lane::Call, code, 1, Bytes::new());
         wire.write(&[refusal]).await;
-        wire.send.finish().expect("open");
-        wire.recv.stop(VarInt::from_u32(0x200)).expect("open");
+        wire.send.finish().unwrap();
+        wire.recv.stop(VarInt::from_u32(0x200)).unwrap();
         wire
     };
     let start = Instant::now();
@@ -560,13 +556,8 @@ async fn stream_of_a_refused_large_call_is_not_reused() {
         start.elapsed() < LIMIT,
         "the call timed out instead of being refused"
     );
-    let answering = async {
-        let mut wire = fixture.accept().await;
-        let asked = wire.frame().await;
-        wire.write(&[reply_to(&asked)]).await;
-        wire
-    };
-    let answered = async { fixture.call(body.clone()).await.expect("a response") };
+    let answering = fixture.respond();
+    let answered = async { fixture.call(body.clone()).await.unwrap() };
     let (answer, _open) = tokio::join!(answered, answering);
     assert_eq!(answer, body);
 }
@@ -598,7 +589,7 @@ async fn a_call_that_is_dropped_is_cancelled() {
         wire.write(&[reply_to(&asked)]).await;
         asked
     });
-    assert_eq!(answer.expect("a response"), asked.body);
+    assert_eq!(answer.unwrap(), asked.body);
     assert!(wire.is_silent().await);
 }
 
@@ -611,7 +602,7 @@ async fn late_response_is_discarded() {
     let start = Instant::now();
     let late = node.call(STRANGER, CallLane::Call, ECHO, ECHOES, "late", limit);
     let (late, mut wire) = tokio::join!(late, fixture.accept());
-    assert!(matches!(late, Err(CallError::Timeout { .. })), "{late:?}");
+    assert_matches!(late, Err(CallError::Timeout { .. }));
     assert_eq!(start.elapsed(), limit);
     let late = wire.frame().await;
     assert_eq!(wire.frame().await.header.kind, FrameKind::Cancel);
@@ -621,7 +612,7 @@ async fn late_response_is_discarded() {
             .await;
         asked
     });
-    assert_eq!(newer.expect("a response"), "newer");
+    assert_eq!(newer.unwrap(), "newer");
     assert!(asked.header.id > late.header.id, "ids rise");
 }
 
@@ -655,83 +646,60 @@ async fn a_large_reply_is_acknowledged() {
             shared = Some(wire);
         };
         let (answer, ()) = tokio::join!(asking, answering);
-        assert_eq!(answer.expect("a response").len(), size);
+        assert_eq!(answer.unwrap().len(), size);
         // Drop the stream so that the next call opens a new one.
         drop(shared);
         sleep(20 * ROUND_TRIP).await;
     }
 }
 
-/// A way for the peer to break the shared stream.
-type Spoil = fn(Wire, Frame) -> BoxFuture<'static, Wire>;
+/// Breaks the shared stream in the way that `how` describes, in response to `call`.
+async fn break_stream(wire: &mut Wire, mut call: Frame, how: &str) {
+    let mut header = BytesMut::new();
+    reply_to(&call).header.encode(&mut header);
+    match how {
+        "an invalid frame" => {
+            header[0] = 200;
+            wire.send.write_all(&header).await.unwrap();
+        }
+        "a frame over the limit" => {
+            call = reply_to(&call);
+            (call.header.body_bytes, call.body) = (u32::MAX, Bytes::new());
+            wire.write(&[call]).await;
+        }
+        "a call" => wire.write(&[call]).await,
+        "a reset" => wire.send.reset(VarInt::from_u32(0x201)).unwrap(),
+        "an end" => wire.send.finish().unwrap(),
+        "an end inside a frame" => {
+            wire.send
+                .write_all(&header[..HEADER_BYTES / 2])
+                .await
+                .unwrap();
+            wire.send.finish().unwrap();
+        }
+        _ => unreachable!("{how}"),
+    }
+}
 
 /// Protocol rules S2, L6: an error on the shared stream ends that stream and the calls already sent
 /// on it, but not the link.
 #[tokio::test(start_paused = true)]
 async fn error_on_the_shared_stream_ends_only_that_stream() {
     let fixture = Fixture::new().await;
-    let table: [(&str, Spoil); 6] = [
-        ("an invalid frame", |mut wire, asked| {
-            async move {
-                let mut bytes = BytesMut::new();
-                reply_to(&asked).header.encode(&mut bytes);
-                bytes[0] = 200;
-                wire.send.write_all(&bytes).await.expect("sent");
-                wire
-            }
-            .boxed()
-        }),
-        ("a frame over the limit", |mut wire, asked| {
-            async move {
-                let mut reply = reply_to(&asked);
-                reply.header.body_bytes = u32::MAX;
-                reply.body = Bytes::new();
-                wire.write(&[reply]).await;
-                wire
-            }
-            .boxed()
-        }),
-        ("a call", |mut wire, asked| {
-            async move {
-                wire.write(&[asked]).await;
-                wire
-            }
-            .boxed()
-        }),
-        ("a reset", |mut wire, _| {
-            async move {
-                wire.send.reset(VarInt::from_u32(0x201)).expect("open");
-                wire
-            }
-            .boxed()
-        }),
-        ("an end", |mut wire, _| {
-            async move {
-                wire.send.finish().expect("open");
-                wire
-            }
-            .boxed()
-        }),
-        ("an end inside a frame", |mut wire, asked| {
-            async move {
-                let mut bytes = BytesMut::new();
-                reply_to(&asked).header.encode(&mut bytes);
-                wire.send
-                    .write_all(&bytes[..HEADER_BYTES / 2])
-                    .await
-                    .expect("sent");
-                wire.send.finish().expect("open");
-                wire
-            }
-            .boxed()
-        }),
-    ];
-    for (what, spoil) in table {
+    for what in [
+        "an invalid frame",
+        "a frame over the limit",
+        "a call",
+        "a reset",
+        "an end",
+        "an end inside a frame",
+    ] {
         let calls = join_all([fixture.call("one"), fixture.call("two")]);
         let spoiling = async {
             let mut wire = fixture.accept().await;
             let (_, second) = (wire.frame().await, wire.frame().await);
-            spoil(wire, second).await
+            break_stream(&mut wire, second, what).await;
+            wire
         };
         let (cut, _spoilt) = tokio::join!(calls, spoiling);
         for result in cut {
@@ -741,14 +709,9 @@ async fn error_on_the_shared_stream_ends_only_that_stream() {
             };
             assert_eq!(end, LinkEnd::StreamOnly, "{what}");
         }
-        let (answer, mut wire) = tokio::join!(fixture.call("next"), async {
-            let mut wire = fixture.accept().await;
-            let asked = wire.frame().await;
-            wire.write(&[reply_to(&asked)]).await;
-            wire
-        });
-        assert_eq!(answer.expect("a response"), "next", "{what}");
-        wire.send.finish().expect("open");
+        let (answer, mut wire) = tokio::join!(fixture.call("next"), fixture.respond());
+        assert_eq!(answer.unwrap(), "next", "{what}");
+        wire.send.finish().unwrap();
         sleep(20 * ROUND_TRIP).await;
         assert_eq!(fixture.node().link(STRANGER).links_total, 1, "{what}");
     }
@@ -762,21 +725,16 @@ async fn responses_on_a_stopped_stream_are_received() {
     let (answer, mut stopped) = tokio::join!(fixture.call("first"), async {
         let mut wire = fixture.accept().await;
         let asked = wire.frame().await;
-        wire.recv.stop(VarInt::from_u32(0x202)).expect("open");
+        wire.recv.stop(VarInt::from_u32(0x202)).unwrap();
         sleep(2 * ROUND_TRIP).await;
         wire.write(&[reply_to(&asked)]).await;
         wire
     });
-    assert_eq!(answer.expect("a response"), "first");
-    stopped.send.finish().expect("open");
+    assert_eq!(answer.unwrap(), "first");
+    stopped.send.finish().unwrap();
     sleep(2 * ROUND_TRIP).await;
-    let (answer, _open) = tokio::join!(fixture.call("second"), async {
-        let mut wire = fixture.accept().await;
-        let asked = wire.frame().await;
-        wire.write(&[reply_to(&asked)]).await;
-        wire
-    });
-    assert_eq!(answer.expect("a response"), "second");
+    let (answer, _open) = tokio::join!(fixture.call("second"), fixture.respond());
+    assert_eq!(answer.unwrap(), "second");
 }
 
 /// Protocol rule L6: calls that are ready together share datagrams, and so do their responses.

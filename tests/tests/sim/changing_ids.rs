@@ -1,14 +1,11 @@
 //! Groups whose Raft IDs are chosen at run time, and whose mapping to certificates changes.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, RwLock};
+use std::sync::RwLock;
 
 use openraft::BasicNode;
-use quicraft_tests::raft::{InMemory, Machine, MemLog, RaftNode, config};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimNode, SimSpec};
 use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds, RaftFactory, serve_with_ids};
-use quicraft_transport::{Event, GroupId, NodeId, Registration};
-use tokio::time::{sleep, timeout};
+
+use crate::*;
 
 /// One node's view of which replica runs on which node.
 #[derive(Clone, Default)]
@@ -16,8 +13,8 @@ struct Placement(Arc<RwLock<BTreeMap<NodeId, u64>>>);
 
 impl Placement {
     fn set(&self, node: u64, replica: u64) {
-        let node = NodeId::new(node).expect("a valid ID");
-        self.0.write().expect("no panic").insert(node, replica);
+        let node = node_id(node);
+        self.0.write().unwrap().insert(node, replica);
     }
 
     fn ids(&self) -> NodeIds<u64> {
@@ -33,7 +30,7 @@ impl Placement {
 }
 
 struct Replica {
-    node: RaftNode<InMemory>,
+    node: RaftNode,
     placement: Placement,
     _serving: Registration,
 }
@@ -44,14 +41,8 @@ async fn start(on: &SimNode, group: u64, replica: u64) -> Replica {
     placement.set(on.id, replica);
     let (handle, group, ids) = (on.transport.handle(), GroupId::new(group), placement.ids());
     let network = RaftFactory::with_ids(&handle, group, MemorySnapshots::new(), ids.clone());
-    let node = RaftNode::build(
-        replica,
-        config(),
-        network,
-        MemLog::new(),
-        Machine::new(InMemory),
-    );
-    let node = node.await.expect("the Raft builds");
+    let node = RaftNode::build(replica, config(), network, MemLog::new(), Machine::new());
+    let node = node.await.unwrap();
     let serving = serve_with_ids(
         &handle,
         group,
@@ -63,21 +54,16 @@ async fn start(on: &SimNode, group: u64, replica: u64) -> Replica {
     Replica {
         node,
         placement,
-        _serving: serving.expect("the group is free"),
+        _serving: serving.unwrap(),
     }
 }
 
 async fn start_leader(on: &SimNode, group: u64, replica: u64) -> Replica {
     let leader = start(on, group, replica).await;
     let members = BTreeMap::from([(replica, BasicNode::default())]);
-    leader
-        .node
-        .raft
-        .initialize(members)
-        .await
-        .expect("bootstrap");
+    leader.node.raft.initialize(members).await.unwrap();
     leader.node.lease(LIMIT).await;
-    leader.node.write("first").await.expect("a write");
+    leader.node.write("first").await.unwrap();
     leader
 }
 
@@ -129,7 +115,7 @@ async fn leader_follows_a_replica_that_is_placed_on_another_node() {
         .placement
         .0
         .write()
-        .expect("no panic")
+        .unwrap()
         .retain(|_, id| *id != 71);
     leader.placement.set(3, 71);
     caught_up(&learner).await;

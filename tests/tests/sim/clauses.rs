@@ -2,30 +2,16 @@
 
 use std::future::poll_fn;
 use std::io::IoSliceMut;
-use std::net::SocketAddr;
-use std::time::Duration;
 
-use quicraft_tests::sim::{LIMIT, RawHello, SimCluster, SimSpec, Stranger};
-use quicraft_tests::switch::address;
-use quicraft_transport::close::CloseCode;
 use quicraft_transport::limits::STREAMS_MAX;
-use quicraft_transport::{Event, LinkState, NodeId};
 use quinn::udp::{RecvMeta, Transmit};
-use tokio::time::{Instant, sleep, timeout};
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// The node whose certificate the scripted peers use. It is in the roster but not running.
-const STRANGER: u64 = 2;
 
-/// Returns a cluster in which only node 1 is running.
-async fn victim() -> SimCluster {
-    let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-    cluster.crash(STRANGER).await;
-    cluster
-}
-
-fn stranger(cluster: &SimCluster, address: SocketAddr) -> Stranger {
-    Stranger::new(&cluster.switch, address, &cluster.credentials(STRANGER))
+async fn start() -> (SimCluster, Stranger) {
+    SimCluster::with_stranger(SimSpec::new(2, 0, ROUND_TRIP)).await
 }
 
 /// A QUIC version 2 Initial packet gets a Version Negotiation response. It lists version 1 and a
@@ -33,8 +19,8 @@ fn stranger(cluster: &SimCluster, address: SocketAddr) -> Stranger {
 /// Protocol rule T1: only QUIC version 1 is supported.
 #[tokio::test(start_paused = true)]
 async fn another_version_of_quic_is_refused() {
-    let cluster = victim().await;
-    let socket = cluster.switch.socket(address(99));
+    let (cluster, _) = start().await;
+    let socket = cluster.switch.socket(address(98));
     let mut initial = vec![0xd0];
     initial.extend_from_slice(&0x6b33_43cf_u32.to_be_bytes());
     initial.extend_from_slice(&[8, 1, 2, 3, 4, 5, 6, 7, 8, 0]);
@@ -46,15 +32,15 @@ async fn another_version_of_quic_is_refused() {
         segment_size: None,
         src_ip: None,
     };
-    socket.try_send(&transmit).expect("sent");
+    socket.try_send(&transmit).unwrap();
     let mut answer = [0; 1_500];
     let mut meta = [RecvMeta::default()];
     let reading = poll_fn(|cx| {
         let mut buffers = [IoSliceMut::new(&mut answer)];
         socket.poll_recv(cx, &mut buffers, &mut meta)
     });
-    let read = timeout(LIMIT, reading).await.expect("a response");
-    read.expect("a response");
+    let read = within(reading).await;
+    read.unwrap();
     assert_eq!(answer[1..5], [0; 4], "a version negotiation");
     // Skip the two connection IDs. The second is the one sent above.
     let versions = 5 + 1 + usize::from(answer[5]) + 1 + 8;
@@ -69,9 +55,8 @@ async fn another_version_of_quic_is_refused() {
 /// Protocol rule T4: bidirectional streams only.
 #[tokio::test(start_paused = true)]
 async fn there_are_no_unidirectional_streams_and_no_datagrams() {
-    let cluster = victim().await;
+    let (cluster, stranger) = start().await;
     let hello = RawHello::new(STRANGER, 1);
-    let stranger = stranger(&cluster, address(99));
     let (connection, _send, _recv) = stranger.enter(address(1), &hello).await;
     cluster.node(1).link_up(STRANGER).await;
     sleep(10 * ROUND_TRIP).await;
@@ -81,16 +66,15 @@ async fn there_are_no_unidirectional_streams_and_no_datagrams() {
     timeout(ROUND_TRIP, connection.open_bi())
         .await
         .expect("the link is open")
-        .expect("a stream");
+        .unwrap();
 }
 
 /// Protocol rule L10: the stream limit is the sum over all lanes, in addition to the Control
 /// stream.
 #[tokio::test(start_paused = true)]
 async fn admitted_peer_can_open_the_streams_of_all_lanes() {
-    let cluster = victim().await;
+    let (cluster, stranger) = start().await;
     let hello = RawHello::new(STRANGER, 1);
-    let stranger = stranger(&cluster, address(99));
     let (connection, _send, _recv) = stranger.enter(address(1), &hello).await;
     cluster.node(1).link_up(STRANGER).await;
     sleep(10 * ROUND_TRIP).await;
@@ -98,7 +82,7 @@ async fn admitted_peer_can_open_the_streams_of_all_lanes() {
     // More streams are granted within a round trip as they are used.
     while let Ok(stream) = timeout(2 * ROUND_TRIP, connection.open_bi()).await {
         let (mut send, recv) = stream.expect("the link is open");
-        send.write_all(b"Q").await.expect("a byte");
+        send.write_all(b"Q").await.unwrap();
         open.push((send, recv));
     }
     assert_eq!(open.len(), STREAMS_MAX);
@@ -109,10 +93,9 @@ async fn admitted_peer_can_open_the_streams_of_all_lanes() {
 async fn removed_or_suspended_peer_loses_its_link_within_a_second() {
     for (bans, banned) in [(1, 2), (2, 1)] {
         for code in [CloseCode::Removed, CloseCode::Suspended] {
-            let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-            cluster.linked().await;
+            let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
             let mut events = [bans, banned].map(|node| cluster.node(node).transport.events());
-            let id = NodeId::new(banned).expect("not 0");
+            let id = node_id(banned);
             let start = Instant::now();
             if code == CloseCode::Removed {
                 cluster.node(bans).transport.roster().remove(id);
@@ -120,19 +103,15 @@ async fn removed_or_suspended_peer_loses_its_link_within_a_second() {
                 assert!(cluster.node(bans).transport.suspend_peer(id));
             }
             for events in &mut events {
-                let ended = async {
-                    loop {
-                        if let Event::LinkDown { code, .. } = events.recv().await.expect("events") {
-                            return code;
-                        }
-                    }
-                };
-                let ended = timeout(LIMIT, ended).await.expect("the link is lost");
-                assert_eq!(ended, Some(code));
+                let ended = next_event(events, |event| match event {
+                    Event::LinkDown { code, .. } => Some(*code),
+                    _ => None,
+                });
+                assert_eq!(ended.await, Some(code));
             }
-            assert!(start.elapsed() < Duration::from_secs(1), "{code}");
+            assert!(start.elapsed() < SECOND, "{code}");
             // The peer is not readmitted.
-            sleep(Duration::from_secs(5)).await;
+            sleep(5 * SECOND).await;
             for (node, peer) in [(bans, banned), (banned, bans)] {
                 let link = cluster.node(node).link(peer);
                 assert_ne!(link.state, LinkState::Up, "{code}: {link:?}");

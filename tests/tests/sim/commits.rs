@@ -1,22 +1,15 @@
 //! Commit latency when the nodes are far apart.
 
-use std::time::Duration;
-
-use futures_util::future::join_all;
-use quicraft_tests::sim::{Latencies, MS, SimCluster, SimNode, SimSpec};
 use quicraft_transport::limits::ENTRY_BYTES_MAX;
-use tokio::time::{Instant, sleep};
+
+use crate::*;
 
 /// A typical round-trip time between continents.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 async fn commit(leader: &SimNode, bytes: usize) -> Duration {
     let start = Instant::now();
-    leader
-        .group(1)
-        .write(vec![7; bytes])
-        .await
-        .expect("a commit");
+    leader.group(1).write(vec![7; bytes]).await.unwrap();
     start.elapsed()
 }
 

@@ -1,12 +1,6 @@
 //! How quickly peers notice a crash, and how quickly the crashed node reconnects.
 
-use std::time::Duration;
-
-use futures_util::future::join_all;
-use quicraft_tests::sim::{ECHO, LIMIT, MS, SimCluster, SimSpec};
-use quicraft_transport::link::CallLane;
-use quicraft_transport::{Event, LinkState};
-use tokio::time::Instant;
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
@@ -37,7 +31,7 @@ async fn a_survivor_learns_of_a_crash_in_one_round_trip() {
     let start = Instant::now();
     let down = async {
         loop {
-            if is_down(&events.recv().await.expect("events"), 3) {
+            if is_down(&events.recv().await.unwrap(), 3) {
                 return start.elapsed();
             }
         }
@@ -87,7 +81,7 @@ async fn restarted(id: u64) {
     // The restarted node takes part in replication again.
     cluster.led().await;
     let leader = cluster.leader(1).await;
-    leader.group(1).write("after").await.expect("a commit");
+    leader.group(1).write("after").await.unwrap();
     cluster.node(id).group(1).machine.wait_for(1).await;
 }
 

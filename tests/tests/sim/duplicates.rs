@@ -1,14 +1,10 @@
 //! Two live processes with the same identity. The first keeps its links, and the second is refused.
 
-use std::time::Duration;
-
-use quicraft_tests::sim::{Callers, MS, SimCluster, SimSpec};
-use quicraft_tests::switch::address;
-use quicraft_transport::close::CloseCode;
-use quicraft_transport::{Event, Incarnation, LinkState, NodeId, Roster, RosterEntry, Transport};
+use quicraft_transport::Incarnation;
 use tempfile::TempDir;
 use tokio::sync::broadcast::Receiver;
-use tokio::time::{sleep, timeout};
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const CLONED: u64 = 2;
@@ -17,10 +13,6 @@ const TOGETHER: Duration = Duration::from_secs(60);
 /// The maximum number of dials from the duplicate to one peer, or of probes from that peer to the
 /// original, at one per second.
 const ATTEMPTS_MAX: u64 = TOGETHER.as_secs() + 1;
-
-pub(crate) fn id(node: u64) -> NodeId {
-    NodeId::new(node).expect("not 0")
-}
 
 /// Starts a duplicate of a running node at another address, with its epoch advanced by `starts`
 /// starts.
@@ -33,16 +25,16 @@ fn clone(cluster: &SimCluster, directory: &TempDir, starts: u32) -> Transport {
     }
     let roster = Roster::closed();
     for node in 1..=3 {
-        let entry = RosterEntry::new(id(node), vec![cluster.address(node).into()]);
-        roster.insert(entry).expect("the roster has room");
+        let entry = RosterEntry::new(node_id(node), vec![cluster.address(node).into()]);
+        roster.insert(entry).unwrap();
     }
     Transport::builder(cluster.credentials(CLONED))
         .incarnation(incarnation)
-        .config(cluster.spec().transport.clone())
+        .config(cluster.spec.transport.clone())
         .roster(roster)
         .abstract_socket(cluster.switch.socket(address(22)), cluster.switch.runtime())
         .start()
-        .expect("started")
+        .unwrap()
 }
 
 /// Asserts that both ends emitted events for the refusals, and that no new link came up.
@@ -77,24 +69,23 @@ async fn an_answering_incumbent_is_never_displaced() {
             persisted,
             ..SimSpec::new(3, 0, ROUND_TRIP).echoing()
         };
-        let mut cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let mut cluster = SimCluster::start(spec).await;
         let first = cluster.node(CLONED).transport.boot();
-        let callers = Callers::start(&cluster, 50 * MS, Duration::from_secs(1));
+        let callers = Callers::start(&cluster, 50 * MS, SECOND);
         let mut here = cluster.node(1).transport.events();
-        let directory = TempDir::new().expect("a directory");
+        let directory = TempDir::new().unwrap();
         let second = clone(&cluster, &directory, starts);
         let mut there = second.events();
         sleep(TOGETHER).await;
 
         let calls = callers.finish().await;
         assert!(calls.failed().is_empty(), "{:?}", calls.failed());
-        assert_eq!(calls.broken(|node| cluster.sink(node).clone()), None);
+        assert_eq!(calls.broken(&cluster), None);
         assert_refusals_reported(&mut here, &mut there);
         for other in [1, 3] {
             let link = cluster.node(other).link(CLONED);
             assert_eq!((link.boot, link.links_total), (Some(first), 1), "{link:?}");
-            assert_ne!(second.peer(id(other)).status().state, LinkState::Up);
+            assert_ne!(second.peer(node_id(other)).status().state, LinkState::Up);
             let probes = cluster.node(CLONED).link(other).probes;
             // An equal epoch identifies a duplicate without a probe.
             let expected = if starts == 1 { 0..=0 } else { 1..=ATTEMPTS_MAX };
@@ -104,25 +95,28 @@ async fn an_answering_incumbent_is_never_displaced() {
         cluster.crash(CLONED).await;
         let admitted = async {
             for other in [1, 3].into_iter().filter(|_| persisted) {
-                while !matches!(second.peer(id(other)).status().state, LinkState::Parked(_)) {
-                    there.recv().await.expect("events");
+                while !matches!(
+                    second.peer(node_id(other)).status().state,
+                    LinkState::Parked(_)
+                ) {
+                    there.recv().await.unwrap();
                 }
                 let refusal = cluster.node(other).link(CLONED).last_refusal;
                 assert_eq!(
                     refusal.map(|it| it.reason),
                     Some(CloseCode::StaleIncarnation.label())
                 );
-                cluster.node(other).transport.forget_peer(id(CLONED));
-                second.unpark(id(other));
+                cluster.node(other).transport.forget_peer(node_id(CLONED));
+                second.unpark(node_id(other));
             }
             for other in [1, 3] {
-                while second.peer(id(other)).status().state != LinkState::Up {
-                    there.recv().await.expect("events");
+                while second.peer(node_id(other)).status().state != LinkState::Up {
+                    there.recv().await.unwrap();
                 }
             }
         };
         // The original must first be silent for the duration of a probe, or for the idle timeout.
-        let limit = cluster.spec().transport.idle_timeout + Duration::from_secs(5);
+        let limit = cluster.spec.transport.idle_timeout + Duration::from_secs(5);
         let admitted = timeout(limit, admitted).await;
         admitted.expect("the remaining process is admitted");
         for other in [1, 3] {

@@ -1,38 +1,28 @@
 //! The error that a call returns when its stream or link ends: link lost, link replaced, or
 //! timeout.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use bytes::{Bytes, BytesMut};
-use futures_util::future::{BoxFuture, join_all};
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::stream;
 use openraft::entry::RaftEntry;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;
 use openraft::type_config::alias::EntryOf;
 use openraft::{BasicNode, RaftNetworkFactory, Vote};
-use quicraft_tests::raft::TypeConfig;
-use quicraft_tests::sim::{ECHO, LIMIT, RawHello, SimCluster, SimNode, SimSpec, Sink, Stranger};
-use quicraft_tests::switch::{address, host};
-use quicraft_transport::close::CloseCode;
+use quicraft_transport::LinkEnd;
 use quicraft_transport::frame::{Frame, FrameKind, Lane};
-use quicraft_transport::link::{CallLane, Request, SnapshotStreamBody};
+use quicraft_transport::link::SnapshotStreamBody;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory};
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };
-use quicraft_transport::{CallError, Event, GroupId, LinkEnd, NodeId, Refusal};
 use quinn::{Connection, ReadError, ReadToEndError, RecvStream, SendStream, VarInt};
-use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::sleep_until;
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 const GROUPS: u64 = 64;
-/// The node whose certificate the scripted peer uses.
-const STRANGER: u64 = 2;
 const STALL: Duration = Duration::from_secs(5);
 
 /// Node 1 and a scripted peer that the test controls.
@@ -43,10 +33,7 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let spec = SimSpec::new(2, 0, ROUND_TRIP);
-        let mut cluster = SimCluster::start_unlinked(spec).await;
-        cluster.crash(STRANGER).await;
-        let stranger = Stranger::new(&cluster.switch, address(99), &cluster.credentials(STRANGER));
+        let (cluster, stranger) = SimCluster::with_stranger(SimSpec::new(2, 0, ROUND_TRIP)).await;
         Self { cluster, stranger }
     }
 
@@ -99,7 +86,7 @@ async fn interrupted_call_reports_what_ended() {
             Stranger::frame(&mut recv).await;
             match code {
                 Some(code) => close(&connection, code),
-                None => send.reset(VarInt::from_u32(0x200)).expect("open"),
+                None => send.reset(VarInt::from_u32(0x200)).unwrap(),
             }
         };
         let (cut, ()) = tokio::join!(call, cutting);
@@ -140,15 +127,9 @@ async fn invalid_progress_reports_do_not_keep_a_session_alive() {
     let (mut sender, mut receiver) = peer.append_stream(ECHO, 0, STALL);
     let start = Instant::now();
     let answered = async {
-        sender
-            .send(Bytes::from(vec![7; 1_000]))
-            .await
-            .expect("sent");
-        let answer = receiver.next().await.expect("an end");
-        assert!(
-            matches!(answer, Err(CallError::Timeout { .. })),
-            "{answer:?}"
-        );
+        sender.send(Bytes::from(vec![7; 1_000])).await.unwrap();
+        let answer = receiver.next().await.unwrap();
+        assert_matches!(answer, Err(CallError::Timeout { .. }));
         start.elapsed()
     };
     let reporting = async {
@@ -167,7 +148,7 @@ async fn invalid_progress_reports_do_not_keep_a_session_alive() {
             let report = Frame::bare(FrameKind::Progress, Lane::Append, taken);
             let mut bytes = BytesMut::new();
             report.header.encode(&mut bytes);
-            send.write_all(&bytes).await.expect("sent");
+            send.write_all(&bytes).await.unwrap();
         }
         send
     };
@@ -200,13 +181,13 @@ async fn dropped_append_session_resets_its_stream() {
     let answers = network.stream_append(requests, RPCOption::new(LIMIT));
     let mut answers = answers.await.expect("a session");
     let (_answering, mut recv) = tokio::select! {
-        opened = connection.accept_bi() => opened.expect("a stream"),
+        opened = connection.accept_bi() => opened.unwrap(),
         _ = answers.next() => unreachable!("the peer never responds"),
     };
     drop(answers);
     let read = timeout(LIMIT, recv.read_to_end(1 << 20)).await;
     let reset = ReadToEndError::Read(ReadError::Reset(VarInt::from_u32(0x200)));
-    assert_eq!(read.expect("an end"), Err(reset));
+    assert_eq!(read.unwrap(), Err(reset));
 }
 
 /// A service that records append requests as they arrive, and responds to each only when given a
@@ -232,7 +213,7 @@ impl Service for Held {
             let held = held.clone();
             async move {
                 held.came.send_modify(|came| came.push(body.clone()));
-                held.let_go.acquire().await.expect("open").forget();
+                held.let_go.acquire().await.unwrap().forget();
                 Ok(body)
             }
         });
@@ -245,8 +226,7 @@ impl Service for Held {
 /// Protocol rule L7: a session preserves its order across streams.
 #[tokio::test(start_paused = true)]
 async fn a_session_keeps_its_order_when_its_link_is_replaced() {
-    let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-    cluster.linked().await;
+    let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
     let (one, two) = (cluster.node(1), cluster.node(2));
     let held = Held {
         came: watch::Sender::default(),
@@ -255,17 +235,17 @@ async fn a_session_keeps_its_order_when_its_link_is_replaced() {
     let _serving = two
         .transport
         .register(GroupId::new(1), Arc::new(held.clone()))
-        .expect("the group ID is free");
+        .unwrap();
     let (mut sender, mut receiver) = one.peer(2).append_stream(GroupId::new(1), 0, STALL);
     let mut came = held.came.subscribe();
-    sender.send("1".into()).await.expect("sent");
+    sender.send("1".into()).await.unwrap();
     let first = came.wait_for(|came| came.len() == 1);
-    drop(timeout(LIMIT, first).await.expect("in time").expect("held"));
-    one.transport.renew_link(NodeId::new(2).expect("a node"));
+    drop(within(first).await.expect("held"));
+    one.transport.renew_link(node_id(2));
     one.link_until(2, |link| link.links_total == 2).await;
-    let sending = async { sender.send("2".into()).await.expect("sent") };
+    let sending = async { sender.send("2".into()).await.unwrap() };
     let answers = async {
-        let mut next = async || receiver.next().await.expect("a response").expect("taken");
+        let mut next = async || receiver.next().await.unwrap().expect("taken");
         [next().await, next().await]
     };
     let letting = async {
@@ -335,16 +315,12 @@ async fn assert_all_interrupted(from: &SimNode, kill: impl Future<Output = ()>) 
     });
     let sessions = (1..=GROUPS).map(|group| async move {
         let (mut sender, mut receiver) = peer.append_stream(group_id(group), 0, 10 * LIMIT);
-        sender.send("x".into()).await.expect("sent");
-        (receiver.next().await.expect("an end"), Instant::now())
+        sender.send("x".into()).await.unwrap();
+        (receiver.next().await.unwrap(), Instant::now())
     });
     let transfer = async {
         let bytes = 100 << 20;
-        let request = Request::new(group_id(1), 0, Bytes::new());
-        let zeros = tokio::io::repeat(0).take(bytes);
-        let sent = peer
-            .snapshot_stream(request, bytes, zeros, 10 * LIMIT)
-            .await;
+        let sent = send_zeros(peer.clone(), group_id(1), bytes, 10 * LIMIT).await;
         (sent, Instant::now())
     };
     let all = async {
@@ -356,7 +332,7 @@ async fn assert_all_interrupted(from: &SimNode, kill: impl Future<Output = ()>) 
     };
     let killing = async {
         // Wait until every request is in flight.
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        tokio::time::sleep(2 * SECOND).await;
         let in_flight = from.link(2).in_flight;
         let expected = usize::try_from(GROUPS).expect("few") * 3 + 1;
         assert_eq!(in_flight, expected, "in flight");
@@ -372,16 +348,13 @@ async fn assert_all_interrupted(from: &SimNode, kill: impl Future<Output = ()>) 
     assert_eq!(last - first, Duration::ZERO);
 }
 
-/// Returns two linked nodes.
 async fn silent_pair() -> SimCluster {
-    let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-    cluster.linked().await;
-    cluster
+    SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await
 }
 
 /// The peer stops responding.
 #[tokio::test(start_paused = true)]
-async fn w21_all_calls_fail_together_when_a_link_is_silent() {
+async fn all_calls_fail_together_when_a_link_is_silent() {
     let cluster = silent_pair().await;
     let _serving = serve_silence(cluster.node(2));
     let one = cluster.node(1);
@@ -406,9 +379,7 @@ async fn all_calls_fail_together_when_a_link_is_reset() {
 fn serve_silence(node: &SimNode) -> Vec<quicraft_transport::Registration> {
     let groups = (1..=GROUPS).map(group_id);
     let registered = groups.map(|group| node.transport.register(group, Arc::new(Silent)));
-    registered
-        .map(|serving| serving.expect("registered"))
-        .collect()
+    registered.map(|serving| serving.unwrap()).collect()
 }
 
 /// Asserts that calls to node 2 fail immediately with `Unreachable`.
@@ -456,7 +427,7 @@ async fn peer_that_is_going_away_is_immediately_unreachable() {
     let two = cluster.take(2);
     let one = cluster.node(1);
     let serving = one.transport.register(ECHO, Arc::new(Sink::new(1)));
-    let _serving = serving.expect("registered");
+    let _serving = serving.unwrap();
     let going = one.event(|event| matches!(event, Event::GoingAway { .. }));
     let peer = two.peer(1);
     let request = Request::new(ECHO, 500, "x".into());

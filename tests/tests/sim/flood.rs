@@ -4,19 +4,14 @@
 //! `quicraft-bench handshake-flood` measures the memory cost on real sockets.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use quicraft_tests::sim::{Attacker, MS, SimCluster, SimSpec};
-use quicraft_tests::switch::{address, host};
-use quicraft_transport::LinkState;
-use tokio::time::{Instant, sleep, timeout};
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 /// The legitimate peer. It has the smaller ID, so it dials without waiting.
 const PEER: u64 = 1;
 const VICTIM: u64 = 2;
 const FLOOD: u32 = 5_000;
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a cluster in which only the victim runs. Its roster has the wrong port for the peer, so
 /// any link must have been dialled by the peer.
@@ -118,7 +113,7 @@ async fn handshakes_below_the_soft_limit_get_a_full_response() {
         println!("soft limit {soft}: amplification {ratio:.3}");
         assert!(ratio < bound, "soft limit {soft}: {ratio}");
         cluster.restart(PEER).await;
-        timeout(SECOND, cluster.linked()).await.expect("a link");
+        timeout(SECOND, cluster.linked()).await.unwrap();
         sleep(MS).await;
     }
 }

@@ -1,16 +1,12 @@
 //! A Raft message is accepted only from the node that it names as its sender.
 
-use std::sync::Arc;
-
-use bytes::BytesMut;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft09::Vote;
-use quicraft_tests::raft::{InMemory, Machine, MemLog, RaftNode, TypeConfig, config};
 use quicraft_tests::raft09::{Config09, Log09, Machine09, config09, storage09};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
-use quicraft_transport::link::CallLane;
 use quicraft_transport::openraft_010::{Codec, MemorySnapshots, RaftCodec, RaftFactory};
-use quicraft_transport::{CallError, Event, GroupId, RefusalCode, openraft_09, openraft_010};
+use quicraft_transport::{openraft_09, openraft_010};
+
+use crate::*;
 
 /// The method IDs of vote requests in openraft 0.10 and 0.9 (see PROTOCOL.md).
 const VOTE: u16 = 3;
@@ -21,7 +17,7 @@ fn vote_request(node: u64) -> BytesMut {
     let vote = VoteOf::<TypeConfig>::new(1_000, node);
     let last: Option<LogIdOf<TypeConfig>> = None;
     let mut body = BytesMut::new();
-    RaftCodec::encode(&(vote, last, false), &mut body).expect("a vote");
+    RaftCodec::encode(&(vote, last, false), &mut body).unwrap();
     body
 }
 
@@ -63,7 +59,7 @@ async fn a_forged_origin_is_refused() {
         vote_request(2).freeze(),
         LIMIT,
     );
-    own.await.expect("a response");
+    own.await.unwrap();
     assert_eq!(liar.link(1).links_total, 1, "the link stays up");
 }
 
@@ -76,7 +72,7 @@ async fn raft_with_a_mismatched_id_refuses_requests() {
     let groups = [GroupId::new(1), GroupId::new(2)];
 
     let network = RaftFactory::new(&handle, groups[0], MemorySnapshots::new());
-    let (log, machine) = (MemLog::default(), Machine::new(InMemory));
+    let (log, machine) = (MemLog::default(), Machine::new());
     let mixed_up = RaftNode::build(3, config(), network, log, machine).await;
     let mixed_up = mixed_up.expect("openraft knows no certificates").raft;
     mixed_up.run();
@@ -89,14 +85,12 @@ async fn raft_with_a_mismatched_id_refuses_requests() {
 
     let mut events = handle.events();
     let _serving = [
-        openraft_010::serve(&handle, groups[0], mixed_up, MemorySnapshots::new())
-            .expect("the group ID is free"),
-        openraft_09::serve(&handle, groups[1], stable, MemorySnapshots::new())
-            .expect("the group ID is free"),
+        openraft_010::serve(&handle, groups[0], mixed_up, MemorySnapshots::new()).unwrap(),
+        openraft_09::serve(&handle, groups[1], stable, MemorySnapshots::new()).unwrap(),
     ];
     let vote_09 = (Vote::new(1_000, 2), None::<openraft09::LogId<u64>>);
     let mut body_09 = BytesMut::new();
-    RaftCodec::encode(&vote_09, &mut body_09).expect("a vote");
+    RaftCodec::encode(&vote_09, &mut body_09).unwrap();
     let votes = [(VOTE, vote_request(2)), (VOTE_09, body_09)];
     for (group, (method, vote)) in groups.into_iter().zip(votes) {
         let node = cluster.node(1).transport.node_id();

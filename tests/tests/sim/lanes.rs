@@ -1,14 +1,18 @@
 //! Lanes are isolated from each other: heartbeats get through whatever else the link carries.
 
-use std::time::Duration;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::interval;
 
-use quicraft_tests::sim::{Load, MS, Saturation};
+use crate::*;
 
-const MIB: u64 = 1 << 20;
-
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+/// The rate at which the receiver stores data, which is lower than the path's 100 Mbit/s.
+const DISK_BYTES_PER_SECOND: u64 = 5_000_000;
 /// Eight seconds of disk throughput, which yields enough heartbeats for the 99th percentile to
 /// differ from the maximum.
-const BYTES: u64 = 40 * MIB;
+const BYTES: u64 = 40 << 20;
+/// The delay of a full queue at the path's bottleneck.
+const QUEUE: Duration = Duration::from_millis(75);
 
 /// Unread bytes fill the stream and connection windows. One stream is limited by its own window,
 /// but without a budget several could fill the connection's window. A heartbeat would then wait for
@@ -16,7 +20,13 @@ const BYTES: u64 = 40 * MIB;
 /// Protocol rules L1, L9: budgets and priorities.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_pass_a_saturating_snapshot() {
-    heartbeats_pass(Load::Snapshots, &[1, 4], 10 * MS).await;
+    let send = async |peer, bytes: u64| {
+        let stored = send_zeros(peer, ECHO, bytes, LIMIT).await.unwrap();
+        assert_eq!(stored, bytes.to_be_bytes()[..]);
+    };
+    for transfers in [1, 4] {
+        heartbeats_pass(send, transfers, 10 * MS).await;
+    }
 }
 
 /// Heartbeats compete with 8 MiB append requests from one or two groups. Each request fills the
@@ -25,39 +35,74 @@ async fn heartbeats_pass_a_saturating_snapshot() {
 /// Protocol rules L1, L9: budgets and priorities.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_pass_large_appends() {
-    heartbeats_pass(Load::Appends, &[1, 2], 15 * MS).await;
+    for transfers in [1, 2] {
+        heartbeats_pass(append, transfers, 15 * MS).await;
+    }
 }
 
-async fn heartbeats_pass(load: Load, concurrency: &[u64], later: Duration) {
-    for &transfers in concurrency {
-        let saturation = Saturation {
-            load,
-            transfers,
-            bytes: BYTES,
-            // Three quarters of the bandwidth-delay product, or 75 ms. A snapshot fills this queue
-            // as it starts.
-            queue_bytes: 937_500,
-        };
-        let seen = saturation.run().await;
-        // CUBIC fills the queue once while it probes for the available bandwidth.
-        let queue = Duration::from_millis(75);
-        let starting = seen.starting.max();
-        assert!(
-            starting < Saturation::ROUND_TRIP + queue + 30 * MS,
-            "{transfers} transfers, the start: {starting:?}"
-        );
-        let (p50, p99) = (seen.heartbeats.p50(), seen.heartbeats.p99());
-        assert!(
-            p99 < Saturation::ROUND_TRIP + later,
-            "{transfers} transfers: p50 {p50:?}, p99 {p99:?}, longest {:?}",
-            seen.heartbeats.max(),
-        );
-        assert!(!seen.elected, "{transfers} transfers: an election");
-        let disk = Duration::from_secs(BYTES / Saturation::DISK_BYTES_PER_SECOND);
-        assert!(
-            seen.took > disk,
-            "the disk is the bottleneck: {:?}",
-            seen.took
-        );
+/// Appends zeros in requests of the maximum size, and returns once the receiver has stored them.
+async fn append(to: Peer, bytes: u64) {
+    const REQUEST_BYTES: u64 = (8 << 20) - 1_024;
+    let (mut sender, mut receiver) = to.append_stream(ECHO, STORE, LIMIT);
+    let (request, requests) = (
+        Bytes::from(vec![0; REQUEST_BYTES as usize]),
+        bytes / REQUEST_BYTES,
+    );
+    let sending = async {
+        for _ in 0..requests {
+            sender.send(request.clone()).await.unwrap();
+        }
+    };
+    tokio::join!(sending, async {
+        for _ in 0..requests {
+            let stored = receiver.next().await.unwrap().unwrap();
+            assert_eq!(stored, REQUEST_BYTES.to_be_bytes()[..]);
+        }
+    });
+}
+
+/// Saturates a link with concurrent `transfers`, and asserts that heartbeats take at most `delay`
+/// longer than a round trip, and that no group has an election.
+async fn heartbeats_pass(send: impl AsyncFn(Peer, u64), transfers: u64, delay: Duration) {
+    let conditions = Conditions {
+        bandwidth: Some(megabits(100)),
+        queue_bytes: Some(megabits(100) * QUEUE.as_millis() as u64 / 1_000),
+        ..Conditions::delayed(ROUND_TRIP / 2)
+    };
+    let spec = SimSpec::new(3, 4, ROUND_TRIP).on(conditions);
+    let cluster = SimCluster::start(spec.echoing_at(DISK_BYTES_PER_SECOND)).await;
+    let (leader, terms) = (cluster.leader(1).await, cluster.terms(&[1, 2, 3, 4]));
+    let follower = leader.id % 3 + 1;
+    let sending = (0..transfers).map(|_| send(leader.peer(follower), BYTES / transfers));
+    let (latencies, took) = timed(heartbeats(leader, follower, join_all(sending))).await;
+    assert!(took > Duration::from_secs(BYTES / DISK_BYTES_PER_SECOND));
+
+    // The link fills the queue once in its first ten round trips, while it probes for bandwidth.
+    let [starting, later] = latencies;
+    assert_below(starting.max(), ROUND_TRIP + QUEUE + 30 * MS);
+    assert_below(later.p99(), ROUND_TRIP + delay);
+    assert_eq!(cluster.terms(&[1, 2, 3, 4]), terms);
+}
+
+/// Makes a small Control call every 50 ms until `transfers` completes. Returns the latencies of the
+/// calls that started in the first second, and those of the later ones.
+async fn heartbeats(from: &SimNode, to: u64, transfers: impl Future) -> [Latencies; 2] {
+    let (start, mut latencies) = (Instant::now(), [Latencies::default(), Latencies::default()]);
+    let beat = async || {
+        let is_later = start.elapsed() >= SECOND;
+        let (response, took) =
+            timed(from.call(to, CallLane::Control, ECHO, 0, "beat", LIMIT)).await;
+        response.unwrap();
+        (usize::from(is_later), took)
+    };
+    let (mut ticks, mut in_flight) = (interval(50 * MS), FuturesUnordered::new());
+    let (mut transfers, mut has_ended) = (std::pin::pin!(transfers), false);
+    while !has_ended || !in_flight.is_empty() {
+        tokio::select! {
+            _ = &mut transfers, if !has_ended => has_ended = true,
+            _ = ticks.tick(), if !has_ended => in_flight.push(beat()),
+            Some((phase, took)) = in_flight.next() => latencies[phase].push(took),
+        }
     }
+    latencies
 }

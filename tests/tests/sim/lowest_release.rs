@@ -1,11 +1,7 @@
 //! The transport tracks the lowest application release in the cluster as nodes are upgraded, crash,
 //! restart and leave.
 
-use std::time::Duration;
-
-use quicraft_tests::sim::{LIMIT, SimCluster, SimNode, SimSpec};
-use quicraft_transport::{Event, NodeId};
-use tokio::time::timeout;
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
@@ -13,29 +9,14 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 async fn cluster(release: u64) -> SimCluster {
     let mut spec = SimSpec::new(3, 0, ROUND_TRIP);
     spec.releases = (1..=3).map(|node| (node, release)).collect();
-    let cluster = SimCluster::start_unlinked(spec).await;
-    cluster.linked().await;
+    let cluster = SimCluster::start(spec).await;
     all_know(&cluster, Some(release)).await;
     cluster
 }
 
-/// Waits until `node` reports `expected` as the lowest release.
-async fn knows(node: &SimNode, expected: Option<u64>) {
-    let mut events = node.transport.events();
-    let rising = async {
-        while node.transport.lowest_release() != expected {
-            events.recv().await.expect("events");
-        }
-    };
-    if timeout(LIMIT, rising).await.is_err() {
-        let found = node.transport.lowest_release();
-        panic!("node {}: {found:?} is not {expected:?}", node.id);
-    }
-}
-
 async fn all_know(cluster: &SimCluster, expected: Option<u64>) {
     for node in cluster.nodes() {
-        knows(node, expected).await;
+        until!(node.transport.lowest_release() == expected);
     }
 }
 
@@ -77,9 +58,8 @@ async fn release_of_an_unseen_dead_node_is_not_guessed() {
     assert_eq!(cluster.node(2).transport.lowest_release(), Some(1));
     let upgraded = &cluster.node(1).transport;
     assert_eq!(upgraded.lowest_release(), None);
-    let node = |id| NodeId::new(id).expect("a node");
-    assert_eq!(upgraded.lowest_release_of([node(2)]), Some(1));
-    assert_eq!(upgraded.lowest_release_of([node(2), node(3)]), None);
-    upgraded.roster().remove(node(3));
-    knows(cluster.node(1), Some(1)).await;
+    assert_eq!(upgraded.lowest_release_of([node_id(2)]), Some(1));
+    assert_eq!(upgraded.lowest_release_of([node_id(2), node_id(3)]), None);
+    upgraded.roster().remove(node_id(3));
+    until!(upgraded.lowest_release() == Some(1));
 }

@@ -1,13 +1,11 @@
 //! Whether and how quickly peers find a node that changes its address or has several.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use quicraft_tests::sim::{Callers, Families, HOLE, LIMIT, MS, SimCluster, SimSpec};
-use quicraft_tests::switch::{address, address_v6, host};
 use quicraft_transport::limits::RETRY_AFTER;
-use quicraft_transport::{Event, LinkState, PeerAddress, TransportConfig};
-use tokio::time::{Instant, sleep, timeout};
+use quicraft_transport::{PeerAddress, TransportConfig};
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// An address with no listener.
@@ -54,15 +52,14 @@ async fn a_node_that_restarts_elsewhere_is_found_by_its_name() {
             named: true,
             ..SimSpec::new(3, 0, ROUND_TRIP)
         };
-        let mut cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let mut cluster = SimCluster::start(spec).await;
         cluster.crash(id).await;
         hide(&cluster, address(13));
-        let name = quicraft_tests::sim::name_of(id).0;
+        let name = host_name(id);
         cluster.names.set(&name, vec![address(13)]);
         cluster.restart_at(id, address(13)).await;
         let took = found(&cluster, id).await;
-        let limit = found_within(&cluster.spec().transport);
+        let limit = found_within(&cluster.spec.transport);
         assert!(took < limit, "node {id} after {took:?}");
     }
 }
@@ -75,8 +72,7 @@ async fn nodes_that_swap_addresses_connect_soon_after_their_names_follow() {
         named: true,
         ..SimSpec::new(2, 0, ROUND_TRIP)
     };
-    let mut cluster = SimCluster::start_unlinked(spec).await;
-    cluster.linked().await;
+    let mut cluster = SimCluster::start(spec).await;
     let moves = [(1, address(2)), (2, address(1))];
     for (id, _) in moves {
         cluster.crash(id).await;
@@ -84,15 +80,15 @@ async fn nodes_that_swap_addresses_connect_soon_after_their_names_follow() {
     for (id, to) in moves {
         cluster.restart_at(id, to).await;
     }
-    sleep(Duration::from_secs(3)).await;
+    sleep(3 * SECOND).await;
     for (id, to) in moves {
         let refusal = cluster.node(id).link(3 - id).last_refusal;
         assert_eq!(refusal.map(|it| it.reason), Some("SELF_ID"), "node {id}");
-        let name = quicraft_tests::sim::name_of(id).0;
+        let name = host_name(id);
         cluster.names.set(&name, vec![to]);
     }
     let took = found(&cluster, 1).await;
-    assert!(took < RETRY_AFTER + 10 * ROUND_TRIP, "{took:?}");
+    assert_below(took, RETRY_AFTER + 10 * ROUND_TRIP);
 }
 
 /// An operator or a state machine updates the roster with the new address.
@@ -100,14 +96,13 @@ async fn nodes_that_swap_addresses_connect_soon_after_their_names_follow() {
 async fn a_node_that_restarts_elsewhere_is_found_by_the_roster() {
     for id in [1, 3] {
         let spec = SimSpec::new(3, 0, ROUND_TRIP);
-        let mut cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let mut cluster = SimCluster::start(spec).await;
         cluster.crash(id).await;
         hide(&cluster, address(13));
         cluster.restart_at(id, address(13)).await;
         cluster.advertise(id, vec![address(13).into()]);
         let took = found(&cluster, id).await;
-        let limit = found_within(&cluster.spec().transport);
+        let limit = found_within(&cluster.spec.transport);
         assert!(took < limit, "node {id} after {took:?}");
     }
 }
@@ -119,13 +114,12 @@ async fn a_node_that_restarts_elsewhere_is_found_by_the_roster() {
 async fn node_that_restarts_elsewhere_reconnects_by_dialling() {
     for id in [1, 3] {
         let spec = SimSpec::new(3, 0, ROUND_TRIP);
-        let mut cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let mut cluster = SimCluster::start(spec).await;
         cluster.crash(id).await;
         cluster.restart_at(id, address(13)).await;
         let took = found(&cluster, id).await;
         let probe = Duration::from_secs(1);
-        let limit = probe + cluster.spec().transport.dial_grace + 10 * ROUND_TRIP;
+        let limit = probe + cluster.spec.transport.dial_grace + 10 * ROUND_TRIP;
         assert!(took < limit, "node {id} after {took:?}");
         for other in (1..=3).filter(|&other| other != id) {
             assert!(cluster.node(id).link(other).dialled, "it dialled {other}");
@@ -141,15 +135,14 @@ async fn a_dead_first_address_costs_one_dial() {
         spec.advertised.insert(node, vec![DEAD.into(), live.into()]);
     }
     let start = Instant::now();
-    let cluster = SimCluster::start_unlinked(spec).await;
-    cluster.linked().await;
+    let cluster = SimCluster::start(spec).await;
     let took = start.elapsed();
-    let config = &cluster.spec().transport;
+    let config = &cluster.spec.transport;
     assert!(
         took >= config.dial_limit,
         "the dead one was tried: {took:?}"
     );
-    assert!(took < config.dial_limit + 10 * ROUND_TRIP, "{took:?}");
+    assert_below(took, config.dial_limit + 10 * ROUND_TRIP);
     assert_eq!(cluster.node(1).link(2).address, Some(address(2)));
     assert_eq!(cluster.node(2).link(1).address, Some(address(1)));
 }
@@ -184,14 +177,11 @@ async fn dual_stack_node_reaches_both_address_families() {
         cluster.node(one).link_up(two).await;
         cluster.node(two).link_up(one).await;
     }
-    let told = async {
-        loop {
-            if let Event::FamilyMismatch { peer } = events.recv().await.expect("events") {
-                return peer.get();
-            }
-        }
-    };
-    assert_eq!(timeout(LIMIT, told).await.expect("an event"), 1);
+    let mismatch = next_event(&mut events, |event| match event {
+        Event::FamilyMismatch { peer } => Some(peer.get()),
+        _ => None,
+    });
+    assert_eq!(mismatch.await, 1);
     for (from, to) in [(1, 3), (3, 1)] {
         assert_ne!(cluster.node(from).link(to).state, LinkState::Up);
     }
@@ -215,8 +205,8 @@ async fn the_second_family_is_tried_when_the_first_is_dead() {
     let start = Instant::now();
     cluster.linked().await;
     let took = start.elapsed();
-    let limit = cluster.spec().transport.dial_limit + 10 * ROUND_TRIP;
-    assert!(took < limit, "{took:?}");
+    let limit = cluster.spec.transport.dial_limit + 10 * ROUND_TRIP;
+    assert_below(took, limit);
     let carried = cluster.switch.counters(host(1), host(2));
     assert!(carried.delivered > 0, "{carried:?}");
 }
@@ -225,10 +215,9 @@ async fn the_second_family_is_tried_when_the_first_is_dead() {
 async fn rebound(migration: bool) -> (SimCluster, Callers, u64) {
     let mut spec = SimSpec::new(2, 0, ROUND_TRIP).echoing();
     spec.transport.migration = migration;
-    let mut cluster = SimCluster::start_unlinked(spec).await;
-    cluster.linked().await;
+    let cluster = SimCluster::start(spec).await;
     let callers = Callers::start(&cluster, 20 * MS, Duration::from_secs(2));
-    sleep(Duration::from_secs(1)).await;
+    sleep(SECOND).await;
     let dialer = if cluster.node(1).link(2).dialled {
         1
     } else {
@@ -244,9 +233,9 @@ async fn with_migration_a_new_address_of_the_dialer_keeps_the_link() {
     let (cluster, callers, dialer) = rebound(true).await;
     let acceptor = 3 - dialer;
     let before = cluster.node(dialer).link(acceptor).link_id;
-    sleep(Duration::from_secs(10)).await;
+    sleep(10 * SECOND).await;
     let calls = callers.finish().await;
-    assert_eq!(calls.broken(|node| cluster.sink(node).clone()), None);
+    assert_eq!(calls.broken(&cluster), None);
     assert!(calls.all().len() > 2 * 500, "{}", calls.all().len());
     let failed = calls.failed();
     assert!(failed.is_empty(), "{failed:?}");
@@ -273,11 +262,11 @@ async fn without_migration_the_link_is_replaced() {
         replaced.await;
     }
     let took = start.elapsed();
-    let config = &cluster.spec().transport;
+    let config = &cluster.spec.transport;
     // The idle timer restarts with the first packet sent after the last one received.
     let limit = config.idle_timeout + config.keep_alive + found_within(config);
-    assert!(took < limit, "{took:?}");
-    sleep(Duration::from_secs(5)).await;
+    assert_below(took, limit);
+    sleep(5 * SECOND).await;
     let (there, back) = (
         cluster.node(dialer).link(acceptor),
         cluster.node(acceptor).link(dialer),
@@ -285,7 +274,7 @@ async fn without_migration_the_link_is_replaced() {
     assert!(there.link_id.is_some() && there.link_id == back.link_id);
     assert_eq!((there.links_max, back.links_max), (1, 1));
     let calls = callers.finish().await;
-    assert_eq!(calls.broken(|node| cluster.sink(node).clone()), None);
+    assert_eq!(calls.broken(&cluster), None);
     assert!(
         !calls.failed().is_empty(),
         "the address was dead for a while"
@@ -302,14 +291,13 @@ async fn without_migration_the_link_is_replaced() {
 #[tokio::test(start_paused = true)]
 async fn a_paused_node_has_its_link_within_a_second() {
     for (node, pause) in [(1, 2_000), (3, 2_000), (1, 10_000), (3, 10_000)] {
-        let cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, ROUND_TRIP).echoing()).await;
-        cluster.linked().await;
+        let cluster = SimCluster::start(SimSpec::new(3, 0, ROUND_TRIP).echoing()).await;
         let before = cluster.node(node).link(2).link_id;
-        let callers = Callers::start(&cluster, 50 * MS, Duration::from_secs(1));
+        let callers = Callers::start(&cluster, 50 * MS, SECOND);
         cluster.pause(node);
         sleep(pause * MS).await;
         cluster.resume(node);
-        sleep(Duration::from_secs(1)).await;
+        sleep(SECOND).await;
         for other in (1..=3).filter(|&other| other != node) {
             let (there, back) = (
                 cluster.node(node).link(other),
@@ -324,18 +312,17 @@ async fn a_paused_node_has_its_link_within_a_second() {
         let kept = cluster.node(node).link(2).link_id == before;
         assert_eq!(kept, pause < 4_000, "{node}, {pause} ms");
         let calls = callers.finish().await;
-        assert_eq!(calls.broken(|node| cluster.sink(node).clone()), None);
+        assert_eq!(calls.broken(&cluster), None);
     }
 }
 
 /// A NAT drops the mapping of a node that its peers cannot dial. The link times out at both ends,
 /// and the node then dials from its new address.
 #[tokio::test(start_paused = true)]
-async fn w19_node_reconnects_after_nat_rebinding() {
+async fn node_reconnects_after_nat_rebinding() {
     for id in [1, 3] {
         let spec = SimSpec::new(3, 0, ROUND_TRIP);
-        let mut cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let cluster = SimCluster::start(spec).await;
         let before = [1, 2, 3].map(|other| cluster.node(other).link(id).link_id);
         let start = Instant::now();
         cluster.rebind(id, address(11));
@@ -351,7 +338,7 @@ async fn w19_node_reconnects_after_nat_rebinding() {
             assert_eq!(there.address, Some(address(11)));
             assert_eq!((there.links_max, back.links_max), (1, 1));
         }
-        let config = &cluster.spec().transport;
+        let config = &cluster.spec.transport;
         let limit = config.keep_alive + found_within(config);
         assert!(start.elapsed() < limit, "node {id}: {:?}", start.elapsed());
     }
@@ -364,10 +351,9 @@ async fn rebinding_creates_new_links_immediately() {
     for (id, migration) in [(1, false), (2, false), (1, true), (2, true)] {
         let mut spec = SimSpec::new(2, 0, ROUND_TRIP).echoing();
         spec.transport.migration = migration;
-        let cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let cluster = SimCluster::start(spec).await;
         let callers = Callers::start(&cluster, 10 * MS, Duration::from_secs(2));
-        sleep(Duration::from_secs(1)).await;
+        sleep(SECOND).await;
         let before = cluster.node(1).link(2).link_id;
         let start = Instant::now();
         let socket = cluster.switch.socket(address(11));
@@ -383,9 +369,9 @@ async fn rebinding_creates_new_links_immediately() {
         assert!(took <= 5 * ROUND_TRIP, "{id}, {migration}: {took:?}");
         let there = cluster.node(3 - id).link(id).address;
         assert_eq!(there, Some(address(11)), "{id}, {migration}");
-        sleep(Duration::from_secs(8)).await;
+        sleep(8 * SECOND).await;
         let calls = callers.finish().await;
-        assert_eq!(calls.broken(|node| cluster.sink(node).clone()), None);
+        assert_eq!(calls.broken(&cluster), None);
         let last = calls.failed().last().map(|called| called.at - start);
         assert!(last <= Some(took), "{id}, {migration}: {last:?}");
         for (node, peer) in [(1, 2), (2, 1)] {

@@ -1,12 +1,6 @@
 //! The cost of a network partition while it lasts, and recovery after it heals.
 
-use std::time::Duration;
-
-use quicraft_tests::sim::{ECHO, LIMIT, MS, SimCluster, SimSpec};
-use quicraft_tests::switch::host;
-use quicraft_transport::link::CallLane;
-use quicraft_transport::{CallError, Event, LinkState};
-use tokio::time::{Instant, sleep, timeout};
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const GROUPS: u64 = 4;
@@ -15,23 +9,17 @@ const GROUPS: u64 = 4;
 async fn an_isolated_leader_is_replaced_and_comes_back() {
     let cluster = SimCluster::start(SimSpec::new(3, GROUPS, ROUND_TRIP)).await;
     let old = cluster.leader(1).await;
-    old.group(1).write("before").await.expect("a commit");
-    let rest: Vec<_> = cluster.nodes().filter(|node| node.id != old.id).collect();
-    let hosts: Vec<_> = rest.iter().map(|node| host(node.id as u8)).collect();
-    cluster.switch.partition(&[host(old.id as u8)], &hosts);
+    old.group(1).write("before").await.unwrap();
+    cluster.isolate(old.id);
 
     // The majority elects a new leader in every group and continues.
-    let new = loop {
-        let known = rest[0].current_leader(1).filter(|&id| id != old.id);
-        if let Some(id) = known {
-            break cluster.node(id);
-        }
-        timeout(LIMIT, sleep(10 * MS)).await.expect("a leader");
-    };
+    let known = || cluster.node(old.id % 3 + 1).current_leader(1);
+    until!(known().is_some_and(|id| id != old.id));
+    let new = cluster.node(known().unwrap());
     new.group(1).lease(LIMIT).await;
-    new.group(1).write("during").await.expect("a commit");
+    new.group(1).write("during").await.unwrap();
 
-    cluster.switch.heal();
+    cluster.heal();
     for group in cluster.groups() {
         cluster.commit(group, "after").await;
     }
@@ -39,9 +27,7 @@ async fn an_isolated_leader_is_replaced_and_comes_back() {
         for group in cluster.groups() {
             let writes = if group == 1 { 3 } else { 1 };
             let machine = &node.group(group).machine;
-            timeout(LIMIT, machine.wait_for(writes))
-                .await
-                .expect("all writes");
+            within(machine.wait_for(writes)).await;
             assert_eq!(
                 machine.applied(),
                 cluster.node(1).group(group).machine.applied()
@@ -56,10 +42,8 @@ async fn an_isolated_leader_is_replaced_and_comes_back() {
 async fn calls_to_a_dead_peer_fail_fast_without_extra_dials() {
     let cluster = SimCluster::start(SimSpec::new(3, GROUPS, ROUND_TRIP)).await;
     for (down, asking) in [(3, 1), (1, 3)] {
-        let others: Vec<_> = (1..=3).filter(|&id| id != down).map(host).collect();
-        cluster.switch.partition(&[host(down)], &others);
+        cluster.isolate(down);
         let asking = cluster.node(asking);
-        let down = u64::from(down);
         asking
             .link_until(down, |link| matches!(link.state, LinkState::Down(_)))
             .await;
@@ -70,10 +54,7 @@ async fn calls_to_a_dead_peer_fail_fast_without_extra_dials() {
             for lane in [CallLane::Control, CallLane::Call] {
                 let asked = Instant::now();
                 let answer = asking.call(down, lane, ECHO, 0, "x", LIMIT).await;
-                assert!(
-                    matches!(answer, Err(CallError::Unreachable { .. })),
-                    "{answer:?}"
-                );
+                assert_matches!(answer, Err(CallError::Unreachable { .. }));
                 assert_eq!(asked.elapsed(), Duration::ZERO, "{lane:?} waited");
             }
             sleep(100 * MS).await;
@@ -87,7 +68,7 @@ async fn calls_to_a_dead_peer_fail_fast_without_extra_dials() {
         assert!(dials <= 10, "{dials} dials in {lasting:?}");
         // Protocol rule A11: a node dials whether its ID is the smaller or the larger one.
         assert!(dials > 0, "node {} does not dial", asking.id);
-        cluster.switch.heal();
+        cluster.heal();
         asking.link_up(down).await;
         cluster.linked().await;
     }

@@ -1,9 +1,8 @@
 //! Links use Quicraft's own crypto provider, independent of the process-wide rustls default.
 
-use std::time::Duration;
-
-use quicraft_tests::sim::{SimCluster, SimSpec};
 use rustls::crypto::CryptoProvider;
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 
@@ -19,15 +18,10 @@ async fn the_default_provider_of_the_process_stays_unset() {
 #[cfg(feature = "aws-lc-rs")]
 #[tokio::test(start_paused = true)]
 async fn the_key_exchange_of_a_link_is_post_quantum() {
-    use quicraft_tests::sim::Stranger;
-    use quicraft_tests::switch::address;
     use quinn_proto::crypto::rustls::HandshakeData;
     use rustls::NamedGroup;
 
-    let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-    cluster.crash(2).await;
-    let credentials = cluster.credentials(2);
-    let stranger = Stranger::new(&cluster.switch, address(99), &credentials);
+    let (_cluster, stranger) = SimCluster::with_stranger(SimSpec::new(2, 0, ROUND_TRIP)).await;
     let connection = stranger.connect(address(1)).await.expect("TLS");
     let data = connection.handshake_data().expect("TLS is done");
     let data = data.downcast::<HandshakeData>().expect("it is rustls");

@@ -1,20 +1,11 @@
 //! Follows the operator procedures in SECURITY.md exactly as written.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use quicraft_certs::{Authority, CredentialSettings, CredentialStore, IssuedNode, Serial};
-use quicraft_tests::sim::{MS, SimCluster, SimNode, SimSpec};
-use quicraft_tests::switch::address;
-use quicraft_transport::close::CloseCode;
 use quicraft_transport::limits::ANCESTORS_MAX;
-use quicraft_transport::{
-    Event, Incarnation, LinkState, LinkStatus, Roster, RosterEntry, Transport,
-};
+use quicraft_transport::{Incarnation, LinkStatus};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
 
-use crate::duplicates::id;
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The node that has the problem. Node 1 is its peer.
@@ -28,22 +19,22 @@ fn process(
     starts: u64,
     at: std::net::SocketAddr,
 ) -> (Transport, TempDir) {
-    let directory = TempDir::new().expect("a directory");
+    let directory = TempDir::new().unwrap();
     let incarnation = (0..starts).fold(Incarnation::unordered(), |before, _| {
         // The previous incarnation holds the directory lock.
         drop(before);
         Incarnation::persisted(directory.path()).expect("an incarnation")
     });
     let roster = Roster::closed();
-    let one = RosterEntry::new(id(1), vec![cluster.address(1).into()]);
-    roster.insert(one).expect("the roster has room");
+    let one = RosterEntry::new(node_id(1), vec![cluster.address(1).into()]);
+    roster.insert(one).unwrap();
     let transport = Transport::builder(Arc::clone(credentials))
         .incarnation(incarnation)
-        .config(cluster.spec().transport.clone())
+        .config(cluster.spec.transport.clone())
         .roster(roster)
         .abstract_socket(cluster.switch.socket(at), cluster.switch.runtime())
         .start()
-        .expect("started");
+        .unwrap();
     (transport, directory)
 }
 
@@ -69,8 +60,7 @@ async fn linked(one: &SimNode, run: &Transport) {
 #[tokio::test(start_paused = true)]
 async fn a_node_from_a_backup_is_refused_until_its_peers_forget_its_epochs() {
     let spec = SimSpec::new(2, 0, ROUND_TRIP);
-    let mut cluster = SimCluster::start_unlinked(spec).await;
-    cluster.linked().await;
+    let mut cluster = SimCluster::start(spec).await;
     cluster.crash(NODE).await;
     cluster.restart(NODE).await;
     cluster.linked().await;
@@ -84,11 +74,11 @@ async fn a_node_from_a_backup_is_refused_until_its_peers_forget_its_epochs() {
     std::fs::rename(directory.path(), &moved).expect("the directory is moved");
     let one = cluster.node(1);
     refused(one, CloseCode::StaleIncarnation).await;
-    sleep(Duration::from_secs(60)).await;
+    sleep(60 * SECOND).await;
     assert_eq!(one.link(NODE).links, 0, "the node is still refused");
-    one.transport.forget_peer(id(NODE));
-    one.transport.unpark(id(NODE));
-    sleep(Duration::from_secs(60)).await;
+    one.transport.forget_peer(node_id(NODE));
+    one.transport.unpark(node_id(NODE));
+    sleep(60 * SECOND).await;
     assert_eq!(one.link(NODE).links, 0, "the restore has not been stored");
 
     std::fs::rename(&moved, directory.path()).expect("the directory is moved back");
@@ -102,10 +92,10 @@ fn with_crl(
     authority: &Authority,
     revoked: &[Serial],
 ) -> quicraft_certs::Credentials {
-    let list = authority.crl(revoked).expect("a CRL");
+    let list = authority.crl(revoked).unwrap();
     issued
         .credentials_with(authority.root_pem(), &list, &CredentialSettings::default())
-        .expect("valid credentials")
+        .unwrap()
 }
 
 /// An attacker with the key of a stopped node is admitted, and can lock the real node out by using
@@ -114,8 +104,7 @@ fn with_crl(
 /// Protocol rules A4, A9: a stolen key.
 #[tokio::test(start_paused = true)]
 async fn revoking_a_stolen_key_lets_the_real_node_return() {
-    let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
-    cluster.linked().await;
+    let mut cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
     cluster.crash(NODE).await;
     let stolen = cluster.credentials(NODE);
     // Its epoch is so high that it need not list the real node's incarnation as an ancestor.
@@ -130,32 +119,28 @@ async fn revoking_a_stolen_key_lets_the_real_node_return() {
 
     let authority = &cluster.authority;
     let stolen = stolen.current().certificate().serial().clone();
-    let own = authority.issue(id(1)).expect("issued");
+    let own = authority.issue(node_id(1)).unwrap();
     let start = Instant::now();
     let replaced = one.transport.credentials().replace(with_crl(
         &own,
         authority,
         std::slice::from_ref(&stolen),
     ));
-    replaced.expect("replaced");
-    one.link_until(NODE, |link| link.links == 0).await;
-    assert!(
-        start.elapsed() < Duration::from_secs(1),
-        "{:?}",
-        start.elapsed()
-    );
-    let close = one.link(NODE).last_close.expect("a close");
+    replaced.unwrap();
+    one.link_down(NODE).await;
+    assert_below(start.elapsed(), SECOND);
+    let close = one.link(NODE).last_close.unwrap();
     assert_eq!(close.code, Some(CloseCode::Revoked));
 
-    one.transport.forget_peer(id(NODE));
-    let renewed = authority.issue(id(NODE)).expect("issued");
+    one.transport.forget_peer(node_id(NODE));
+    let renewed = authority.issue(node_id(NODE)).unwrap();
     let renewed = with_crl(&renewed, authority, &[stolen]);
     let node = cluster.node(NODE);
-    node.transport
-        .credentials()
-        .replace(renewed)
-        .expect("replaced");
+    node.transport.credentials().replace(renewed).unwrap();
     linked(one, &node.transport).await;
     sleep(10 * MS).await;
-    assert!(thief.peer(id(1)).status().links == 0, "the thief is out");
+    assert!(
+        thief.peer(node_id(1)).status().links == 0,
+        "the thief is out"
+    );
 }

@@ -1,17 +1,11 @@
 //! A slow or hanging disk in one group does not affect other groups.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all, select_all};
-use quicraft_tests::sim::{ECHO, Latencies, MS, SimCluster, SimNode, SimSpec, Terms};
+use futures_util::future::select_all;
 use quicraft_transport::limits::SNAPSHOT_STREAMS_MAX;
-use quicraft_transport::link::{Request, SnapshotStreamBody};
+use quicraft_transport::link::SnapshotStreamBody;
 use quicraft_transport::service::{CallContext, Service};
-use quicraft_transport::{GroupId, Refusal};
-use tokio::time::{Instant, sleep};
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 const GROUPS: u64 = 16;
@@ -35,7 +29,7 @@ async fn write_to(cluster: &SimCluster, groups: &[u64], lasting: Duration) -> La
     while start.elapsed() < lasting {
         for (group, leader) in &leaders {
             let start = Instant::now();
-            leader.group(*group).write("x").await.expect("a commit");
+            leader.group(*group).write("x").await.unwrap();
             took.push(start.elapsed());
         }
         sleep(50 * MS).await;
@@ -51,10 +45,10 @@ async fn slow_log(on_leader: bool) {
     let slow = cluster
         .nodes()
         .find(|node| (node.id == leader.id) == on_leader)
-        .expect("three nodes");
+        .unwrap();
     slow.group(SLOW).log.set_flush_delay(500 * MS);
     let others: Vec<u64> = cluster.groups().filter(|&group| group != SLOW).collect();
-    let terms = Terms::of(&cluster).without(SLOW);
+    let terms = cluster.terms(&others);
 
     // A little more than twice the maximum election timeout.
     let lasting = Duration::from_secs(5);
@@ -62,9 +56,9 @@ async fn slow_log(on_leader: bool) {
         write_to(&cluster, &[SLOW], lasting),
         write_to(&cluster, &others, lasting)
     );
-    assert_eq!(Terms::of(&cluster).without(SLOW), terms, "an election");
+    assert_eq!(cluster.terms(&others), terms, "an election");
     // The two nodes with fast disks form a majority.
-    assert!(of_slow.p50() < ROUND_TRIP + 10 * MS, "{:?}", of_slow.p50());
+    assert_below(of_slow.p50(), ROUND_TRIP + 10 * MS);
     assert!(took.p50() < ROUND_TRIP + 5 * MS, "p50 {:?}", took.p50());
     assert!(
         took.max() < ROUND_TRIP + 10 * MS,
@@ -124,7 +118,7 @@ async fn with_hanging_logs(hanging: usize) -> (Latencies, Latencies) {
 async fn a_log_that_hangs_does_not_disturb_other_groups() {
     let (first, later) = with_hanging_logs(1).await;
     let longest = first.max().max(later.max());
-    assert!(longest < ROUND_TRIP + 10 * MS, "{longest:?}");
+    assert_below(longest, ROUND_TRIP + 10 * MS);
 }
 
 /// Three backlogs fill the lane until their sessions reach the 5 s stall limit. After that, each
@@ -132,8 +126,8 @@ async fn a_log_that_hangs_does_not_disturb_other_groups() {
 #[tokio::test(start_paused = true)]
 async fn several_logs_that_hang_disturb_other_groups_once_at_most() {
     let (first, later) = with_hanging_logs(3).await;
-    assert!(first.max() < Duration::from_secs(5), "{:?}", first.max());
-    assert!(later.max() < ROUND_TRIP + 10 * MS, "{:?}", later.max());
+    assert_below(first.max(), Duration::from_secs(5));
+    assert_below(later.max(), ROUND_TRIP + 10 * MS);
 }
 
 /// A service that reads a whole snapshot and then hangs while installing it.
@@ -159,12 +153,11 @@ impl Service for HangsInstalling {
 /// group's snapshot still gets through.
 #[tokio::test(start_paused = true)]
 async fn installations_that_hang_do_not_hold_up_other_snapshots() {
-    let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP).echoing()).await;
-    cluster.linked().await;
+    let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP).echoing()).await;
     let hung = GroupId::new(1);
     let receiver = &cluster.node(2).transport;
     let serving = receiver.register(hung, Arc::new(HangsInstalling));
-    let _serving = serving.expect("registered");
+    let _serving = serving.unwrap();
     let (peer, stall_limit) = (cluster.node(1).peer(2), Duration::from_secs(10));
     let send = |group| {
         let request = Request::new(group, 0, Bytes::new());

@@ -1,23 +1,16 @@
 //! Slow transfers are not mistaken for dead ones. A transfer times out only when it makes no
 //! progress for its stall limit.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
-use futures_util::{FutureExt, StreamExt, join};
-use quicraft_tests::sim::{ECHO, LIMIT, MS, SimCluster, SimNode, SimSpec, Sink};
-use quicraft_tests::switch::{Conditions, host, megabits};
+use futures_util::join;
 use quicraft_transport::frame::Lane;
 use quicraft_transport::limits::CALL_SHARED_BYTES_MAX;
-use quicraft_transport::link::{CallLane, Request, SnapshotStreamBody};
+use quicraft_transport::link::SnapshotStreamBody;
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };
-use quicraft_transport::{CallError, GroupId, Refusal, Registration};
 use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep, timeout};
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const STALL: Duration = Duration::from_secs(5);
@@ -102,18 +95,17 @@ impl Pair {
         };
         let mut spec = SimSpec::new(2, 0, ROUND_TRIP).on(conditions);
         change(&mut spec);
-        let cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let cluster = SimCluster::start(spec).await;
         let serving = cluster
             .node(2)
             .transport
             .register(LENGTHS, Arc::new(Lengths));
-        let _serving = serving.expect("registered");
+        let _serving = serving.unwrap();
         // The acceptor's stream credit arrives half a round trip after the link is up.
         let first = cluster
             .node(1)
             .call(2, CallLane::Call, LENGTHS, 0, "x", LIMIT);
-        first.await.expect("a response");
+        first.await.unwrap();
         Self { cluster, _serving }
     }
 
@@ -136,7 +128,7 @@ async fn ask(
     let start = Instant::now();
     let (mut sender, mut receiver) = from.peer(2).append_stream(LENGTHS, method, stall);
     let sending = async {
-        sender.send(Bytes::from(vec![7; size])).await.expect("sent");
+        sender.send(Bytes::from(vec![7; size])).await.unwrap();
         std::future::pending::<()>().await;
     };
     tokio::select! {
@@ -155,7 +147,7 @@ fn is_timeout(answer: &Result<Bytes, CallError>) -> bool {
 async fn a_large_request_crosses_a_slow_path() {
     let pair = Pair::slow().await;
     let (answer, took) = ask(pair.one(), 0, ENTRY_BYTES, STALL).await;
-    assert_eq!(answer.expect("a response"), ENTRY_BYTES.to_be_bytes()[..]);
+    assert_eq!(answer.unwrap(), ENTRY_BYTES.to_be_bytes()[..]);
     assert!((ENTRY_TIME..ENTRY_TIME * 2).contains(&took), "{took:?}");
     // The frames are at most one progress report per half second, plus the response.
     let reports = received(pair.one(), Lane::Append) - 1;
@@ -181,11 +173,7 @@ async fn many_large_requests_share_a_slow_path() {
     let pair = Pair::on(Some(megabits(8)), |_| {}).await;
     let asked = join_all((0..6).map(|_| ask(pair.one(), 0, ENTRY_BYTES, STALL))).await;
     for (answer, took) in asked {
-        assert_eq!(
-            answer.expect("a response"),
-            ENTRY_BYTES.to_be_bytes()[..],
-            "{took:?}"
-        );
+        assert_eq!(answer.unwrap(), ENTRY_BYTES.to_be_bytes()[..], "{took:?}");
     }
 }
 
@@ -198,7 +186,7 @@ async fn request_waiting_for_budget_does_not_hit_the_header_timeout() {
     let call = pair.one().call(2, CallLane::Call, LENGTHS, 0, body, LIMIT);
     let asked = join_all((0..6).map(|_| ask(pair.one(), 0, ENTRY_BYTES, STALL)));
     let (asked, called) = join!(asked, call);
-    called.expect("a response");
+    called.unwrap();
     for (answer, took) in asked {
         let answer = answer.unwrap_or_else(|error| panic!("{took:?}: {error}"));
         assert_eq!(answer[..], ENTRY_BYTES.to_be_bytes());
@@ -218,39 +206,36 @@ async fn a_group_that_floods_does_not_starve_another() {
         .node(2)
         .transport
         .register(quiet, Arc::new(Lengths));
-    let _serving = serving.expect("registered");
+    let _serving = serving.unwrap();
     let peer = pair.one().peer(2);
     let (mut sender, mut receiver) = peer.append_stream(LENGTHS, 0, STALL);
     let (flooded, waiting) = tokio::sync::watch::channel(0_u32);
     let flood = async {
         let entry = Bytes::from(vec![7; ENTRY_BYTES]);
         loop {
-            sender.send(entry.clone()).await.expect("sent");
+            sender.send(entry.clone()).await.unwrap();
         }
     };
     let answers = async {
         while let Some(answer) = receiver.next().await {
-            answer.expect("a response");
+            answer.unwrap();
             flooded.send_modify(|answers| *answers += 1);
         }
     };
     let small = async {
         let mut waiting = waiting;
         // Wait until the flood holds the whole budget.
-        waiting
-            .wait_for(|answers| *answers >= 4)
-            .await
-            .expect("the stream stays open");
+        waiting.wait_for(|answers| *answers >= 4).await.unwrap();
         let (mut sender, mut receiver) = peer.append_stream(quiet, 0, STALL);
         // Keep going for about two seconds of the flood.
         while *waiting.borrow() < 12 {
             let start = Instant::now();
             let sent = sender.send(Bytes::from_static(&[7; 200]));
-            sent.await.expect("sent");
-            let answer = receiver.next().await.expect("the stream stays open");
-            answer.expect("a response");
+            sent.await.unwrap();
+            let answer = receiver.next().await.unwrap();
+            answer.unwrap();
             let took = start.elapsed();
-            assert!(took < Duration::from_millis(1_500), "{took:?}");
+            assert_below(took, Duration::from_millis(1_500));
         }
     };
     tokio::select! {
@@ -267,16 +252,13 @@ async fn a_link_keeps_its_speed_over_an_idle_second() {
     let pair = Pair::on(Some(megabits(1_000)), |_| {}).await;
     let peer = pair.one().peer(2);
     let send = async || {
-        let (bytes, start) = (8 << 20, Instant::now());
-        let request = Request::new(LENGTHS, 0, Bytes::new());
-        let zeros = tokio::io::repeat(0).take(bytes);
-        let sent = peer.snapshot_stream(request, bytes, zeros, STALL);
-        sent.await.expect("a response");
-        start.elapsed()
+        let (sent, took) = timed(send_zeros(peer.clone(), LENGTHS, 8 << 20, STALL)).await;
+        sent.unwrap();
+        took
     };
     let first = send().await;
     for _ in 0..3 {
-        sleep(Duration::from_secs(1)).await;
+        sleep(SECOND).await;
         let again = send().await;
         // Allow 67 ms for the bytes, plus one round trip each for the head, the last byte and the
         // response.
@@ -295,7 +277,7 @@ async fn requests_on_a_fast_path_are_not_reported() {
     for size in [0, 1_000, 100_000, ENTRY_BYTES] {
         let before = received(pair.one(), Lane::Append);
         let (answer, _) = ask(pair.one(), 0, size, STALL).await;
-        assert_eq!(answer.expect("a response"), size.to_be_bytes()[..]);
+        assert_eq!(answer.unwrap(), size.to_be_bytes()[..]);
         assert_eq!(received(pair.one(), Lane::Append) - before, 1, "{size}");
     }
 }
@@ -320,7 +302,7 @@ async fn stall_limit_restarts_after_a_slow_request_arrives() {
     let pair = Pair::slow().await;
     let size = 1 << 20;
     let (answer, whole) = ask(pair.one(), 0, size, STALL).await;
-    answer.expect("a response");
+    answer.unwrap();
     let (answer, took) = ask(pair.one(), READ_AND_STOP, size, STALL).await;
     assert!(is_timeout(&answer), "{answer:?}");
     let after = took.saturating_sub(whole);
@@ -339,18 +321,12 @@ async fn other_traffic_does_not_keep_a_stuck_session_alive() {
     let busy = async {
         loop {
             for lane in [CallLane::Control, CallLane::Call] {
-                one.call(2, lane, LENGTHS, 0, "x", LIMIT)
-                    .await
-                    .expect("a response");
+                one.call(2, lane, LENGTHS, 0, "x", LIMIT).await.unwrap();
             }
-            ask(one, 0, 100_000, STALL).await.0.expect("a response");
-            let zeros = tokio::io::repeat(0).take(100_000);
-            let request = Request::new(LENGTHS, 0, Bytes::new());
-            let sent = one
-                .peer(2)
-                .snapshot_stream(request, 100_000, zeros, LIMIT)
-                .await;
-            sent.expect("a response");
+            ask(one, 0, 100_000, STALL).await.0.unwrap();
+            send_zeros(one.peer(2), LENGTHS, 100_000, LIMIT)
+                .await
+                .unwrap();
             sleep(10 * MS).await;
         }
     };
@@ -375,7 +351,7 @@ async fn large_call_is_limited_only_by_its_deadline() {
         async move { (call.await, start.elapsed()) }
     };
     let (answer, took) = call(ENTRY_TIME * 2).await;
-    assert_eq!(answer.expect("a response"), ENTRY_BYTES.to_be_bytes()[..]);
+    assert_eq!(answer.unwrap(), ENTRY_BYTES.to_be_bytes()[..]);
     assert!(took > ENTRY_TIME, "{took:?}");
     let (answer, took) = call(ENTRY_TIME / 2).await;
     assert!(is_timeout(&answer), "{answer:?}");
@@ -393,18 +369,10 @@ async fn a_low_rate_does_not_stall_a_snapshot() {
     })
     .await;
     let peer = pair.one().peer(2);
-    let transfers = (0..2).map(|_| {
-        let bytes = 256 << 10;
-        let request = Request::new(LENGTHS, 0, Bytes::new());
-        let zeros = tokio::io::repeat(0).take(bytes);
-        peer.snapshot_stream(request, bytes, zeros, limit)
-    });
+    let transfers = (0..2).map(|_| send_zeros(peer.clone(), LENGTHS, 256 << 10, limit));
     let start = Instant::now();
     for answer in join_all(transfers).await {
-        assert_eq!(
-            answer.expect("a response"),
-            (256_u64 << 10).to_be_bytes()[..]
-        );
+        assert_eq!(answer.unwrap(), (256_u64 << 10).to_be_bytes()[..]);
     }
     assert!(
         start.elapsed() > Duration::from_secs(25),
@@ -425,26 +393,22 @@ async fn a_snapshot_waits_for_its_budget_as_long_as_others_move() {
         .node(2)
         .transport
         .register(slow, Arc::new(sink));
-    let _serving = serving.expect("registered");
+    let _serving = serving.unwrap();
     let peer = pair.one().peer(2);
-    let send = |group, bytes: u64, limit| {
-        let request = Request::new(group, 0, Bytes::new());
-        let zeros = tokio::io::repeat(0).take(bytes);
-        peer.snapshot_stream(request, bytes, zeros, limit)
-    };
+    let send = |group, bytes, limit| send_zeros(peer.clone(), group, bytes, limit);
     // 8 MiB at 256 KiB/s. The budget is 4 MiB, so this transfer takes all of it immediately and
     // runs for half a minute.
     let filling = send(slow, 8 << 20, STALL);
     let waiting = async {
         sleep(MS).await;
         let start = Instant::now();
-        let answer = send(LENGTHS, 1 << 20, Duration::from_secs(1)).await;
+        let answer = send(LENGTHS, 1 << 20, SECOND).await;
         (answer, start.elapsed())
     };
     let (filled, (waited, took)) = tokio::join!(filling, waiting);
-    filled.expect("a response");
-    waited.expect("a response");
-    assert!(took > Duration::from_secs(1), "it had to wait: {took:?}");
+    filled.unwrap();
+    waited.unwrap();
+    assert!(took > SECOND, "it had to wait: {took:?}");
 }
 
 /// A snapshot whose receiver reads nothing times out at the stall limit.
@@ -470,8 +434,8 @@ async fn snapshot_to_a_stuck_receiver_times_out_at_the_stall_limit() {
 async fn a_large_entry_reaches_a_slow_follower_at_the_first_attempt() {
     let cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
     let leader = cluster.leader(1).await;
-    let follower = (1..=3).rfind(|&id| id != leader.id).expect("another node");
-    let (from, to) = (host(leader.id as u8), host(follower as u8));
+    let follower = (1..=3).rfind(|&id| id != leader.id).unwrap();
+    let (from, to) = (cluster.ip(leader.id), cluster.ip(follower));
     cluster.switch.change_path(from, to, |path| {
         path.bandwidth = Some(megabits(1));
         path.queue_bytes = Some(megabits(1) / 5);
@@ -480,7 +444,7 @@ async fn a_large_entry_reaches_a_slow_follower_at_the_first_attempt() {
     let sent = cluster.switch.counters(from, to).sent_bytes;
     let start = Instant::now();
     let written = leader.group(1).write(Bytes::from(vec![7; size]));
-    written.await.expect("a commit");
+    written.await.unwrap();
     assert!(
         start.elapsed() < 10 * ROUND_TRIP,
         "the other follower is a majority"

@@ -1,7 +1,6 @@
 //! A snapshot transfer that is interrupted by a broken link resumes where it stopped.
 
 use std::io::{self, Cursor};
-use std::time::Duration;
 
 use bytes::BufMut;
 use openraft::errors::StreamingError;
@@ -11,15 +10,11 @@ use openraft::storage::Snapshot;
 use openraft::testing::log_id;
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{BasicNode, RaftNetworkFactory, SnapshotMeta, Vote};
-use quicraft_tests::raft::TypeConfig;
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimNode, SimSpec};
-use quicraft_tests::switch::{Conditions, host, megabits};
 use quicraft_transport::openraft_010::limits::PARTIAL_SNAPSHOT_AGE_MAX;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftNetwork, SnapshotIo};
-use quicraft_transport::{Event, GroupId, LinkState, NodeId};
 use tokio::io::{AsyncWriteExt, DuplexStream};
-use tokio::sync::broadcast;
-use tokio::time::{Instant, sleep, timeout};
+
+use crate::*;
 
 pub(super) const MIB: u64 = 1 << 20;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
@@ -38,24 +33,17 @@ fn spec(nodes: u64) -> SimSpec {
 }
 
 /// Returns the bytes sent to a peer on the Snapshot lane, across all links.
-fn sent(from: &SimNode, to: u64) -> u64 {
+pub(super) fn sent(from: &SimNode, to: u64) -> u64 {
     let lanes = from.link(to).lanes;
     let snapshots = lanes.iter().find(|lane| lane.lane.name() == "snapshot");
     snapshots.map_or(0, |lane| lane.sent_bytes)
 }
 
-async fn sent_reaches(from: &SimNode, to: u64, bytes: u64) {
-    let reached = async {
-        while sent(from, to) < bytes {
-            sleep(5 * MS).await;
-        }
-    };
-    timeout(LIMIT, reached)
-        .await
-        .expect("the snapshot makes progress");
+pub(super) async fn sent_reaches(from: &SimNode, to: u64, bytes: u64) {
+    until!(sent(from, to) >= bytes);
 }
 
-fn resumed(events: &mut broadcast::Receiver<Event>) -> Vec<u64> {
+pub(super) fn resumed(events: &mut broadcast::Receiver<Event>) -> Vec<u64> {
     std::iter::from_fn(|| events.try_recv().ok())
         .filter_map(|event| match event {
             Event::SnapshotResumed { offset, .. } => Some(offset),
@@ -73,8 +61,8 @@ pub(super) fn ended(events: &mut broadcast::Receiver<Event>) -> Vec<&'static str
         .collect()
 }
 
-async fn cut(by: &SimNode, peer: u64) {
-    let id = NodeId::new(peer).expect("an id");
+pub(super) async fn cut(by: &SimNode, peer: u64) {
+    let id = node_id(peer);
     assert!(by.transport.suspend_peer(id));
     by.link_until(peer, |link| link.state != LinkState::Up)
         .await;
@@ -83,72 +71,62 @@ async fn cut(by: &SimNode, peer: u64) {
 
 /// Partitions a follower, commits `mib` commands of 1 MiB each, and purges them from the leader's
 /// log. Returns the leader and that follower.
-pub(super) async fn left_behind(cluster: &SimCluster, mib: u64) -> (&SimNode, &SimNode) {
+async fn left_behind(cluster: &SimCluster, mib: u64) -> (&SimNode, &SimNode) {
     let leader = cluster.leader(1).await;
     let lagging = cluster.nodes().find(|node| node.id != leader.id);
-    let lagging = lagging.expect("three nodes");
-    let others: Vec<_> = cluster
-        .nodes()
-        .filter(|node| node.id != lagging.id)
-        .map(|node| host(u8::try_from(node.id).expect("the value fits")))
-        .collect();
-    let apart = host(u8::try_from(lagging.id).expect("the value fits"));
-    cluster.switch.partition(&[apart], &others);
+    let lagging = lagging.unwrap();
+    cluster.isolate(lagging.id);
     let group = leader.group(1);
     for number in 0..mib {
-        let byte = u8::try_from(number % 251).expect("a byte");
-        let command = vec![byte; usize::try_from(MIB).expect("the value fits")];
-        group.write(command).await.expect("a commit");
+        let byte = u8::try_from(number % 251).unwrap();
+        let command = vec![byte; usize::try_from(MIB).unwrap()];
+        group.write(command).await.unwrap();
     }
     let last = group.log.last_index().expect("a log");
-    group.raft.trigger().snapshot().await.expect("a snapshot");
+    group.raft.trigger().snapshot().await.unwrap();
     let wait = group.raft.wait(Some(LIMIT));
     let built = wait.metrics(
         |metrics| metrics.snapshot.is_some_and(|id| id.index == last),
         "a snapshot",
     );
-    built.await.expect("a snapshot");
-    group.raft.trigger().purge_log(last).await.expect("a purge");
+    built.await.unwrap();
+    group.raft.trigger().purge_log(last).await.unwrap();
     let wait = group.raft.wait(Some(LIMIT));
     let purged = wait.metrics(
         |metrics| metrics.purged.is_some_and(|id| id.index == last),
         "a purge",
     );
-    purged.await.expect("a purge");
+    purged.await.unwrap();
     (leader, lagging)
 }
 
 /// Protocol rules R11, R14: three interruptions, by each end and by the network, lose only the
 /// bytes in flight.
 #[tokio::test(start_paused = true)]
-async fn w18_snapshot_survives_three_interruptions() {
+async fn snapshot_survives_three_interruptions() {
     const SNAPSHOT: u64 = 24;
     let cluster = SimCluster::start(spec(3)).await;
     let (leader, lagging) = left_behind(&cluster, SNAPSHOT).await;
     let mut events = (leader.transport.events(), lagging.transport.events());
-    cluster.switch.heal();
+    cluster.heal();
     for quarter in 1..=3 {
         sent_reaches(leader, lagging.id, SNAPSHOT * MIB * quarter / 4).await;
         match quarter {
             1 => cut(leader, lagging.id).await,
             2 => cut(lagging, leader.id).await,
             _ => {
-                let ends = [leader, lagging].map(|node| node.id);
-                let [one, other] = ends.map(|id| host(u8::try_from(id).expect("the value fits")));
-                cluster.switch.block(one, other);
+                cluster.cut(leader.id, lagging.id);
                 // The leader keeps sending until its budget runs out or the link times out.
                 leader
                     .link_until(lagging.id, |link| link.state != LinkState::Up)
                     .await;
-                cluster.switch.unblock(one, other);
+                cluster.heal();
             }
         }
     }
-    let commands = usize::try_from(SNAPSHOT).expect("the value fits");
+    let commands = usize::try_from(SNAPSHOT).unwrap();
     let whole = lagging.group(1).machine.wait_for(commands);
-    timeout(LIMIT, whole)
-        .await
-        .expect("the snapshot is installed");
+    within(whole).await;
     let total = sent(leader, lagging.id);
 
     assert_eq!(
@@ -181,23 +159,21 @@ async fn a_snapshot_survives_a_restart_of_its_receiver() {
     let mut cluster = SimCluster::start(spec(3)).await;
     let (leader, lagging) = left_behind(&cluster, 8).await;
     let (leader, lagging) = (leader.id, lagging.id);
-    cluster.switch.heal();
+    cluster.heal();
     sent_reaches(cluster.node(leader), lagging, 4 * MIB).await;
     cluster.crash(lagging).await;
     cluster.restart(lagging).await;
     let (leader, lagging) = (cluster.node(leader), cluster.node(lagging));
     let mut events = lagging.transport.events();
     let machine = &lagging.group(1).machine;
-    timeout(LIMIT, machine.wait_for(8))
-        .await
-        .expect("the snapshot is installed");
+    within(machine.wait_for(8)).await;
     assert_eq!(machine.applied(), leader.group(1).machine.applied());
     assert_eq!(resumed(&mut events), [0; 0], "nothing was there to resume");
 }
 
 /// Returns a snapshot for the test state machine that holds one 8 MiB command.
 fn one_command(byte: u8) -> SnapshotOf<TypeConfig, Data> {
-    let command = vec![byte; usize::try_from(8 * MIB).expect("the value fits")];
+    let command = vec![byte; usize::try_from(8 * MIB).unwrap()];
     let mut bytes = Vec::new();
     bytes.put_u64(1_000);
     bytes.put_u64(8 * MIB);
@@ -243,11 +219,11 @@ async fn snapshot_outvoted_in_transit_is_not_reported_as_installed() {
         sent_reaches(sender, 2, MIB).await;
         let request = VoteRequest::<TypeConfig>::new(Vote::new(5, 1), None);
         let answer = receiver.group(1).raft.vote(request).await;
-        answer.expect("a response")
+        answer.unwrap()
     };
     let (answer, elected) = tokio::join!(sending, electing);
     assert!(elected.vote_granted);
-    assert_eq!(answer.expect("a response").vote, elected.vote);
+    assert_eq!(answer.unwrap().vote, elected.vote);
     assert_eq!(receiver.group(1).machine.snapshots_installed(), 0);
     assert_eq!(events.each_mut().map(ended), [["snapshot_failed"]; 2]);
 }
@@ -393,4 +369,39 @@ async fn partial_snapshot_is_kept_while_the_sender_hashes_it() {
     assert!(start.elapsed() > PARTIAL_SNAPSHOT_AGE_MAX);
     let resumed = resumed(&mut events);
     assert!(resumed.len() == 1 && resumed[0] >= 2 * MIB, "{resumed:?}");
+}
+
+/// Snapshots and entries are sent as raw bytes, with less than 10% overhead.
+#[tokio::test(start_paused = true)]
+async fn binary_data_has_little_wire_overhead() {
+    const SIZE: u64 = 6;
+    let cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
+    // Check entries first. The other follower receives them through the log.
+    let (leader, lagging) = left_behind(&cluster, SIZE).await;
+    let following = cluster
+        .nodes()
+        .find(|node| node.id != leader.id && node.id != lagging.id)
+        .unwrap();
+    let machine = &following.group(1).machine;
+    let all = usize::try_from(SIZE).unwrap();
+    let applied = timeout(LIMIT, machine.wait_for(all)).await;
+    applied.expect("all entries");
+    let carried = |to: u64| {
+        let counters = cluster
+            .switch
+            .counters(cluster.ip(leader.id), cluster.ip(to));
+        counters.delivered_bytes
+    };
+    // Allow for packet headers, frame headers and the handshake.
+    let allowed = SIZE * MIB * 110 / 100;
+    assert!(carried(following.id) >= SIZE * MIB);
+    assert!(carried(following.id) < allowed, "{}", carried(following.id));
+    let before = carried(lagging.id);
+    cluster.heal();
+    let machine = &lagging.group(1).machine;
+    let whole = timeout(LIMIT, machine.wait_for(all)).await;
+    whole.unwrap();
+    assert_eq!(machine.snapshots_installed(), 1);
+    let cost = carried(lagging.id) - before;
+    assert!((SIZE * MIB..allowed).contains(&cost), "{cost}");
 }

@@ -1,26 +1,11 @@
 //! Every task that a transport spawns ends with that transport.
 
-use std::time::Duration;
-
-use quicraft_tests::sim::{ECHO, LIMIT, MS, SimCluster, SimSpec, Sink};
-use quicraft_transport::link::{CallLane, Request};
-use quicraft_transport::{Event, LinkState};
-use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, timeout};
+
+use crate::*;
 
 fn alive() -> usize {
     Handle::current().metrics().num_alive_tasks()
-}
-
-async fn alive_until(wanted: usize) {
-    let waiting = async {
-        while alive() > wanted {
-            sleep(MS).await;
-        }
-    };
-    let ended = timeout(LIMIT, waiting).await;
-    assert!(ended.is_ok(), "{} tasks, {wanted} before the node", alive());
 }
 
 /// Both transports are dropped while they have a link, an append session and a snapshot transfer.
@@ -28,36 +13,22 @@ async fn alive_until(wanted: usize) {
 async fn dropping_the_transport_ends_all_its_tasks() {
     // The switch has its own task.
     let before = alive() + 1;
-    let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
-    cluster.linked().await;
+    let mut cluster = SimCluster::start(SimSpec::new(2, 0, 10 * MS)).await;
     let (one, two) = (cluster.take(1), cluster.take(2));
     let serving = two
         .transport
         .register(ECHO, std::sync::Arc::new(Sink::new(1_000_000)))
-        .expect("registered");
+        .unwrap();
     let peer = one.peer(2);
     let (mut sender, mut receiver) = peer.append_stream(ECHO, 0, LIMIT);
-    sender.send("a request".into()).await.expect("sent");
-    receiver
-        .next()
-        .await
-        .expect("a response")
-        .expect("a response");
-    let transfer = {
-        let zeros = tokio::io::repeat(0).take(50_000_000);
-        peer.snapshot_stream(
-            Request::new(ECHO, 0, bytes::Bytes::new()),
-            50_000_000,
-            zeros,
-            LIMIT,
-        )
-    };
-    let cut = timeout(Duration::from_secs(1), transfer).await;
+    sender.send("a request".into()).await.unwrap();
+    receiver.next().await.unwrap().unwrap();
+    let transfer = send_zeros(peer.clone(), ECHO, 50_000_000, LIMIT);
+    let cut = timeout(SECOND, transfer).await;
     assert!(cut.is_err(), "the transfer should still be in flight");
     assert!(alive() > before + 4, "{} tasks", alive());
-    drop(one);
-    drop(two);
-    alive_until(before).await;
+    drop((one, two));
+    until!(alive() <= before);
     // Leftover handles keep the data directories locked. Dropping them releases the locks.
     drop((serving, sender, receiver, peer));
     cluster.restart(1).await;
@@ -69,15 +40,10 @@ async fn dropping_the_transport_ends_all_its_tasks() {
 /// Protocol rule L4: going away.
 #[tokio::test(start_paused = true)]
 async fn graceful_shutdown_notifies_the_peers() {
-    let mut cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, 10 * MS)).await;
-    cluster.linked().await;
+    let mut cluster = SimCluster::start(SimSpec::new(3, 0, 10 * MS)).await;
     let leaving = cluster.take(3);
     let echo = std::sync::Arc::new(Sink::new(1));
-    let serving = cluster
-        .node(1)
-        .transport
-        .register(ECHO, echo)
-        .expect("registered");
+    let serving = cluster.node(1).transport.register(ECHO, echo).unwrap();
     let watchers: Vec<_> = cluster
         .nodes()
         .map(|node| node.transport.events())
@@ -94,11 +60,7 @@ async fn graceful_shutdown_notifies_the_peers() {
         leaving.transport.shutdown(Duration::from_secs(5)).await
     });
     answer.expect("a call in flight may end");
-    assert!(
-        start.elapsed() < Duration::from_secs(1),
-        "{:?}",
-        start.elapsed()
-    );
+    assert_below(start.elapsed(), SECOND);
     assert!(report.tasks_ended, "{report:?}");
     assert_eq!((report.links_closed, report.calls_cut), (2, 0));
     drop(serving);

@@ -1,18 +1,13 @@
 //! Rolling upgrades under load, and what happens when an upgrade skips a release.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Mutex;
 
-use futures_util::future::join_all;
 use openraft::errors::{ClientWriteError, RaftError};
-use quicraft_tests::raft::{InMemory, RaftNode};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimNode, SimSpec};
-use quicraft_transport::close::{CloseClass, CloseCode};
+use quicraft_transport::close::CloseClass;
 use quicraft_transport::frame::Versions;
-use quicraft_transport::{Event, LinkState};
 use tokio::sync::broadcast::Receiver;
-use tokio::time::{Instant, sleep, timeout};
+
+use crate::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const GROUPS: u64 = 4;
@@ -25,7 +20,7 @@ const BOTH: (u16, u16) = (Versions::SPOKEN.min(), Versions::SPOKEN.max());
 const NEW: (u16, u16) = (Versions::SPOKEN.min() + 1, Versions::SPOKEN.max() + 1);
 
 fn range((min, max): (u16, u16)) -> Versions {
-    Versions::new(min, max).expect("a range")
+    Versions::new(min, max).unwrap()
 }
 
 /// A cluster, the protocol versions that each node supports, and the acknowledged commands of each
@@ -102,9 +97,7 @@ impl Upgrade {
             for node in self.cluster.nodes() {
                 let machine = &node.group(group).machine;
                 let waiting = machine.wait_for(commands.len());
-                timeout(LIMIT, waiting)
-                    .await
-                    .expect("all commands are applied");
+                within(waiting).await;
                 let applied = machine.applied();
                 let mut once: Vec<_> = applied.iter().map(|one| one.command.clone()).collect();
                 // A command is duplicated if a stopping leader failed it but it was committed
@@ -119,12 +112,12 @@ impl Upgrade {
 }
 
 /// The running members of each group.
-type Running = BTreeMap<u64, Vec<RaftNode<InMemory>>>;
+type Running = BTreeMap<u64, Vec<RaftNode>>;
 
 fn add(running: &Mutex<Running>, node: &SimNode) {
-    let mut running = running.lock().expect("the lock is not poisoned");
+    let mut running = running.lock().unwrap();
     for (&group, hosted) in &node.groups {
-        running.entry(group).or_default().push(hosted.node.clone());
+        running.entry(group).or_default().push(hosted.clone());
     }
 }
 
@@ -137,7 +130,7 @@ async fn write(group: u64, begun: usize, running: Arc<Mutex<Running>>) -> (u64, 
         let written = async {
             for turn in 0.. {
                 let node = {
-                    let running = running.lock().expect("the lock is not poisoned");
+                    let running = running.lock().unwrap();
                     let nodes = &running[&group];
                     nodes[turn % nodes.len()].clone()
                 };
@@ -198,7 +191,7 @@ impl Refusals {
         let mut heard = Self::default();
         let waiting = async {
             while heard.own.is_none() || heard.by_peer.is_none() || heard.parked.is_none() {
-                match events.recv().await.expect("events") {
+                match events.recv().await.unwrap() {
                     Event::Refused { code, detail, .. } => heard.own = Some((code, detail)),
                     Event::RefusedByPeer { code, class, .. } => heard.by_peer = Some((code, class)),
                     Event::Parked { code, .. } => heard.parked = Some(code),
@@ -221,11 +214,11 @@ impl Refusals {
 async fn skipped_release_is_refused_until_the_intermediate_one_is_installed() {
     let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
     spec.versions = BTreeMap::from([(1, range(OLD)), (2, range(OLD))]);
-    let mut cluster = SimCluster::start_unlinked(spec).await;
-    cluster.linked().await;
+    let mut cluster = SimCluster::start(spec).await;
     cluster.stop(2, LIMIT).await;
     let first = cluster.node(1).transport.events();
-    cluster.restart_as(2, range(NEW)).await;
+    cluster.spec.versions.insert(2, range(NEW));
+    cluster.restart(2).await;
     let second = cluster.node(2).transport.events();
     let mismatch = CloseCode::VersionMismatch;
     for (mut events, versions, own) in [(first, NEW, OLD), (second, OLD, NEW)] {
@@ -242,14 +235,14 @@ async fn skipped_release_is_refused_until_the_intermediate_one_is_installed() {
     for (node, peer) in [(1, 2), (2, 1)] {
         let link = cluster.node(node).link(peer);
         assert!(matches!(link.state, LinkState::Parked(_)), "{link:?}");
-        let refusal = link.last_refusal.expect("a refusal");
+        let refusal = link.last_refusal.unwrap();
         assert_eq!((refusal.reason, link.version), ("VERSION_MISMATCH", None));
     }
     cluster.upgrade(2, range(BOTH)).await;
     let since = Instant::now();
     cluster.linked().await;
     let took = since.elapsed();
-    assert!(took < Duration::from_secs(1), "{took:?}");
+    assert_below(took, SECOND);
     for (node, peer) in [(1, 2), (2, 1)] {
         assert_eq!(cluster.node(node).link(peer).version, Some(OLD.1));
     }

@@ -2,21 +2,12 @@
 //! shares the path with TCP.
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::{AbortHandle, abortable, join_all};
-use quicraft_tests::sim::{ECHO, LIMIT, Latencies, MS, SimCluster, SimSpec, Sink};
-use quicraft_tests::switch::{Conditions, host, megabits};
-use quicraft_transport::Registration;
+use futures_util::future::{AbortHandle, abortable};
 use quicraft_transport::frame::{Lane, Versions};
 use quicraft_transport::limits::SNAPSHOT_STREAMS_MAX;
-use quicraft_transport::link::{CallLane, Request};
-use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep, timeout};
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::*;
 
 /// Returns a path whose queue holds one round trip of traffic.
 fn path(mbit: u64, round_trip_ms: u32) -> Conditions {
@@ -31,7 +22,6 @@ fn path(mbit: u64, round_trip_ms: u32) -> Conditions {
 struct Pair {
     cluster: SimCluster,
     link_id: Option<u128>,
-    _serving: [Registration; 2],
 }
 
 /// The traffic from node 1 to node 2 during one interval.
@@ -54,31 +44,17 @@ impl Pair {
     }
 
     async fn start(spec: SimSpec) -> Self {
-        let cluster = SimCluster::start_unlinked(spec).await;
-        cluster.linked().await;
+        let cluster = SimCluster::start(spec.echoing_at(u64::MAX)).await;
         // On a long path both nodes dial, and the second connection replaces the first.
         sleep(2 * SECOND).await;
-        let _serving = [1, 2].map(|node| {
-            let sink = Arc::new(Sink::new(u64::MAX));
-            let serving = cluster.node(node).transport.register(ECHO, sink);
-            serving.expect("registered")
-        });
         let link_id = cluster.node(1).link(2).link_id;
-        Self {
-            cluster,
-            link_id,
-            _serving,
-        }
+        Self { cluster, link_id }
     }
 
     /// Starts an endless snapshot transfer.
     fn send(&self, from: u64, to: u64) -> AbortHandle {
         let peer = self.cluster.node(from).peer(to);
-        let (transfer, handle) = abortable(async move {
-            let (request, bytes) = (Request::new(ECHO, 0, Bytes::new()), 1 << 40);
-            let zeros = tokio::io::repeat(0).take(bytes);
-            peer.snapshot_stream(request, bytes, zeros, LIMIT).await
-        });
+        let (transfer, handle) = abortable(send_zeros(peer, ECHO, 1 << 40, LIMIT));
         tokio::spawn(transfer);
         handle
     }
@@ -110,7 +86,7 @@ impl Pair {
             sleep(number * 20 * MS).await;
             let (start, one) = (Instant::now(), self.cluster.node(1));
             let call = one.call(2, CallLane::Control, ECHO, 0, "beat", LIMIT);
-            call.await.expect("a response");
+            call.await.unwrap();
             start.elapsed()
         });
         let counted = async {
@@ -258,11 +234,10 @@ async fn snapshot_waits_for_a_slot_beyond_its_stall_limit() {
     let running: Vec<_> = (0..SNAPSHOT_STREAMS_MAX).map(|_| pair.send(1, 2)).collect();
     sleep(SECOND).await;
     let peer = pair.cluster.node(1).peer(2);
-    let request = Request::new(ECHO, 0, Bytes::new());
-    let mut waiting = pin!(peer.snapshot_stream(request, 0, tokio::io::empty(), SECOND));
+    let mut waiting = pin!(send_zeros(peer, ECHO, 0, SECOND));
     let waited = timeout(5 * SECOND, &mut waiting).await;
     assert!(waited.is_err(), "all slots are taken: {waited:?}");
     running[0].abort();
-    let answer = timeout(LIMIT, waiting).await.expect("a slot is free");
-    assert_eq!(answer.expect("a response"), 0_u64.to_be_bytes()[..]);
+    let answer = within(waiting).await;
+    assert_eq!(answer.unwrap(), 0_u64.to_be_bytes()[..]);
 }

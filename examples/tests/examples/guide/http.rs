@@ -9,7 +9,8 @@ use axum::{Json, Router};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest,
+    VoteResponse,
 };
 use openraft::storage::Snapshot;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
@@ -62,8 +63,9 @@ impl RaftNetworkV2<Types> for HttpClient {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        Ok(self.send("append", &request).await?)
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let response: StreamAppendResult<Types> = self.send("append", &request).await?;
+        Ok(response.map_err(Into::into))
     }
 
     async fn vote(
@@ -93,11 +95,9 @@ fn stopped(error: impl ToString) -> Failed {
 async fn append(
     State(raft): State<AppRaft>,
     Json(request): Json<AppendEntriesRequest<Types>>,
-) -> Result<Json<AppendEntriesResponse<Types>>, Failed> {
-    raft.append_entries(request)
-        .await
-        .map(Json)
-        .map_err(stopped)
+) -> Result<Json<StreamAppendResult<Types>>, Failed> {
+    let response = raft.append_entries(request).await.map_err(stopped)?;
+    Ok(Json(response.map_err(Into::into)))
 }
 
 async fn vote(

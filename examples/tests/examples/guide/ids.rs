@@ -63,6 +63,7 @@ where
             D = u64,
             R = u64,
             Node = BasicNode,
+            Membership: From<BTreeMap<C::NodeId, BasicNode>>,
             Payload = EntryPayloadOf<C>,
             Entry = DefaultEntryOf<C>,
         >,

@@ -1,8 +1,7 @@
-//! Tests of the whole store: openraft's storage suite, crashes, corruption and concurrent groups.
+//! Tests of the whole store: crashes, corruption and concurrent groups.
 
 mod crashes;
 mod damage;
 mod model;
-mod suite;
 mod together;
 mod typed;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 
 use futures_util::FutureExt as _;
+use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{
     IOFlushed, RaftLogReader as _, RaftLogStorage as _, RaftLogStorageExt as _,
@@ -11,7 +12,6 @@ use openraft::storage::{
 use openraft::testing::log_id;
 use openraft::type_config::alias::{EntryOf, VoteOf};
 use openraft::vote::RaftVote as _;
-use openraft::{EntryPayload, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,6 @@ openraft::declare_raft_types!(
         R = (),
         NodeId = String,
         Node = (),
-        AsyncRuntime = <openraft_memstore::TypeConfig as RaftTypeConfig>::AsyncRuntime,
 );
 
 const GROUP: GroupId = GroupId::new(7);
@@ -308,9 +307,7 @@ macro_rules! update_types {
             }
         }
 
-        openraft::declare_raft_types!(
-            $config: D = $command, R = (), AsyncRuntime = <Named as RaftTypeConfig>::AsyncRuntime,
-        );
+        openraft::declare_raft_types!($config: D = $command, R = ());
     )*};
 }
 

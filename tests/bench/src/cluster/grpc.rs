@@ -20,11 +20,10 @@ use std::task::{Context, Poll};
 use bytes::{Buf, BufMut, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest,
     VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
@@ -61,7 +60,9 @@ const PRE_VOTE: &str = "/quicraft.Raft/PreVote";
 const GROUP: &str = "group";
 
 type Append = AppendEntriesRequest<TypeConfig>;
-type Appended = AppendEntriesResponse<TypeConfig>;
+type Appended = AppendResult<TypeConfig>;
+/// The serializable form of [`Appended`].
+type AppendReply = StreamAppendResult<TypeConfig>;
 type Vote = VoteRequest<TypeConfig>;
 type Voted = VoteResponse<TypeConfig>;
 type Failed = RPCError<TypeConfig>;
@@ -249,11 +250,9 @@ impl GrpcClient {
             .map_err(broken)
     }
 
-    async fn heartbeat(&self, request: Append) -> Result<AppendResult, Failed> {
-        let prev = request.prev_log_id;
-        let last = request.entries.last().map(RaftEntry::log_id).or(prev);
-        let response: Appended = self.unary(HEARTBEAT, request).await?;
-        Ok(response.into_stream_result(prev, last))
+    async fn heartbeat(&self, request: Append) -> Result<Appended, Failed> {
+        let response: AppendReply = self.unary(HEARTBEAT, request).await?;
+        Ok(response.map_err(Into::into))
     }
 }
 
@@ -271,7 +270,7 @@ impl RaftNetworkV2<TypeConfig> for GrpcClient {
     async fn append_entries(&mut self, request: Append, _: RPCOption) -> Result<Appended, Failed> {
         match self.direct() {
             Some(raft) => raft.append_entries(request).await.map_err(unreachable),
-            None => self.unary(HEARTBEAT, request).await,
+            None => self.heartbeat(request).await,
         }
     }
 
@@ -279,7 +278,7 @@ impl RaftNetworkV2<TypeConfig> for GrpcClient {
         &'s mut self,
         input: I,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, Failed>>, Failed>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<Appended, Failed>>, Failed>>
     where
         I: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
@@ -304,10 +303,12 @@ impl RaftNetworkV2<TypeConfig> for GrpcClient {
             }
             let mut grpc = this.grpc().await?;
             let path = PathAndQuery::from_static(APPEND);
-            let codec = Messages::<Append, AppendResult>::new();
+            let codec = Messages::<Append, AppendReply>::new();
             let responses = grpc.streaming(this.request(input), path, codec).await;
             let responses = responses.map_err(broken)?.into_inner();
-            Ok(responses.map(|response| response.map_err(broken)).boxed())
+            let responses =
+                responses.map(|response| Ok(response.map_err(broken)?.map_err(Into::into)));
+            Ok(responses.boxed())
         })
     }
 
@@ -375,7 +376,7 @@ impl Service<http::Request<Body>> for RaftGrpc {
         };
         match request.uri().path() {
             APPEND => Box::pin(async move {
-                let mut grpc = server::Grpc::new(Messages::<AppendResult, Append>::new());
+                let mut grpc = server::Grpc::new(Messages::<AppendReply, Append>::new());
                 Ok(grpc.streaming(Appends(raft), request).await)
             }),
             HEARTBEAT => Box::pin(async move {
@@ -405,15 +406,16 @@ fn stopped(error: impl Display) -> Status {
 struct Appends(GroupRaft);
 
 impl StreamingService<Append> for Appends {
-    type Response = AppendResult;
-    type ResponseStream = BoxStream<'static, Result<AppendResult, Status>>;
+    type Response = AppendReply;
+    type ResponseStream = BoxStream<'static, Result<AppendReply, Status>>;
     type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Append>>) -> Self::Future {
         // End the request stream on an error. The leader learns the cause from the response stream.
         let requests = request.into_inner().scan((), |(), item| ready(item.ok()));
         let responses = self.0.stream_append(requests);
-        let responses = responses.map(|response| response.map_err(stopped));
+        let responses =
+            responses.map(|response| Ok(response.map_err(stopped)?.map_err(Into::into)));
         ready(Ok(Response::new(responses.boxed())))
     }
 }
@@ -421,14 +423,16 @@ impl StreamingService<Append> for Appends {
 struct Heartbeats(GroupRaft);
 
 impl UnaryService<Append> for Heartbeats {
-    type Response = Appended;
+    type Response = AppendReply;
     type Future = codegen::BoxFuture<Response<Self::Response>, Status>;
 
     fn call(&mut self, request: Request<Append>) -> Self::Future {
         let raft = self.0.clone();
         Box::pin(async move {
             let response = raft.append_entries(request.into_inner()).await;
-            response.map(Response::new).map_err(stopped)
+            Ok(Response::new(
+                response.map_err(stopped)?.map_err(Into::into),
+            ))
         })
     }
 }
@@ -456,9 +460,6 @@ impl UnaryService<Vote> for Votes {
 }
 
 // --- The codec -----------------------------------------------------------------------------------
-
-/// One response on an append stream.
-type AppendResult = StreamAppendResult<TypeConfig>;
 
 /// A codec that encodes `Out` and decodes `In`.
 struct Messages<Out, In>(PhantomData<fn(Out) -> In>);

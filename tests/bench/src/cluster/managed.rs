@@ -9,7 +9,7 @@ use std::time::Duration;
 use quicraft_manager::{
     Group, GroupName, GroupSpec, RaftManager, RaftManagerConfig, RequestOptions,
 };
-use quicraft_tests::raft::{Command, InMemory, Machine, MemLog, TypeConfig};
+use quicraft_tests::raft::{Command, Machine, MemLog, TypeConfig};
 use quicraft_transport::openraft_010::MemorySnapshots;
 use quicraft_transport::{GroupId, Transport};
 use tokio::time::Instant;
@@ -20,7 +20,7 @@ use super::quicraft::{connect_all, start};
 use crate::{Failure, LIMIT};
 
 /// A group's handle on the node that leads it.
-pub(crate) type LeaderGroup = Group<TypeConfig, Machine<InMemory>>;
+pub(crate) type LeaderGroup = Group<TypeConfig, Machine>;
 
 impl Leader for LeaderGroup {
     async fn write(&self, command: Command) -> Result<(), Failure> {
@@ -89,7 +89,7 @@ async fn open(manager: &RaftManager, group: u64) -> Result<LeaderGroup, Failure>
         GroupId::new(group),
         Arc::new(raft_config()),
         MemLog::new(),
-        Machine::new(InMemory),
+        Machine::new(),
         MemorySnapshots::new(),
     );
     Ok(manager.start_group(spec).await?)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use openraft::{BasicNode, Config, Raft, RaftNetworkFactory};
-use quicraft_tests::raft::{InMemory, Machine, MemLog, RaftNode, TypeConfig};
+use quicraft_tests::raft::{Machine, MemLog, RaftNode, TypeConfig};
 
 use crate::{Failure, LIMIT};
 
@@ -12,7 +12,7 @@ use crate::{Failure, LIMIT};
 pub(crate) type Data = std::io::Cursor<Vec<u8>>;
 
 /// The Raft instance of one group on one node.
-pub(crate) type GroupRaft = Raft<TypeConfig, Machine<InMemory>>;
+pub(crate) type GroupRaft = Raft<TypeConfig, Machine>;
 
 /// The node IDs of a cluster.
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
@@ -49,7 +49,7 @@ pub(crate) fn raft_config() -> Config {
 /// A cluster of three-voter groups. The leaders are spread across the nodes.
 pub(crate) struct Cluster<N> {
     network: N,
-    nodes: Vec<RaftNode<InMemory>>,
+    nodes: Vec<RaftNode>,
     /// The leader of each group.
     pub(crate) leaders: Vec<GroupRaft>,
 }
@@ -61,7 +61,7 @@ impl<N: Network> Cluster<N> {
         for group in 1..=groups {
             for node in NODES {
                 let factory = network.factory(node, group)?;
-                let (log, machine) = (MemLog::new(), Machine::new(InMemory));
+                let (log, machine) = (MemLog::new(), Machine::new());
                 let raft = RaftNode::build(node, raft_config(), factory, log, machine).await?;
                 network.serve(node, group, raft.raft.clone())?;
                 raft.raft.run();

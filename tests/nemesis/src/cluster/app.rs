@@ -79,6 +79,7 @@ pub struct App {
 impl Application for App {
     type Disk = Image;
     type Replica = Hosted;
+    type Manager = RaftManager;
 
     fn copy(image: &Image) -> Image {
         image.copy()

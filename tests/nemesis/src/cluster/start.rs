@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quicraft_manager::{ClusterSpec, NewGroup};
+use quicraft_tests::cluster::address_of;
 use quicraft_tests::cluster::{NodeConfig, Process};
 use quicraft_tests::lock;
-use quicraft_tests::sim::address_of;
 use quicraft_tests::switch::SocketOptions;
 use quicraft_transport::GroupId;
 use rand::RngExt as _;
@@ -68,6 +68,7 @@ impl Cluster {
         manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
         NodeConfig {
             members: self.cluster_spec(id).members,
+            dial: quicraft_transport::Dial::Eager,
             transport: state.preset().transport(),
             manager,
             versions: state.protocol.versions(),

@@ -196,7 +196,7 @@ impl Registers {
                 state.promotions.push(Promotion { node, added });
             }
         }
-        for node in new.membership().learner_ids() {
+        for node in new.membership().non_write_voter_ids() {
             if state.membership.membership().get_node(&node).is_none() {
                 state.learners.insert(node, index);
             }

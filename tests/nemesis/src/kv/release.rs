@@ -56,7 +56,8 @@ pub fn demands_release_two(error: &str) -> bool {
 /// A log ID, which has the same type in both releases.
 pub type EntryId = LogIdOf<KvTypes>;
 /// The payload of an entry whose command type is `D`.
-pub(super) type PayloadOf<D> = EntryPayload<D, u64, BasicNode>;
+pub(super) type PayloadOf<D> = EntryPayload<D, Members>;
+type Members = <KvTypes as RaftTypeConfig>::Membership;
 type Committed = <LeaderIdOf<KvTypes> as RaftLeaderId>::Committed;
 
 /// The Raft types of one release.
@@ -69,6 +70,8 @@ pub trait Release:
         Term = u64,
         LeaderId = LeaderIdOf<KvTypes>,
         Vote = VoteOf<KvTypes>,
+        Membership = Members,
+        MembershipEdit = <KvTypes as RaftTypeConfig>::MembershipEdit,
         Payload = PayloadOf<<Self as RaftTypeConfig>::D>,
         Entry = Entry<Committed, PayloadOf<<Self as RaftTypeConfig>::D>>,
     >

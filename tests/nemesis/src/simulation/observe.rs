@@ -74,7 +74,6 @@ impl Observer {
                 at_rest: Some(HELD_AT_REST),
                 rest_after: LEADER_TIMEOUT,
             }],
-            ..Limits::default()
         };
         Self {
             begin: Instant::now(),

@@ -1,9 +1,6 @@
 //! Invalid certificates, each presented by a dialer and by an acceptor.
 
 use quicraft_certs::{PeerRole, Serial};
-use quicraft_tests::sim::RawHello;
-use quicraft_tests::switch::address;
-use quicraft_transport::close::CloseCode;
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose as Eku, IsCa,
     KeyUsagePurpose, PublicKeyData, SanType,
@@ -11,8 +8,9 @@ use rcgen::{
 use rustls::SignatureScheme;
 
 use super::forge::*;
-use super::impostor::{Impostor, Manners, Refused, enter, hear, say, within};
+use super::impostor::{Impostor, Manners, Refused, enter, hear, say};
 use super::judge::{CLAIMED, Judge, all, assert_coarse, at, told};
+use crate::*;
 
 /// The expected outcome of presenting an invalid certificate.
 #[derive(Clone, Copy, Debug)]
@@ -318,10 +316,7 @@ const TABLE: &[Row] = &[
         "revoked",
         |judge| {
             let serial: Serial = "41".repeat(16).parse().expect("a serial number");
-            with_crls(
-                judge,
-                &judge.cluster.authority.crl(&[serial]).expect("a CRL"),
-            )
+            with_crls(judge, &judge.cluster.authority.crl(&[serial]).unwrap())
         },
         44,
         "revoked",
@@ -333,7 +328,7 @@ const TABLE: &[Row] = &[
                 .cluster
                 .authority
                 .crl_with(&[], at(NOW), at(NOW + DAY));
-            let manners = with_crls(judge, &crl.expect("a CRL"));
+            let manners = with_crls(judge, &crl.unwrap());
             // One day of validity, one day of grace, and one more second.
             judge.clock.set(at(NOW + 2 * DAY + 1));
             manners
@@ -345,7 +340,7 @@ const TABLE: &[Row] = &[
         "only the CRL of another CA",
         |judge| {
             let other = Ca::root(ca_params("other"));
-            let crl = judge.cluster.authority.crl(&[]).expect("a CRL");
+            let crl = judge.cluster.authority.crl(&[]).unwrap();
             judge.trusts(&[&other], &crl);
             Manners::showing(other.issue(&node_params(), &[]))
         },

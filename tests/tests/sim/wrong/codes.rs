@@ -1,22 +1,15 @@
 //! How a node reacts to being refused: by each close code, by TLS alerts, and by packets that an
 //! on-path attacker can forge.
 
-use std::time::Duration;
-
-use quicraft_tests::sim::{MS, RawHello};
-use quicraft_tests::switch::address;
-use quicraft_transport::close::{CloseClass, CloseCode};
-use quicraft_transport::{Event, LinkState};
+use quicraft_transport::close::CloseClass;
 use quinn::Connection;
 use rustls::CertificateError;
-use tokio::time::{Instant, timeout};
 
 use super::forge::node_params;
-use super::impostor::{Impostor, Manners, greet, hear, welcome, within};
+use super::impostor::{Impostor, Manners, greet, hear, welcome};
 use super::judge::{CLAIMED, Judge, all, id};
 use super::packets::{Closing, Forger};
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::*;
 
 /// The delay before redialling after a fatal close code (PROTOCOL.md, C2).
 const PARKED: Duration = Duration::from_secs(300);
@@ -55,11 +48,7 @@ async fn assert_reported(judge: &mut Judge, what: &str, code: CloseCode) {
         (id(CLAIMED), code, code.class()),
         "{what}"
     );
-    assert_eq!(
-        judge.counts.refusals("peer", code.label()),
-        1,
-        "{what}: counted"
-    );
+    assert_eq!(judge.refusals("peer", code.label()), 1, "{what}: counted");
     if code != CloseCode::Superseded {
         judge.shows_refusal(what, true, code.label());
     }

@@ -1,7 +1,5 @@
 //! Builds certificates that Quicraft's own CA would never issue.
 
-use std::sync::Arc;
-
 use quicraft_certs::{Authority, CertificateDer};
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType,
@@ -12,6 +10,8 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::{Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
 use time::OffsetDateTime;
+
+use crate::*;
 
 /// 2027-01-15, the current time in all test cases.
 pub(super) const NOW: u64 = 1_800_000_000;
@@ -112,13 +112,13 @@ impl Ca {
         let key = KeyPair::from_pem(authority.key_pem()).expect("a key");
         let pem = authority.root_pem().to_owned();
         let der = pem_to_der(&pem);
-        let issuer = Issuer::from_ca_cert_der(&der, key).expect("a CA");
+        let issuer = Issuer::from_ca_cert_der(&der, key).unwrap();
         Self { der, pem, issuer }
     }
 
     pub(super) fn root(params: CertificateParams) -> Self {
         let key = KeyPair::generate().expect("a key");
-        let certificate = params.self_signed(&key).expect("a CA");
+        let certificate = params.self_signed(&key).unwrap();
         Self {
             der: certificate.der().clone(),
             pem: certificate.pem(),
@@ -128,7 +128,7 @@ impl Ca {
 
     pub(super) fn below(&self, params: CertificateParams) -> Self {
         let key = KeyPair::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("a CA");
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
         Self {
             der: certificate.der().clone(),
             pem: certificate.pem(),
@@ -143,7 +143,7 @@ impl Ca {
         along: &[&CertificateDer<'static>],
     ) -> Shown {
         let key = KeyPair::generate().expect("a key");
-        let leaf = params.signed_by(&key, &self.issuer).expect("issued");
+        let leaf = params.signed_by(&key, &self.issuer).unwrap();
         let along = along.iter().map(|der| (*der).clone());
         Shown {
             chain: std::iter::once(leaf.der().clone()).chain(along).collect(),
@@ -158,7 +158,7 @@ impl Ca {
         public: &impl rcgen::PublicKeyData,
         key: Arc<dyn SigningKey>,
     ) -> Shown {
-        let leaf = params.signed_by(public, &self.issuer).expect("issued");
+        let leaf = params.signed_by(public, &self.issuer).unwrap();
         Shown {
             chain: vec![leaf.der().clone()],
             key,

@@ -1,13 +1,10 @@
 //! Invalid `Hello` and `Welcome` messages from a peer with a valid certificate.
 
-use quicraft_tests::sim::{RawHello, confirm};
-use quicraft_tests::switch::address;
-use quicraft_transport::close::CloseCode;
 use quicraft_transport::frame::{PROTOCOL_VERSION, Versions};
 use quinn::{Connection, ConnectionError};
 
 use super::forge::node_params;
-use super::impostor::{Impostor, Manners, Refused, enter, greet, hear, welcome, within};
+use super::impostor::{Impostor, Manners, Refused, enter, greet, hear, welcome};
 use super::judge::{CLAIMED, Judge, all, assert_coarse, id, told};
 
 /// The expected outcome of a message.
@@ -64,6 +61,8 @@ fn resize(bytes: &mut Vec<u8>, length: usize) {
 
 use CloseCode as Code;
 use Spoil::{Bytes, Ends, Fields, Roster, Stalls};
+
+use crate::*;
 
 const TABLE: &[Row] = &[
     // --- Framing ---------------------------------------------------------------------------------
@@ -360,7 +359,7 @@ async fn dials(row: &'static Row) {
         }
         End::In => {
             welcome(&mut recv).await;
-            send.write_all(&confirm(1)).await.expect("sent");
+            send.write_all(&confirm(1)).await.unwrap();
             judge.node().link_up(CLAIMED).await;
         }
     }
@@ -445,7 +444,7 @@ async fn confirms(row: &'static (&str, fn() -> Vec<u8>, CloseCode)) {
     let connection = wrong.dial(Judge::address()).await.expect("TLS");
     let (mut send, mut recv) = greet(&connection, &good(1).encode()).await;
     welcome(&mut recv).await;
-    send.write_all(&message()).await.expect("sent");
+    send.write_all(&message()).await.unwrap();
     refused(what, &within(connection.closed()).await, *code);
     judge.refused(what, *code).await;
     judge.shows_refusal(what, false, code.label());
@@ -569,10 +568,7 @@ fn of((boot, epoch, generation): Run) -> RawHello {
 
 async fn end(judge: &Judge, connection: &Connection) {
     connection.close(Code::Shutdown.to_wire().into(), b"");
-    judge
-        .node()
-        .link_until(CLAIMED, |link| link.links == 0)
-        .await;
+    judge.node().link_down(CLAIMED).await;
 }
 
 async fn meets_a_dialer(row: &'static Meeting) {
@@ -616,7 +612,7 @@ async fn meets_an_acceptor(row: &'static Meeting) {
             ..of(run)
         }
         .encode_welcome();
-        send.write_all(&welcome).await.expect("sent");
+        send.write_all(&welcome).await.unwrap();
         (connection, send, recv)
     };
     judge.expects(true);
@@ -672,7 +668,7 @@ async fn third_incarnation_must_wait_while_a_second_is_checked() {
     assert!(first.close_reason().is_none(), "the probe is still pending");
     welcome(&mut recv).await;
     refused("the first", &within(first.closed()).await, Code::Replaced);
-    send.write_all(&confirm(1)).await.expect("sent");
+    send.write_all(&confirm(1)).await.unwrap();
     judge
         .node()
         .link_until(CLAIMED, |link| link.boot == Some(2))

@@ -2,9 +2,7 @@
 //! dial and accept.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-use quicraft_tests::sim::{LIMIT, RawHello, confirm};
 use quicraft_tests::switch::Switch;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
@@ -16,9 +14,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use tokio::time::timeout;
 
 use super::forge::Shown;
+use crate::*;
 
 /// The TLS configuration of an [`Impostor`].
 #[derive(Clone, Debug)]
@@ -134,7 +132,7 @@ impl Impostor {
 /// Opens the first stream and sends `bytes`. Write errors are ignored, because the peer may refuse
 /// at any time.
 pub(super) async fn greet(connection: &Connection, bytes: &[u8]) -> (SendStream, RecvStream) {
-    let (mut send, recv) = within(connection.open_bi()).await.expect("a stream");
+    let (mut send, recv) = within(connection.open_bi()).await.unwrap();
     drop(send.write_all(bytes).await);
     (send, recv)
 }
@@ -158,7 +156,7 @@ pub(super) async fn enter(connection: &Connection, hello: &RawHello) -> (SendStr
     let (mut send, mut recv) = greet(connection, &hello.encode()).await;
     welcome(&mut recv).await;
     let confirmed = confirm(hello.generation);
-    send.write_all(&confirmed).await.expect("sent");
+    send.write_all(&confirmed).await.unwrap();
     (send, recv)
 }
 
@@ -191,10 +189,6 @@ pub(super) async fn hear(
     // Skip the prefix, versions, two node IDs, UID, boot ID and epoch (PROTOCOL.md, H1).
     let generation = hello[8 + 4 + 8 + 16 + 8 + 16 + 8..][..8].try_into();
     Ok((send, recv, u64::from_be_bytes(generation.expect("8 bytes"))))
-}
-
-pub(super) async fn within<T>(waiting: impl Future<Output = T>) -> T {
-    timeout(LIMIT, waiting).await.expect("within the limit")
 }
 
 fn provider() -> Arc<CryptoProvider> {

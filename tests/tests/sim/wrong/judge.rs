@@ -2,20 +2,14 @@
 //! records.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use quicraft_certs::{CredentialSettings, IssuedNode, PeerRole, UnixTime, WallClock};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimNode, SimSpec};
-use quicraft_tests::switch::address;
-use quicraft_transport::close::{CloseClass, CloseCode};
-use quicraft_transport::{Event, LinkState, NodeId, Roster, RosterEntry};
-use tokio::sync::broadcast;
-use tokio::sync::broadcast::error::RecvError;
-use tokio::time::timeout;
+use quicraft_tests::metrics::Recorded;
+use quicraft_transport::close::CloseClass;
 
-use super::counts::Counts;
 use super::forge::{Ca, NOW};
 use super::impostor::Refused;
+use crate::*;
 
 /// The node ID that the faulty peer claims. It is in the roster.
 pub(super) const CLAIMED: u64 = 2;
@@ -30,11 +24,11 @@ pub(super) struct Judge {
     pub(super) ours: Ca,
     own: IssuedNode,
     events: broadcast::Receiver<Event>,
-    pub(super) counts: Counts,
+    recorded: Recorded,
 }
 
 pub(super) fn id(node: u64) -> NodeId {
-    NodeId::new(node).expect("a node")
+    node_id(node)
 }
 
 pub(super) fn at(seconds: u64) -> UnixTime {
@@ -43,7 +37,7 @@ pub(super) fn at(seconds: u64) -> UnixTime {
 
 impl Judge {
     pub(super) async fn new() -> Self {
-        let counts = Counts::here();
+        let recorded = Recorded::restart();
         let clock = WallClock::manual(at(NOW));
         let spec = SimSpec {
             persisted: false,
@@ -54,15 +48,21 @@ impl Judge {
         Self {
             events: transport.events(),
             ours: Ca::of(&cluster.authority),
-            own: cluster.authority.issue(id(1)).expect("issued"),
+            own: cluster.authority.issue(id(1)).unwrap(),
             cluster,
             clock,
-            counts,
+            recorded,
         }
     }
 
     pub(super) fn node(&self) -> &SimNode {
         self.cluster.node(1)
+    }
+
+    /// Returns the number of refusals for `reason`. `by` is either `us` or `peer`.
+    pub(super) fn refusals(&self, by: &str, reason: &str) -> u64 {
+        let series = format!("quicraft_refusals_total{{by={by},reason={reason}}}");
+        self.recorded.last(&series) as u64
     }
 
     pub(super) fn address() -> SocketAddr {
@@ -85,8 +85,8 @@ impl Judge {
         settings.limits.max_intermediates = depth;
         let credentials = self.own.credentials_with(&bundle, crls, &settings);
         let store = self.node().transport.credentials();
-        let replaced = store.replace(credentials.expect("valid credentials"));
-        replaced.expect("replaced");
+        let replaced = store.replace(credentials.unwrap());
+        replaced.unwrap();
     }
 
     pub(super) fn roster(&self) -> &Roster {
@@ -107,14 +107,14 @@ impl Judge {
         let mut entry = RosterEntry::new(id(CLAIMED), vec![address(2).into()]);
         entry.pin = roster.get(id(CLAIMED)).and_then(|known| known.pin);
         let entry = if dials { entry } else { entry.by_need() };
-        roster.insert(entry).expect("inserted");
+        roster.insert(entry).unwrap();
     }
 
     /// Pins `key_hash` for the claimed node, without dialling it.
     pub(super) fn pins(&self, key_hash: [u8; 32]) {
         let entry = RosterEntry::new(id(CLAIMED), vec![address(2).into()]);
         let entry = entry.by_need().pinned(key_hash);
-        self.roster().insert(entry).expect("inserted");
+        self.roster().insert(entry).unwrap();
     }
 
     /// Asserts that a certificate was refused during TLS with the expected address, role and
@@ -138,7 +138,7 @@ impl Judge {
             .await;
         let found = (from, role, reason);
         assert_eq!(found, (address(2), expected, label), "{what}: {detail}");
-        assert_eq!(self.counts.refusals("us", label), 1, "{what}: counted");
+        assert_eq!(self.refusals("us", label), 1, "{what}: counted");
         detail
     }
 
@@ -166,7 +166,7 @@ impl Judge {
             .await;
         assert_eq!((from, code), (address(2), expected), "{what}: {detail}");
         assert!(!detail.is_empty(), "{what}");
-        let counted = self.counts.refusals("us", expected.label());
+        let counted = self.refusals("us", expected.label());
         assert_eq!(counted, 1, "{what}: counted");
     }
 
@@ -186,26 +186,10 @@ impl Judge {
     pub(super) async fn event<T>(
         &mut self,
         what: &str,
-        mut wanted: impl FnMut(&Event) -> Option<T>,
+        wanted: impl FnMut(&Event) -> Option<T>,
     ) -> T {
-        let mut seen = Vec::new();
-        let events = &mut self.events;
-        let waiting = async {
-            loop {
-                match events.recv().await {
-                    Ok(event) => {
-                        if let Some(found) = wanted(&event) {
-                            return found;
-                        }
-                        seen.push(event);
-                    }
-                    Err(RecvError::Lagged(count)) => panic!("{count} events were missed"),
-                    Err(RecvError::Closed) => panic!("the event channel closed"),
-                }
-            }
-        };
-        let found = timeout(LIMIT, waiting).await;
-        found.unwrap_or_else(|_| panic!("{what}: no such event among {seen:?}"))
+        println!("{what}: waiting for an event");
+        next_event(&mut self.events, wanted).await
     }
 
     /// Waits for a dial to fail, and returns the reason. Asserts that the status shows the same

@@ -8,12 +8,10 @@
 //! - [`codes`]: how a node reacts to each close code and TLS alert.
 //!
 //! The helpers are [`forge`] (builds certificates), [`impostor`] (presents them), [`judge`] (the
-//! node under test), [`counts`] (its metrics) and [`packets`] (forges packets as an on-path
-//! attacker).
+//! node under test) and [`packets`] (forges packets as an on-path attacker).
 
 mod certificates;
 mod codes;
-mod counts;
 mod forge;
 mod hellos;
 mod impostor;

@@ -4,7 +4,6 @@
 use std::future::poll_fn;
 use std::io::IoSliceMut;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use quicraft_tests::switch::Switch;
 use quinn::AsyncUdpSocket;
@@ -13,7 +12,7 @@ use rustls::Side;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::quic::{DirectionalKeys, Version};
 
-use super::impostor::within;
+use crate::*;
 
 /// The close frame in a forged packet.
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +92,7 @@ impl Forger {
             segment_size: None,
             src_ip: None,
         };
-        self.socket.try_send(&transmit).expect("sent");
+        self.socket.try_send(&transmit).unwrap();
     }
 }
 
@@ -152,7 +151,7 @@ fn sealed(keys: &DirectionalKeys, mut header: Vec<u8>, mut payload: Vec<u8>) -> 
 
 /// Encodes a two-byte QUIC varint.
 fn varint(value: u32) -> [u8; 2] {
-    let value = u16::try_from(value).expect("the value fits");
+    let value = u16::try_from(value).unwrap();
     assert!(value < 0x4000, "14 bits");
     (0x4000 | value).to_be_bytes()
 }

@@ -3,7 +3,7 @@
 //! protocol or the Raft wire format gets a new version, add a row for the previous one.
 
 use super::releases::Met::{self, Refused, Speaks};
-use quicraft_transport::close::CloseCode;
+use crate::*;
 
 /// The `Hello` and `Welcome` of one release, in hex. Each consists of the prefix, the fields, and
 /// any fields that later versions append.

@@ -1,17 +1,14 @@
 //! Replays recorded bytes from other protocol versions, and checks that they are served or refused
 //! as PROTOCOL.md specifies.
 
-use quicraft_tests::sim::{LIMIT, SimCluster, SimSpec, Stranger, confirm};
-use quicraft_tests::switch::address;
-use quicraft_transport::close::CloseCode;
 use quicraft_transport::frame::Versions;
 use quinn::RecvStream;
-use tokio::time::timeout;
 
 use super::forge::node_params;
-use super::impostor::{Impostor, Manners, Refused, greet, hear, message, within};
+use super::impostor::{Impostor, Manners, Refused, greet, hear, message};
 use super::judge::{CLAIMED, Judge, all, told};
 use super::recorded::{CONTROL, RELEASES, Release, STREAMS};
+use crate::*;
 
 /// The expected outcome for a peer that runs another release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +73,7 @@ async fn dials(release: &'static Release) {
         Met::Speaks(version) => {
             let welcome = message(&mut recv).await;
             assert_eq!(welcome[8..10], version.to_be_bytes(), "{what}: chosen");
-            send.write_all(&confirm(1)).await.expect("sent");
+            send.write_all(&confirm(1)).await.unwrap();
             speaks(&judge, &what, version).await;
         }
     }
@@ -180,19 +177,19 @@ async fn recorded_version_3_node_is_served_on_every_lane() {
         *b"sim.example",
         "the last field that it knows"
     );
-    send.write_all(&confirm(1)).await.expect("sent");
+    send.write_all(&confirm(1)).await.unwrap();
     for (sent, expected) in CONTROL {
-        send.write_all(&bytes(sent)).await.expect("sent");
+        send.write_all(&bytes(sent)).await.unwrap();
         answered(&mut recv, sent, expected).await;
     }
     // Protocol rule V5: the peer counts as release 0.
     let peer = cluster.node(1).link(2);
     assert_eq!((peer.version, peer.release), (Some(3), Some(0)));
     for (sent, ends, expected) in STREAMS {
-        let (mut send, mut recv) = connection.open_bi().await.expect("a stream");
-        send.write_all(&bytes(sent)).await.expect("sent");
+        let (mut send, mut recv) = connection.open_bi().await.unwrap();
+        send.write_all(&bytes(sent)).await.unwrap();
         if *ends {
-            send.finish().expect("open");
+            send.finish().unwrap();
         }
         answered(&mut recv, sent, expected).await;
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quicraft_tests::sim::node_id;
+use quicraft_tests::cluster::node_id;
 use tokio::time::Instant;
 
 use super::Injector;

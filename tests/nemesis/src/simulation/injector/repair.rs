@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quicraft_manager::ChangeOptions;
+use quicraft_tests::cluster::node_id;
 use quicraft_tests::managed::meta_name;
-use quicraft_tests::sim::node_id;
 use quicraft_transport::RestoreState;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};

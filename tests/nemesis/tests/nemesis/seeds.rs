@@ -1,0 +1,32 @@
+//! The seeds that CI runs.
+//!
+//! The runs are small because CI builds without optimisation. `make seeds` runs full-size ones.
+
+use quicraft_nemesis::runner::{Launcher, Options, run};
+
+/// Makes small runs of the seeds that these arguments select, and asserts that none fails.
+fn holds(arguments: &str) {
+    let line = format!("{arguments} --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
+    let options = Options::parse(line.split_whitespace().map(str::to_owned)).unwrap();
+    let launcher = Launcher::new(env!("CARGO_BIN_EXE_quicraft-nemesis"));
+    let failed = run(&launcher, &options, |line| println!("{line}")).unwrap();
+    assert!(
+        failed.is_empty(),
+        "seeds {failed:?} failed; see the output above"
+    );
+}
+
+/// No acknowledged write is lost, and the checkers find no violation. Together with those of the
+/// next test, these seeds select every kind of run.
+#[test]
+fn small_runs_have_no_violations() {
+    holds("--seeds 1,3,5-7,9-11,15,17,19,28");
+}
+
+/// These seeds select the kinds `whole`, `timers`, `losses`, `disasters` and `api`, which between
+/// them use every source of randomness and every kind of blocking work.
+#[test]
+#[cfg(target_os = "linux")]
+fn same_seed_gives_the_same_trace() {
+    holds("--seeds 60,61,62,76,78 --twice");
+}
