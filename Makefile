@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-stable platforms readme release pods fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -10,23 +10,24 @@ AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-
 help: ## List the available targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-verify: checks ## Run all CI checks and tests, without modifying any source file.
-	@$(MAKE) --no-print-directory test
-
-# The checks run in sequence, cheapest first. `verify` runs the tests last, so that their summary is
-# at the end of the log.
-checks: ## Run all CI checks except the tests (part of verify).
-	@$(MAKE) --no-print-directory fmt
-	@$(MAKE) --no-print-directory deny
-	@$(MAKE) --no-print-directory clippy
-	@$(MAKE) --no-print-directory features
-	@$(MAKE) --no-print-directory doc
+# Tests on real sockets leave the cores idle for much of the time, so the remaining checks run
+# alongside them at the lowest priority. Their output is shown only if they fail.
+verify: ## Run all CI checks and tests, without modifying any source file.
+	@$(MAKE) --no-print-directory fmt deny clippy
+	cargo test --locked --no-run
 	@$(MAKE) --no-print-directory readme
-	@$(MAKE) --no-print-directory guard
+	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; \
+	nice -n 19 $(MAKE) --no-print-directory features doc guard >"$$log" 2>&1 & checks=$$!; \
+	$(MAKE) --no-print-directory test; tested=$$?; \
+	wait $$checks || { cat "$$log"; exit 1; }; \
+	grep '^skipped' "$$log"; exit $$tested
+
+checks: ## Run all CI checks except the tests.
+	@$(MAKE) --no-print-directory fmt deny clippy features doc readme guard
 
 verify-aws: ## Lint and test with the optional aws-lc-rs crypto provider (not part of verify).
 	cargo clippy $(AWS_PACKAGES) --all-targets --locked --features $(AWS) -- -D warnings
-	cargo test $(AWS_PACKAGES) --locked --features $(AWS) --lib --bins --test certs --test command --test link --test sim
+	cargo test $(AWS_PACKAGES) --locked --features $(AWS) --lib --bins --test certs --test link --test sim
 
 fix: ## Format the code and apply clippy's automatic fixes.
 	cargo fmt --all
@@ -61,13 +62,16 @@ released-api: ## Compile the examples of each release in FROM against this code,
 	done
 
 readme: ## Run the README's example as three processes, and kill them (part of verify).
-	tests/readme/run locked
+	tests/readme/run example
 
 latest-deps: ## Build and run the README's example with the newest dependencies that resolve.
 	tests/readme/run latest
 
-openraft-stable: ## Test the libraries with openraft 0.10.2, and a cluster of both versions.
-	tests/openraft-stable/run
+openraft-alpha: ## Run the tests with openraft 0.10.0-alpha.37, and a cluster of both versions.
+	tests/openraft-alpha/run
+
+# The earlier name of the target that tests the other openraft version.
+openraft-stable: openraft-alpha
 
 platforms: ## Type-check the libraries with the minimum Rust version, and for macOS and Windows.
 	tests/platforms/run
@@ -157,8 +161,8 @@ clippy: ## Run clippy on all targets (part of verify).
 features: ## Check the libraries with other feature combinations (part of verify).
 	cargo clippy -p quicraft-identity -p quicraft-certs -p quicraft-transport --no-default-features --locked -- -D warnings
 	cargo clippy -p quicraft-transport --no-default-features --features openraft-09,openraft09/generic-snapshot-data,openraft09/storage-v2 --locked -- -D warnings
-	@# Check the manager alone, so that no other workspace crate enables features for its tests.
-	cargo check -p quicraft-manager --tests --locked
+	@# Check the libraries as an application builds them, without the features that tests enable.
+	cargo check -p quicraft --locked
 	@if cargo tree -p quicraft-manager -e normal --locked | grep -q 'rcgen v'; then \
 		echo "quicraft-manager or quicraft-transport depends on rcgen, which only quicraft-certs may use"; exit 1; \
 	fi
@@ -217,4 +221,7 @@ guard-baseline: ## Record the current instruction counts as the baseline, and pr
 	$(GUARD) baseline
 
 test: ## Run all tests (part of verify).
-	cargo test --workspace --locked
+	cargo test --locked
+
+slow-tests: ## Run the tests that are too slow for `make test`, and those of the benchmarks.
+	cargo test --workspace --locked -- --include-ignored --skip write_the_corpus
