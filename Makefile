@@ -67,7 +67,7 @@ readme: ## Run the README's example as three processes, and kill them (part of v
 latest-deps: ## Build and run the README's example with the newest dependencies that resolve.
 	tests/readme/run latest
 
-openraft-alpha: ## Run the tests with openraft 0.10.0-alpha.37, and a cluster of both versions.
+openraft-alpha: ## Test the libraries with openraft 0.10.0-alpha.37, and a cluster of both versions.
 	tests/openraft-alpha/run
 
 # The earlier name of the target that tests the other openraft version.
