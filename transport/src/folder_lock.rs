@@ -26,7 +26,7 @@ fn held() -> MutexGuard<'static, BTreeSet<PathBuf>> {
 #[derive(Debug)]
 pub struct FolderLock {
     path: PathBuf,
-    _file: File,
+    file: File,
 }
 
 impl FolderLock {
@@ -51,7 +51,7 @@ impl FolderLock {
         }
         let path = path.canonicalize()?;
         held().insert(path.clone());
-        Ok(Some(Self { path, _file: file }))
+        Ok(Some(Self { path, file }))
     }
 
     /// Returns whether the current process holds the lock.
@@ -64,6 +64,9 @@ impl FolderLock {
 impl Drop for FolderLock {
     fn drop(&mut self) {
         held().remove(&self.path);
+        // Closing the file is not enough while another thread spawns a process, because the child
+        // shares the lock until it executes its program. If this fails, closing is the fallback.
+        let _ = FileExt::unlock(&self.file);
     }
 }
 
@@ -82,5 +85,21 @@ impl fmt::Display for InUse<'_> {
             f,
             "{who} uses the data directory {folder}; {remedy}, or give this node its own directory"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_lock_is_free_although_a_child_process_shares_its_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let take = || FolderLock::take(folder.path(), "lock").unwrap();
+        let lock = take().unwrap();
+        let _inherited = lock.file.try_clone().unwrap();
+        assert!(take().is_none());
+        drop(lock);
+        assert!(take().is_some());
     }
 }
