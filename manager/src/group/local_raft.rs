@@ -84,12 +84,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         named.map(|node| self.ids.number(node))
     }
 
-    /// Waits until openraft reports a leader other than `leader`. A change to "no known leader"
-    /// also ends the wait.
+    /// Waits until [`Self::live_leader`] is no longer `leader`. A change to "no known leader" also
+    /// ends the wait.
     pub(super) async fn wait_for_leader_change(&self, leader: Option<u64>) {
         let mut metrics = self.server_metrics();
-        // Ignore the leader that a stopped Raft last reported.
-        while self.named_leader() == leader || self.is_left_to_others() {
+        // A stopped Raft never learns of another leader.
+        while self.live_leader() == leader || self.is_left_to_others() {
             if metrics.changed().await.is_err() {
                 // The Raft has stopped. The next attempt will detect that.
                 std::future::pending::<()>().await;

@@ -232,10 +232,13 @@ async fn node_with_a_failed_replica_forwards_to_other_voters_if_there_are_any() 
     assert_ne!(cluster.write(failed, "once").await.leader, failed);
 
     let alone = ManagedCluster::with_group(2, &[2]).await;
-    alone.fail_leader().await;
-    let (proposed, took) = timed(alone.propose(2, "no", once())).await;
-    assert_matches!(proposed, Err(RequestError::Failed { .. }));
-    assert_below(took, ROUND_TRIP);
+    alone.replica(alone.leader().await).log.fail();
+    // The Raft stops while the first proposal is pending.
+    for options in [once().idempotent(), once()] {
+        let (proposed, took) = timed(alone.propose(2, "no", options)).await;
+        assert_matches!(proposed, Err(RequestError::Failed { .. }));
+        assert_below(took, ROUND_TRIP);
+    }
 }
 
 #[tokio::test(start_paused = true)]
