@@ -1,6 +1,7 @@
 //! Lanes are isolated from each other: heartbeats get through whatever else the link carries.
 
 use futures_util::stream::FuturesUnordered;
+use quicraft_transport::limits::LINK_WINDOW_BYTES_MAX;
 use tokio::time::interval;
 
 use crate::*;
@@ -8,9 +9,8 @@ use crate::*;
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// The rate at which the receiver stores data, which is lower than the path's 100 Mbit/s.
 const DISK_BYTES_PER_SECOND: u64 = 5_000_000;
-/// Eight seconds of disk throughput, which yields enough heartbeats for the 99th percentile to
-/// differ from the maximum.
-const BYTES: u64 = 40 << 20;
+/// The size of one transfer. Without budgets, four of them would fill the link's window for seconds.
+const BYTES: u64 = LINK_WINDOW_BYTES_MAX as u64 / 2;
 /// The delay of a full queue at the path's bottleneck.
 const QUEUE: Duration = Duration::from_millis(75);
 
@@ -73,9 +73,9 @@ async fn heartbeats_pass(send: impl AsyncFn(Peer, u64), transfers: u64, delay: D
     let cluster = SimCluster::start(spec.echoing_at(DISK_BYTES_PER_SECOND)).await;
     let (leader, terms) = (cluster.leader(1).await, cluster.terms(&[1, 2, 3, 4]));
     let follower = leader.id % 3 + 1;
-    let sending = (0..transfers).map(|_| send(leader.peer(follower), BYTES / transfers));
+    let sending = (0..transfers).map(|_| send(leader.peer(follower), BYTES));
     let (latencies, took) = timed(heartbeats(leader, follower, join_all(sending))).await;
-    assert!(took > Duration::from_secs(BYTES / DISK_BYTES_PER_SECOND));
+    assert!(took > Duration::from_secs(transfers * BYTES / DISK_BYTES_PER_SECOND));
 
     // The link fills the queue once in its first ten round trips, while it probes for bandwidth.
     let [starting, later] = latencies;
