@@ -1,5 +1,6 @@
 //! Proposals and reads on any node find the leader, wait for one if necessary, and never run twice.
 
+use futures_util::future::try_join_all;
 use quicraft_transport::limits::ENTRY_BYTES_MAX;
 use quicraft_transport::link::CallLane;
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
@@ -233,12 +234,15 @@ async fn node_with_a_failed_replica_forwards_to_other_voters_if_there_are_any() 
 
     let alone = ManagedCluster::with_group(2, &[2]).await;
     alone.replica(alone.leader().await).log.fail();
-    // The Raft stops while the first proposal is pending.
-    for options in [once().idempotent(), once()] {
-        let (proposed, took) = timed(alone.propose(2, "no", options)).await;
-        assert_matches!(proposed, Err(RequestError::Failed { .. }));
-        assert_below(took, ROUND_TRIP);
-    }
+    // The Raft stops while these proposals are pending, some of them in a batch.
+    let pending = (0..8).map(|_| {
+        let replica = alone.replica(2);
+        tokio::spawn(async move { replica.submit("no", once().idempotent()).await.unwrap_err() })
+    });
+    within(try_join_all(pending)).await.unwrap();
+    let (proposed, took) = timed(alone.propose(2, "no", once())).await;
+    assert_matches!(proposed, Err(RequestError::Failed { .. }));
+    assert_below(took, ROUND_TRIP);
 }
 
 #[tokio::test(start_paused = true)]
