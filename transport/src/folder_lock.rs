@@ -66,7 +66,7 @@ impl Drop for FolderLock {
         held().remove(&self.path);
         // Closing the file is not enough while another thread spawns a process, because the child
         // shares the lock until it executes its program. If this fails, closing is the fallback.
-        let _ = FileExt::unlock(&self.file);
+        drop(FileExt::unlock(&self.file));
     }
 }
 
