@@ -190,6 +190,25 @@ pub struct RaftManagerConfig {
     /// Each comparison covers one group that has changed. The pause is shorter just after the node
     /// has started, and longer if digests would otherwise take more than 1 % of the time.
     pub compare_interval: Option<Duration>,
+    /// Whether the leaders are [balanced](crate::RaftManager::balance) automatically after nodes
+    /// have joined, left or restarted. Defaults to `false`. A cluster with a [replication
+    /// factor](crate::replication) always does this.
+    ///
+    /// Use the same value on all nodes, for this setting and the following three. The values on
+    /// the leader of the `meta` group apply.
+    pub balances_leaders: bool,
+    /// How long replicas stay in place after a node has joined or changed its zone, and how long
+    /// leaders stay in place after any change to the cluster. Defaults to 10 s, so that nodes that
+    /// are added together cause no replica to move twice.
+    pub rebalance_delay: Duration,
+    /// The number of replicas that one node receives concurrently. Defaults to 2.
+    pub moves_per_node_max: usize,
+    /// How long a node may be unreachable before its replicas are rebuilt on other nodes. This
+    /// applies only to groups with a replication factor. Defaults to `None`, which never rebuilds
+    /// them.
+    ///
+    /// The node stays a member, and receives replicas again when it returns.
+    pub rebuild_after: Option<Duration>,
 }
 
 impl Default for RaftManagerConfig {
@@ -221,6 +240,10 @@ impl Default for RaftManagerConfig {
             catch_up_bytes_max: 1 << 30,
             activates_releases: false,
             compare_interval: None,
+            balances_leaders: false,
+            rebalance_delay: Duration::from_secs(10),
+            moves_per_node_max: 2,
+            rebuild_after: None,
         }
     }
 }
@@ -278,6 +301,7 @@ impl RaftManagerConfig {
             ("requests_max", self.requests_max),
             ("parallelism", self.parallelism),
             ("drain_parallelism", self.drain_parallelism),
+            ("moves_per_node_max", self.moves_per_node_max),
         ];
         // Larger values would panic later, by overflowing a semaphore or, for the durations below,
         // the clock.
@@ -309,11 +333,18 @@ impl RaftManagerConfig {
             ("failure_timeout_min", self.failure_timeout_min),
             ("health_grace", self.health_grace),
             ("disk_deadline", self.disk_deadline),
+            ("rebalance_delay", self.rebalance_delay),
         ];
         let interval = self.compare_interval.map(|it| ("compare_interval", it));
-        for (setting, time) in times.into_iter().chain(interval) {
+        let rebuild = self.rebuild_after.map(|it| ("rebuild_after", it));
+        for (setting, time) in times.into_iter().chain(interval).chain(rebuild) {
             // These may be zero. `retry_max` is checked against `retry_min` below.
-            let may_be_zero = ["retry_max", "founding_patience", "drain_timeout"];
+            let may_be_zero = [
+                "retry_max",
+                "founding_patience",
+                "drain_timeout",
+                "rebalance_delay",
+            ];
             if time.is_zero() && !may_be_zero.contains(&setting) {
                 return Err(InvalidConfig::Zero { setting });
             }

@@ -29,6 +29,7 @@ use crate::forward::Answer;
 use crate::group::ActionOutcome;
 use crate::meta::{GroupRecord, NodeEntry};
 use crate::raft_config::{TimingWarning, UnsafeTiming};
+use crate::replication::{MoveStage, MoveStep, ReplicaMove, Replication, ReplicationCommand};
 use crate::watch::{FollowerReport, GroupReport, HostFacts, LinkReport, NodeReport};
 use crate::zones::{GroupZones, SpreadRole, ZoneCommand, ZonePolicy, Zones};
 use crate::{
@@ -272,6 +273,12 @@ fn rows_of_comparisons() -> Vec<Row> {
             (encoded(&Step::Collect), "01"),
             (encoded(&collected), "00 01 07 02 09"),
         ),
+        (
+            "QUERY",
+            0x109,
+            (b"a".to_vec(), "61"),
+            (done(bytes::Bytes::from_static(b"b")), "00 01 62"),
+        ),
     ]
 }
 
@@ -402,7 +409,7 @@ fn check(rows: &[Row], source: &'static str) {
     assert_eq!(known, shown, "a method has no golden bytes");
 }
 
-/// Protocol rules M1, M2, M8: every request to a group, and its response, has a fixed encoding.
+/// Protocol rules M1, M2, M8, M12: every request to a group, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_group_has_golden_bytes() {
     let rows = [rows_of_groups(), rows_of_comparisons()].concat();
@@ -571,7 +578,57 @@ fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
             MetaCommand::Release(ReleaseCommand::Activate(2)),
             "0e 02 02",
         ),
+        (
+            MetaCommand::Replication(ReplicationCommand::Pause(true)),
+            "0f 01 01",
+        ),
     ]
+}
+
+/// Protocol rule M11: replication commands, and the state that they produce, have a fixed encoding.
+#[test]
+fn replication_has_golden_bytes() {
+    let (from, to, stage) = (Some(1), None, MoveStage::Removing);
+    let (moving, voters) = (ReplicaMove { from, to, stage }, BTreeSet::from([1, 2]));
+    all_variants(&[
+        (MoveStage::Adding, "00"),
+        (MoveStage::Demoting, "01"),
+        (MoveStage::Removing, "02"),
+    ]);
+    all_variants(&[
+        (MoveStep::Begin { voters, from, to }, "00 02 01 02 01 01 00"),
+        (MoveStep::Advance(moving), "01 01 01 00 02"),
+        (MoveStep::Cancel(moving), "02 01 01 00 02"),
+    ]);
+    let (family, replicas) = ("a".to_owned(), 3);
+    let steps = vec![(name("a/1"), MoveStep::Cancel(moving))];
+    all_variants(&[
+        (
+            ReplicationCommand::Factor { family, replicas },
+            "00 01 61 03",
+        ),
+        (ReplicationCommand::Pause(true), "01 01"),
+        (ReplicationCommand::Vacate { node: 4 }, "02 04"),
+        (
+            ReplicationCommand::Steps(steps),
+            "03 01 03 612f31 02 01 01 00 02",
+        ),
+    ]);
+    let state = MetaState {
+        replication: Some(Replication {
+            factors: BTreeMap::from([("a".to_owned(), 3)]),
+            is_paused: true,
+            vacating: BTreeSet::from([4]),
+            moves: BTreeMap::from([(name("a/1"), moving)]),
+        }),
+        ..MetaState::default()
+    };
+    let marker = "fdfcffffffffffffff".repeat(2);
+    let stored = "01 01 01 61 03 01 01 04 01 03 612f31 01 01 00 02";
+    has_bytes(
+        &(state, 9_u8),
+        &format!("00 00 00 00 02 {marker} {stored} 09"),
+    );
 }
 
 fn policy() -> ZonePolicy {
@@ -756,6 +813,7 @@ fn states_have_golden_bytes() {
         zones: None,
         release: None,
         is_restored: false,
+        replication: None,
     };
     let released = "07 01 04 04 01 03 613a31 00 00 01 01 \
                     01 03 612f31 09 02 01 02 01 04 02 01 01 04 6d657461";

@@ -25,7 +25,7 @@
 //! | [`RaftManager::initialize_cluster`] | Bootstrap or join the cluster. Call it on every node at every start. |
 //! | [`group_factory`], [`RaftManager::start_group`] | Open this node's replica of a group. |
 //! | [`RaftManager::group`], [`Group::propose`], [`Group::query`] | Propose commands and make linearizable reads, from any node. |
-//! | [`RaftManager::placed`] | Propose to groups that this node does not host. |
+//! | [`RaftManager::placed`] | Propose to and query groups that this node does not host. |
 //! | [`RaftManager::add_node`], [`remove_node`](RaftManager::remove_node), [`replace_node`](RaftManager::replace_node) | Add, remove and replace nodes. |
 //! | [`RaftManager::create_group`], [`place`](RaftManager::place) | Create groups and move them between nodes. |
 //! | [`RaftManager::transfer`], [`balance`](RaftManager::balance), [`drain`](RaftManager::drain) | Move leadership. |
@@ -35,6 +35,7 @@
 //! | [`RaftManager::health`] | Find out whether this node can serve requests, and if not, why. |
 //! | [`backup`], [`recovery`] | Back up a running cluster, restore it, and recover from a lost majority. |
 //! | [`zones`] | Spread voters across zones, and keep leaders in preferred zones. |
+//! | [`replication`] | Keep a number of replicas of each group, spread evenly over the nodes. |
 //! | [`Timing`] | Let timeouts follow the network, and let idle groups sleep. |
 //! | [`raft_config`] | Get openraft presets for local and wide-area networks. |
 //!
@@ -147,6 +148,7 @@ mod many;
 mod meta;
 mod monitor;
 pub mod recovery;
+pub mod replication;
 mod sessions;
 mod shard_family;
 mod shard_hash;
@@ -178,7 +180,7 @@ pub use error::{
 pub use forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
 pub use group::{
     ActionOutcome, FollowerSample, Group, GroupAction, GroupOperations, GroupSample, GroupSpec,
-    GroupStatus,
+    GroupStatus, Queries,
 };
 pub use group_name::{GroupName, InvalidGroupName};
 pub use leaders::LeaderMove;

@@ -39,6 +39,9 @@ pub enum ErrorKind {
     ShardFailed,
     /// This node has been shut down, or is no longer part of its cluster.
     Stopped,
+    /// The read needs a replica of the shard, but this node has none. Use a
+    /// [query](crate::Shard::query), or one of the [nodes that have one](crate::Shard::replicas).
+    NoReplica,
 }
 
 /// An error from a node or a shard.
@@ -170,6 +173,19 @@ pub(crate) enum Problem {
         waited: Duration,
         reason: String,
     },
+    #[error(
+        "node {node} has no replica of shard {shard}; read it on one of the nodes {replicas:?}, or \
+         use query(), which works on every node"
+    )]
+    NoReplica {
+        shard: GroupName,
+        node: u64,
+        replicas: Vec<u64>,
+    },
+    #[error("this node does not serve queries; call queries::<{state}>() on its builder")]
+    NoQueries { state: &'static str },
+    #[error("shard {shard} cannot serve the query from another node: {reason}")]
+    BadQuery { shard: GroupName, reason: String },
     #[error("shard {shard} has stopped on this node")]
     ShardFailed {
         shard: GroupName,
@@ -246,6 +262,7 @@ impl From<Problem> for Error {
             | Problem::NameTaken { .. }
             | Problem::Undeclared { .. }
             | Problem::Unused { .. }
+            | Problem::NoQueries { .. }
             | Problem::OtherType { .. }
             | Problem::OtherCount { .. } => ErrorKind::Config,
             Problem::NotOpen { .. }
@@ -256,11 +273,13 @@ impl From<Problem> for Error {
             Problem::Unencodable { .. }
             | Problem::TooLarge { .. }
             | Problem::NoTime { .. }
+            | Problem::BadQuery { .. }
             | Problem::NotRetired { .. }
             | Problem::NotConfirmed => ErrorKind::Rejected,
             Problem::NoResponse { .. }
             | Problem::SessionExpired { .. }
             | Problem::StillUnknown { .. } => ErrorKind::OutcomeUnknown,
+            Problem::NoReplica { .. } => ErrorKind::NoReplica,
             Problem::Stopped { .. } => ErrorKind::Stopped,
             Problem::Io { .. } => ErrorKind::Storage,
         };

@@ -61,6 +61,7 @@
 //! | [`NodeBuilder`] | Configure and start a node. Restore or recover a stopped one. |
 //! | [`Shards`], [`Shard`] | Map keys to shards, propose commands and read. |
 //! | [`Shard::wait_for`], [`Shard::read_local`] | Wait for a change, or read without a majority. |
+//! | [`NodeBuilder::replicas`], [`Queryable`] | Keep each shard on only some nodes, and read it from any node. |
 //! | [`Shard::while_leading`] | Run a task on one node at a time. |
 //! | [`Shard::propose_once`] | Apply a request once, whichever node receives its retries. |
 //! | [`Proposal`] | Send a command again after its outcome was unknown. |
@@ -77,6 +78,7 @@ mod durable;
 mod error;
 mod micros;
 mod node;
+mod queryable;
 mod shard;
 mod state_machine;
 #[cfg(feature = "testing")]
@@ -88,6 +90,7 @@ pub use error::{Error, ErrorKind};
 #[doc(hidden)]
 pub use node::Simulation;
 pub use node::{Node, NodeBuilder};
+pub use queryable::Queryable;
 pub use quicraft_storage::Digest;
 pub use shard::{Proposal, Shard, Shards};
 pub use state_machine::{StateMachine, StreamingStateMachine};

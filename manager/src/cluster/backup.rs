@@ -84,7 +84,16 @@ async fn snapshot(
     let now = state.groups.get(name).filter(|now| now.id == record.id);
     let record = now.unwrap_or(record);
     let mut members: Vec<_> = record.voters.union(&record.learners).copied().collect();
-    members.sort_by_key(|&node| node != cluster.me());
+    // A replica that is being moved may still be empty, or may soon be deleted.
+    let moving = state.replica_move(name).map(|it| [it.from, it.to]);
+    let is_moving = |node| moving.is_some_and(|it| it.contains(&Some(node)));
+    members.sort_by_key(|&node| {
+        (
+            state.is_arriving(name, node),
+            is_moving(node),
+            node != cluster.me(),
+        )
+    });
     let mut errors = Vec::new();
     for node in members {
         let (local, deadline) = (&cluster.local, Instant::now() + limit);

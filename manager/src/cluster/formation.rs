@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::change::ChangeOptions;
 use super::membership::Membership;
+use super::rebalance::factors;
 use super::{Cluster, MetaGroup, releases};
 use crate::meta::{MetaState, NodeStanding};
 
@@ -85,6 +86,8 @@ impl Formation {
         if !releases::offer(cluster).await {
             return false;
         }
+        // After a failure, the factors are recorded later, and the meta group then sheds voters.
+        drop(factors::declare(cluster).await);
         let (uid, id) = (cluster.transport().cluster_uid(), group.id().get());
         let command = cluster.spec.bootstrap_command(uid, meta_name, Some(id));
         let recorded = cluster.record(command, cluster.ask_deadline()).await;

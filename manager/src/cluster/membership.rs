@@ -136,6 +136,7 @@ impl Membership {
     ) -> Result<ChangeReport, ClusterError> {
         let mut change = self.change(node, options);
         let removed = async {
+            change.evacuate().await?;
             self.spreader.add_substitutes(&change).await?;
             change.fill_meta_voters().await?;
             let leave = MetaCommand::Leave { node };
@@ -251,10 +252,21 @@ impl Membership {
     }
 }
 
-/// Returns whether `node` is assigned to a group that `other` is not assigned to.
+/// Returns the roles of `node` that its replacement inherits. A role that is being moved ends up
+/// elsewhere.
+fn inherited(state: &MetaState, node: u64) -> impl Iterator<Item = (&GroupName, GroupRole)> {
+    let is_moving = move |name| {
+        state
+            .replica_move(name)
+            .is_some_and(|it| it.from == Some(node))
+    };
+    state.groups_of(node).filter(move |it| !is_moving(it.0))
+}
+
+/// Returns whether `other` has yet to inherit a role from `node`.
 fn has_more(state: &MetaState, node: u64, other: u64) -> bool {
-    let mut groups = state.groups.values();
-    groups.any(|group| group.role(node).is_some() && group.role(other).is_none())
+    let mut groups = inherited(state, node).filter_map(|it| state.groups.get(it.0));
+    groups.any(|group| group.role(other).is_none())
 }
 
 /// Admits a node and assigns it to `groups`. A node that is still joining takes the addresses in
@@ -301,7 +313,7 @@ async fn copy_roles(
     // node.
     if matches!(standing, NodeStanding::Joining | NodeStanding::Member) {
         let of = |role| {
-            let roles = state.groups_of(old).filter(|it| it.1 == role);
+            let roles = inherited(&state, old).filter(|it| it.1 == role);
             GroupSelection::Some(roles.map(|it| it.0.clone()).collect())
         };
         let learner = GroupRole::Learner;
@@ -314,6 +326,7 @@ async fn copy_roles(
             role: Some(GroupRole::Voter),
         };
         change.record(ChangeStep::NotePlace, votes).await?;
+        change.record_evacuation(old).await?;
         change.record_vacating(old, Some(new.node)).await?;
     }
     change.add_to_groups().await

@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `runtime` | Builds the other parts and starts their tasks. |
 //! | `formation`, `roster`, `own_address` | Keep the cluster's members and their addresses up to date. |
+//! | `rebalance` | Spreads replicas and leaders evenly over the nodes. |
 //! | `membership`, `change` | Add, move and remove nodes and groups. |
 //! | `placement`, `removal`, `releases` | React to changes in what the cluster assigns to this node or requires of it. |
 //! | `replicas`, `group_bootstrap`, `catch_up`, `restore` | Open, bootstrap, catch up and delete replicas. |
@@ -33,6 +34,7 @@ mod membership;
 mod meta_group;
 mod own_address;
 mod placement;
+pub(crate) mod rebalance;
 pub(crate) mod releases;
 mod removal;
 mod replicas;
@@ -267,6 +269,22 @@ impl Cluster {
             (index, MetaReply::Done) => Ok(index),
             (_, MetaReply::Refused(refusal)) => Err(refusal.into()),
         }
+    }
+
+    /// Records a change in the meta group, and waits until this node has applied it.
+    async fn record_and_apply(
+        &self,
+        command: MetaCommand,
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        let index = self.record(command, deadline).await?;
+        let (group, started) = (self.running(deadline).await?, Instant::now());
+        let applied = timeout_at(deadline, group.applied(index)).await;
+        applied.map_err(|_| ClusterError::NotApplied {
+            node: self.me(),
+            index,
+            waited: started.elapsed(),
+        })
     }
 
     /// Returns an up-to-date meta state, which includes every change recorded before this call.

@@ -16,6 +16,7 @@ use super::join::{MetaStartup, join};
 use super::membership::Membership;
 use super::own_address::announce_address;
 use super::placement::Placement;
+use super::rebalance::Rebalancer;
 use super::replicas::Replicas;
 use super::restore::finish_restore;
 use super::roster::RosterSync;
@@ -27,12 +28,14 @@ use crate::error::ClusterError;
 use crate::group::{Group, InCluster};
 use crate::leaders::steer_leaders;
 use crate::lock::lock;
+use crate::monitor::Monitor;
 use crate::{GroupName, Meta};
 
 /// Everything that the manager provides to its cluster.
 pub(crate) struct Surroundings {
     pub(crate) directory: Directory,
     pub(crate) factory: Arc<dyn ReplicaFactory>,
+    pub(crate) monitor: Arc<Monitor>,
     /// Receives the active release, whenever this node has stored a new one.
     pub(crate) known_release: watch::Sender<u64>,
 }
@@ -44,6 +47,7 @@ pub(crate) struct ClusterRuntime {
     pub(crate) roster: Arc<RosterSync>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) membership: Arc<Membership>,
+    pub(crate) rebalancer: Arc<Rebalancer>,
     inventory: Arc<Inventory>,
     known_release: watch::Sender<u64>,
     registration: Mutex<Option<Registration>>,
@@ -63,6 +67,7 @@ impl ClusterRuntime {
         let Surroundings {
             directory,
             factory,
+            monitor,
             known_release,
         } = surroundings;
         let transport = &directory.local.transport;
@@ -102,6 +107,7 @@ impl ClusterRuntime {
             roster: Arc::new(RosterSync::new(Arc::clone(&cluster))),
             replicas: Arc::clone(&replicas),
             membership: Arc::new(Membership::new(&cluster, &replicas)),
+            rebalancer: Arc::new(Rebalancer::new(&cluster, &replicas, monitor)),
             inventory,
             known_release,
             registration: Mutex::default(),
@@ -139,6 +145,7 @@ impl ClusterRuntime {
         cluster.spawn(announce_address(shared(), membership(), former));
         cluster.spawn(announce_zone(shared()));
         cluster.spawn(self.membership.spreader.clone().run(Arc::clone(group)));
+        cluster.spawn(Arc::clone(&self.rebalancer).run(Arc::clone(group)));
         let (directory, meta) = (cluster.directory.clone(), cluster.meta.clone());
         cluster.spawn(steer_leaders(directory, meta));
         cluster.spawn(placement.delete_left_groups());

@@ -1,6 +1,6 @@
 //! The application's cluster configuration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_transport::GroupId;
 
@@ -8,6 +8,7 @@ use super::identity::is_bootstrap_node;
 use crate::GroupName;
 use crate::error::ClusterError;
 use crate::meta::{MetaCommand, MetaRefusal, MetaState, NUMBERS_END, NewGroup, NodeRecord};
+use crate::replication::ReplicationCommand;
 use crate::zones::Zone;
 
 /// The cluster configuration of a node. It is the same on all nodes, except for `me` and `zone`.
@@ -36,6 +37,9 @@ pub struct ClusterSpec {
     pub force_found: bool,
     /// This node's zone. Defaults to `None`. See [`ClusterSpec::in_zone`].
     pub zone: Option<Zone>,
+    /// The initial replication factors, by the name of the family. See
+    /// [`ClusterSpec::with_replication`].
+    pub replication: BTreeMap<String, usize>,
 }
 
 impl ClusterSpec {
@@ -48,6 +52,7 @@ impl ClusterSpec {
             taken_over: BTreeSet::new(),
             force_found: false,
             zone: None,
+            replication: BTreeMap::new(),
         }
     }
 
@@ -60,6 +65,16 @@ impl ClusterSpec {
     /// changes.
     pub fn in_zone(mut self, zone: impl Into<Option<Zone>>) -> Self {
         self.zone = zone.into();
+        self
+    }
+
+    /// Gives a family of groups a [replication factor](crate::replication), unless the cluster has
+    /// already recorded one for it. [`NewGroup::spread`] describes matching initial groups.
+    ///
+    /// During a rolling upgrade, the factor is recorded once every node supports it. Nodes of
+    /// release `8b4b7db` and older cannot join afterwards.
+    pub fn with_replication(mut self, family: impl Into<String>, replicas: usize) -> Self {
+        self.replication.insert(family.into(), replicas);
         self
     }
 
@@ -107,7 +122,7 @@ impl ClusterSpec {
         self.taken_over.contains(name) && groups.any(|it| it.name == *name && it.id == Some(id))
     }
 
-    /// Validates the member list. `own` is the node ID in this node's certificate.
+    /// Validates the member list and the factors. `own` is the node ID in this node's certificate.
     pub(crate) fn validate(&self, own: u64) -> Result<(), ClusterError> {
         let misconfigured = |node| Err(ClusterError::Misconfigured { node, own });
         let mut ids = BTreeSet::new();
@@ -123,6 +138,10 @@ impl ClusterSpec {
         if !ids.contains(&self.me) {
             let node = self.me;
             return Err(ClusterError::NotConfigured { node, members: ids });
+        }
+        for (family, replicas) in self.replication.clone() {
+            let factor = ReplicationCommand::Factor { family, replicas };
+            MetaState::default().check(&MetaCommand::Replication(factor))?;
         }
         Ok(())
     }

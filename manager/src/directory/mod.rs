@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use quicraft_transport::GroupId;
 
 pub(crate) use self::progress::{Phase, Progress};
-use crate::forward::{GroupClient, Members};
+use crate::forward::{GroupClient, Members, reaches};
 use crate::local_groups::LocalGroups;
 use crate::{GroupName, MetaState, OperationError};
 
@@ -115,12 +115,15 @@ impl Directory {
         let meta = self.cluster().ok_or_else(unknown)?.meta.clone();
         let id = meta.state().groups.get(name).map(|group| group.id);
         let id = GroupId::new(id.ok_or_else(unknown)?);
-        let group = name.clone();
+        let (group, transport) = (name.clone(), self.local.transport.clone());
         // This is called whenever no leader is known, because the group may have moved.
         let members = move || {
             let state = meta.state();
-            let group = state.groups.get(&group);
-            group.map_or_else(Vec::new, |group| group.voters.iter().copied().collect())
+            let record = state.groups.get(&group).into_iter();
+            let mut voters: Vec<_> = record.flat_map(|it| &it.voters).copied().collect();
+            // A call to a node that has just died would wait for a dial to fail.
+            voters.sort_by_key(|&node| !reaches(&transport, node));
+            voters
         };
         Ok(self.client(name.clone(), id, members))
     }

@@ -189,6 +189,7 @@ impl Progress {
         let groups = state.groups.iter();
         groups.map(|(name, group)| match self.is_unused(state, name) {
             true => (name, FormationState::Done),
+            false if state.is_arriving(name, self.me) => (name, FormationState::Done),
             false => (name, self.group_state(name, group)),
         })
     }

@@ -214,6 +214,21 @@ pub enum ClusterError {
         /// This node's ID.
         node: u64,
     },
+    /// A node that is being removed still has replicas that have to move to other nodes first. They
+    /// keep moving in the background.
+    #[error(
+        "node {node} still has {remaining} replicas to move{}; call it again, and if the number \
+         does not fall, start or remove the nodes that are down",
+        group.as_ref().map_or_else(String::new, |it| format!(", including group {it}"))
+    )]
+    NotEvacuated {
+        /// The ID of the node that is being removed.
+        node: u64,
+        /// The number of replicas that have not moved yet.
+        remaining: usize,
+        /// The first of their groups.
+        group: Option<GroupName>,
+    },
 }
 
 fn too_old(version: Option<u16>) -> String {
@@ -249,6 +264,7 @@ impl ClusterError {
                 | Self::Meta(_)
                 | Self::Groups { .. }
                 | Self::NotSeated { .. }
+                | Self::NotEvacuated { .. }
                 | Self::NotApplied { .. }
                 | Self::Factory { .. }
         )

@@ -136,6 +136,29 @@ impl GroupClient {
         )
     }
 
+    /// Makes a linearizable read on the leader, whose [`Queries`](crate::Queries) function receives
+    /// `query` and provides the response. Each must fit in a
+    /// [frame](quicraft_transport::TransportConfig::frame_bytes_max).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`RequestError`]. A query has no side effects, so it is always safe to retry. A
+    /// leader without such a function refuses the query until the deadline.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn query(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
+        let question = Question {
+            method: method::QUERY,
+            repeatable: true,
+            deadline,
+            here: None::<Nowhere>,
+            body: &|_| Ok(query.clone()),
+        };
+        Ok(self.ask(&question, |_| true).await?.1)
+    }
+
     /// Sends a request to the leader, and returns the leader's ID and its response.
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
@@ -311,8 +334,10 @@ impl GroupClient {
         let peer = peer.as_ref();
         // A request that may itself change the leader keeps waiting for the node that it was sent
         // to. The local Raft responds anyway as soon as it learns of a new leader.
-        let may_leave = matches!(question.method, method::PROPOSE | method::READ_POINT)
-            && (peer.is_some() || question.repeatable);
+        let may_leave = matches!(
+            question.method,
+            method::PROPOSE | method::READ_POINT | method::QUERY
+        ) && (peer.is_some() || question.repeatable);
         let before = peer.and_then(links_without_one);
         // Pinned here, because `select!` would otherwise copy the future twice.
         let answered = pin!(async {

@@ -10,13 +10,14 @@ use super::method;
 use crate::{GroupName, RequestError};
 
 /// The value of the `operation` metric label for each RPC method.
-const OPERATIONS: [(u16, &str); 6] = [
+const OPERATIONS: [(u16, &str); 7] = [
     (method::PROPOSE, "propose"),
     (method::READ_POINT, "read"),
     (method::CHANGE, "change"),
     (method::PROGRESS, "progress"),
     (method::TRANSFER, "transfer"),
     (method::COMPARE, "compare"),
+    (method::QUERY, "query"),
 ];
 
 /// The value of the `outcome` metric label for a successful request.

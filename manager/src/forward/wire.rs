@@ -41,6 +41,8 @@ pub(crate) mod method {
     pub(crate) const COMPARE: u16 = 0x107;
     /// Asks any member to take one step of a comparison.
     pub(crate) const DIGEST: u16 = 0x108;
+    /// Asks the leader to respond to an application's query. Both bodies are opaque bytes.
+    pub(crate) const QUERY: u16 = 0x109;
 
     /// Returns the method number to use instead of `method` when application types are encoded in
     /// `form`.

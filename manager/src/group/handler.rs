@@ -22,7 +22,7 @@ use super::leader::LeaderState;
 use super::reads::Reader;
 use super::transfer::Transfer;
 use super::writes::Writer;
-use super::{LocalRaft, errors, leases};
+use super::{LocalRaft, Queries, errors, leases};
 use crate::change::GroupRefusal;
 use crate::clock::Stamping;
 use crate::forward::{
@@ -36,6 +36,7 @@ pub(super) struct RequestHandler<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) writer: Arc<Writer<C, SM>>,
     pub(super) reader: Reader<C, SM>,
     membership: MembershipChanger<C, SM>,
+    queries: Option<Queries>,
     /// Tracks proposals forwarded by peers that have not received a response yet.
     forwarded: TaskTracker,
 }
@@ -51,8 +52,9 @@ where
         raft: &Arc<LocalRaft<C, SM>>,
         keep_nodes: bool,
         stamping: Option<Stamping<C::D>>,
-    ) -> Self {
-        Self {
+        queries: Option<Queries>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
             raft: Arc::clone(raft),
             writer: Arc::new(Writer::new(Arc::clone(raft), stamping)),
             reader: Reader::new(Arc::clone(raft)),
@@ -60,8 +62,9 @@ where
                 raft: Arc::clone(raft),
                 keep_nodes,
             },
+            queries,
             forwarded: TaskTracker::new(),
-        }
+        })
     }
 
     /// Waits until every proposal that a peer forwarded to this node has a response, because no
@@ -133,6 +136,14 @@ where
             method::DIGEST => {
                 let step = decoded(&body)?;
                 encoded(&self.raft.participant.serve(&step, deadline).boxed().await)
+            }
+            method::QUERY => {
+                let text = "this node does not serve queries";
+                let queries = self.queries.as_ref();
+                let queries =
+                    queries.ok_or_else(|| Refusal::new(RefusalCode::UnknownMethod, text))?;
+                let response = queries.serve(&self.raft, &self.reader, body, deadline);
+                Answer::from(response.boxed().await).encode()
             }
             other => {
                 let text = format!("method {other} is not served here");

@@ -6,7 +6,7 @@
 //! 1. [`LocalRaft`] reports the state of the Raft. It owns the group's [`Timers`] and
 //!    [`Restrictions`].
 //! 2. Each operation on the Raft has a module that owns the state of that operation: `writes`,
-//!    `reads`, `transfer`, `change`, `action`, `bootstrap`, `purging` and `timers::task`.
+//!    `reads`, `queries`, `transfer`, `change`, `action`, `bootstrap`, `purging` and `timers::task`.
 //! 3. [`RequestHandler`] and [`GroupService`] pass encoded requests to those operations.
 //! 4. [`Group`] starts and stops these parts, and is the application's interface to them.
 
@@ -25,6 +25,7 @@ mod machine_tracker;
 mod operations;
 mod plan;
 mod purging;
+mod queries;
 mod reads;
 mod returning;
 mod sample;
@@ -65,6 +66,7 @@ use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
 
 pub use action::{ActionOutcome, GroupAction};
 pub use operations::GroupOperations;
+pub use queries::Queries;
 pub use sample::{FollowerSample, GroupSample, GroupStatus};
 
 pub(crate) use local_raft::LocalRaft;
@@ -95,6 +97,9 @@ pub struct GroupSpec<L, SM, S> {
     /// compared](crate::RaftManager::compare_replicas). `StoredGroup::open` sets this field. If it
     /// is `None`, the replica is left out of comparisons.
     pub digests: Option<Digests>,
+    /// Responds to the [queries](crate::GroupClient::query) of nodes that have no replica of the
+    /// group. Defaults to `None`.
+    pub queries: Option<Queries>,
 }
 
 impl<L, SM, S> GroupSpec<L, SM, S> {
@@ -116,6 +121,7 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
             snapshots,
             log_sizes: None,
             digests: None,
+            queries: None,
         }
     }
 
@@ -277,7 +283,7 @@ where
         });
         machine.attach(&raft);
         let open_snapshot = snapshot::opener(spec.snapshots.clone());
-        let handler = Arc::new(RequestHandler::new(&raft, in_cluster.taken_over, stamping));
+        let handler = RequestHandler::new(&raft, in_cluster.taken_over, stamping, spec.queries);
         let service = GroupService::new(&raft, Arc::clone(&handler), spec.snapshots);
         let registration = handle.register(id, Arc::new(service)).map_err(|source| {
             StartGroupError::Registered {

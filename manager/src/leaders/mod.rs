@@ -106,10 +106,14 @@ impl<'a> Leaders<'a> {
         client.transfer(successor, deadline).await
     }
 
-    /// Transfers leaderships until every node leads its share of all known groups.
-    pub(crate) async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
+    /// Transfers leaderships until every node leads its share of `groups`.
+    pub(crate) async fn balance(
+        &self,
+        groups: Vec<GroupClient>,
+        deadline: Instant,
+    ) -> Vec<GroupResult<LeaderMove>> {
         let peers = own_links(self.directory).into_keys();
-        let fetching = self.fetch_progress(self.directory.all(), deadline);
+        let fetching = self.fetch_progress(groups, deadline);
         let (fetched, links) = join(fetching, connectivity(self.directory, peers, deadline)).await;
         let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
         let led: Vec<_> = observed.map(|it| self.plan_input(it, &links)).collect();

@@ -109,6 +109,7 @@ impl RaftManager {
                     manager: self.clone(),
                     factory,
                 }),
+                monitor: Arc::clone(self.monitor()),
                 known_release: self.known_release().clone(),
             };
             let service = |runtime| Arc::new(ControlService::new(self, runtime)) as _;
@@ -178,6 +179,10 @@ impl RaftManager {
     ///
     /// In a cluster with [zones](crate::zones), the manager afterwards demotes a voter of any group
     /// that would otherwise not survive the loss of a zone.
+    ///
+    /// The call adds the node to a group with a [replication factor](crate::replication) only if
+    /// that group lacks a replica. The node gets its share of the other such groups in the
+    /// background.
     ///
     /// # Errors
     ///
@@ -277,6 +282,11 @@ impl RaftManager {
     /// vote](crate::META_VOTERS_MAX), another responsive node is first promoted to replace it. In a
     /// cluster with [zones](crate::zones), every group in which the node votes first gains a
     /// substitute, if a suitable node is available.
+    ///
+    /// The node's replicas of groups with a [replication factor](crate::replication) are first
+    /// moved to other nodes, which continues after the deadline. To cancel the removal during that
+    /// time, call [`RaftManager::add_node`]. Remove several nodes concurrently, so that no replica
+    /// moves twice.
     ///
     /// A group refuses to remove a voter that it needs for a quorum while other voters are
     /// unresponsive. The error names the unresponsive voters: restart them, or remove them first.

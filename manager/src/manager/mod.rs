@@ -3,14 +3,15 @@
 //!
 //! This file covers the manager's lifetime and its local groups, `cluster` covers formation and
 //! membership, `operations` covers leadership, health, status and backups, and `replicas` covers
-//! the releases and comparisons that keep replicas equal. `factory` and `service` connect the
-//! cluster to the application and to requests from other nodes.
+//! the releases and comparisons that keep replicas equal. `replication` covers rebalancing.
+//! `factory` and `service` connect the cluster to the application and to requests from other nodes.
 
 mod cluster;
 mod factory;
 mod operations;
 pub(crate) mod renamed;
 mod replicas;
+mod replication;
 mod service;
 
 use std::any::Any;

@@ -87,7 +87,9 @@ impl RaftManager {
     /// If the future is dropped, the transfer in progress may or may not complete, and no more are
     /// started.
     pub async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
-        self.leaders().balance(deadline).await
+        self.leaders()
+            .balance(self.directory().all(), deadline)
+            .await
     }
 
     /// Transfers the leadership of every group that `node` leads to other voters. Returns a result

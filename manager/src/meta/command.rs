@@ -1,12 +1,13 @@
 //! The commands that the `meta` group applies, and its replies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::node_record::{NodeRecord, NodeStanding};
 use super::release::ReleaseCommand;
+use super::replication::ReplicationCommand;
 use super::zones::ZoneCommand;
 use crate::GroupName;
 
@@ -51,6 +52,25 @@ impl NewGroup {
             voters,
             learners: BTreeSet::new(),
         }
+    }
+
+    /// Describes one group for each of `names`, with `replicas` of `nodes` as its voters. The nodes
+    /// take turns to vote and to bootstrap, which spreads the replicas and the first leaders.
+    pub fn spread(
+        names: impl IntoIterator<Item = GroupName>,
+        nodes: &[u64],
+        replicas: usize,
+    ) -> Vec<Self> {
+        let mut turns = nodes.iter().copied().cycle();
+        let mut led = BTreeMap::<u64, usize>::new();
+        let groups = names.into_iter().map(|name| {
+            let group = Self::new(name, turns.by_ref().take(replicas.min(nodes.len())));
+            let founder = group.voters.iter().min_by_key(|&node| led.get(node));
+            let founder = founder.copied().unwrap_or_default();
+            *led.entry(founder).or_default() += 1;
+            group.bootstrapped_by(founder)
+        });
+        groups.collect()
     }
 
     /// Sets the group ID instead of having one assigned.
@@ -191,6 +211,11 @@ pub enum MetaCommand {
     /// [`RaftManager::activate_release`](crate::RaftManager::activate_release) and the related
     /// calls, which check the versions.
     Release(ReleaseCommand),
+    /// Sets a replication factor, or moves replicas. Nodes that use a protocol version below 6
+    /// cannot decode this command, so propose it only through
+    /// [`RaftManager::set_replication`](crate::RaftManager::set_replication) and the related calls,
+    /// which check the versions.
+    Replication(ReplicationCommand),
 }
 
 /// Formats a short summary of the command. openraft requires `Display` for the command type of a
@@ -215,6 +240,7 @@ impl fmt::Display for MetaCommand {
             Self::Zones(_) => f.write_str("change zones"),
             Self::Reset(state) => write!(f, "reset to cluster {:032x}", state.uid),
             Self::Release(command) => write!(f, "change the release: {command:?}"),
+            Self::Replication(_) => f.write_str("change the replication"),
         }
     }
 }

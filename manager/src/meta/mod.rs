@@ -4,6 +4,7 @@
 mod command;
 mod node_record;
 mod release;
+pub(crate) mod replication;
 mod state;
 mod stored;
 #[cfg(test)]

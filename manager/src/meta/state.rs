@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, NewGroup};
 use super::node_record::{NodeRecord, NodeStanding};
 use super::release::ReleaseState;
+use super::replication::Replication;
 use super::zones::Zones;
 use crate::GroupName;
 
@@ -17,7 +18,8 @@ use crate::GroupName;
 /// Seven voters tolerate three failures, and more voters would only slow down every cluster change.
 /// A learner still has the full cluster state, and is promoted when a voter leaves. The limit
 /// applies only to joining nodes: all initial members vote, as does any node
-/// [promoted](crate::RaftManager::promote) in the `meta` group.
+/// [promoted](crate::RaftManager::promote) in the `meta` group. A cluster with a replication factor
+/// has at most [`META_REPLICAS`](crate::replication::META_REPLICAS) voters instead.
 pub const META_VOTERS_MAX: usize = 7;
 
 /// The lowest reserved group ID. Every node uses the two highest IDs internally (see
@@ -116,6 +118,9 @@ pub struct MetaState {
     /// Whether the cluster was restored from a backup or recovered from a lost majority. This is
     /// recorded only if `release` was set by then, because older nodes cannot store it.
     pub is_restored: bool,
+    /// The replication factors and the replica moves, or `None` if the cluster has never had a
+    /// factor or paused rebalancing. It is set only after `release`.
+    pub replication: Option<Replication>,
 }
 
 impl MetaState {
@@ -162,6 +167,8 @@ impl MetaState {
                 self.release.get_or_insert_default().apply(*command);
                 Ok(())
             }
+            // A new cluster also records its factors first.
+            MetaCommand::Replication(command) => self.apply_replication(command),
             _ if self.uid == 0 => Err(MetaRefusal::NotFounded),
             MetaCommand::Seat { node } => self.staying(*node).map(|it| it.seated = true),
             MetaCommand::Join {
@@ -191,6 +198,7 @@ impl MetaState {
             MetaCommand::Zones(command) => self.apply_zones(command),
         };
         self.update_zones();
+        self.update_replication();
         applied
     }
 
@@ -216,6 +224,12 @@ impl MetaState {
         self.create(meta)?;
         self.group_mut(&meta.name)?.founded = true;
         self.meta = Some(meta.name.clone());
+        if let Some(limit) = self.replication_factor(&meta.name) {
+            let others = meta.voters.iter().filter(|&&node| node != founder.node);
+            for &node in others.skip(limit - 1) {
+                self.set_role(&meta.name, node, Some(GroupRole::Learner))?;
+            }
+        }
         groups.iter().try_for_each(|group| self.create(group))
     }
 
@@ -262,18 +276,32 @@ impl MetaState {
             let known = known.join(", ");
             return Err(MetaRefusal::OtherAddress { node, known });
         }
+        // Adding a node again cancels a removal that has not got far.
+        if let Some(replication) = &mut self.replication
+            && replication.vacating.remove(&node)
+            && let Some(zones) = &mut self.zones
+        {
+            zones.vacating.remove(&node);
+        }
+        // Rebalancing gives the node its share of the groups that already have enough voters.
+        let is_full = |state: &Self, name: &GroupName| {
+            state.replication_factor(name).is_some() && !state.lacks_replicas(name)
+        };
         let meta = self.meta.clone();
         if let Some(name) = &meta
             && let Some(group) = self.groups.get(name).filter(|it| it.role(node).is_none())
         {
-            let votes = role == GroupRole::Voter && group.voters.len() < META_VOTERS_MAX;
+            let votes = role == GroupRole::Voter
+                && group.voters.len() < META_VOTERS_MAX
+                && !is_full(self, name);
             let role = if votes { role } else { GroupRole::Learner };
             self.set_role(name, node, Some(role))?;
         }
         // Keep existing roles, so that repeating the command changes nothing.
         let others = self.selected(groups)?;
         for name in others.iter().filter(|&name| Some(name) != meta.as_ref()) {
-            if self.group_mut(name)?.role(node).is_none() {
+            let is_wanted = role == GroupRole::Learner || !is_full(self, name);
+            if is_wanted && self.group_mut(name)?.role(node).is_none() {
                 self.set_role(name, node, Some(role))?;
             }
         }

@@ -12,6 +12,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::replication::Replication;
 use super::zones::Zones;
 use super::{GroupRecord, MetaState, NodeEntry, ReleaseState};
 use crate::GroupName;
@@ -22,15 +23,16 @@ const HAS_ZONES: [u64; 2] = [u64::MAX; 2];
 const HAS_RELEASE: [u64; 2] = [u64::MAX - 1; 2];
 /// This marker is the whole value, so no field follows for it.
 const IS_RESTORED: [u64; 2] = [u64::MAX - 2; 2];
+const HAS_REPLICATION: [u64; 2] = [u64::MAX - 3; 2];
+const MARKERS: [[u64; 2]; 4] = [HAS_ZONES, HAS_RELEASE, IS_RESTORED, HAS_REPLICATION];
 
 /// Splits `retired` into the group IDs, and whether each of the markers is present.
-fn without_markers(mut retired: &[u64]) -> (&[u64], [bool; 3]) {
-    let mut present = [IS_RESTORED, HAS_RELEASE, HAS_ZONES].map(|marker| {
-        let before = retired.strip_suffix(&marker);
-        retired = before.unwrap_or(retired);
-        before.is_some()
-    });
-    present.reverse();
+fn without_markers(mut retired: &[u64]) -> (&[u64], [bool; MARKERS.len()]) {
+    let mut present = [false; MARKERS.len()];
+    for (marker, is_present) in MARKERS.iter().zip(&mut present).rev() {
+        let before = retired.strip_suffix(marker);
+        (retired, *is_present) = (before.unwrap_or(retired), before.is_some());
+    }
     (retired, present)
 }
 
@@ -50,6 +52,8 @@ struct Written<'a> {
     zones: Option<&'a Zones>,
     #[serde(skip_serializing_if = "Option::is_none")]
     release: Option<ReleaseState>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replication: Option<&'a Replication>,
 }
 
 #[derive(Deserialize)]
@@ -61,26 +65,28 @@ struct Read {
     retired: Vec<u64>,
     zones: Option<Zones>,
     release: Option<ReleaseState>,
+    replication: Option<Replication>,
 }
 
 impl Serialize for MetaState {
     fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
-        let marker = self.zones.iter().flat_map(|_| HAS_ZONES);
-        let marker = marker.chain(self.release.iter().flat_map(|_| HAS_RELEASE));
-        let marker = marker.chain(
-            self.is_restored
-                .then_some(IS_RESTORED)
-                .into_iter()
-                .flatten(),
-        );
+        let present = [
+            self.zones.is_some(),
+            self.release.is_some(),
+            self.is_restored,
+            self.replication.is_some(),
+        ];
+        let markers = MARKERS.into_iter().zip(present);
+        let markers = markers.filter(|it| it.1).flat_map(|it| it.0);
         let written = Written {
             uid: Uid(self.uid),
             nodes: &self.nodes,
             groups: &self.groups,
             meta: &self.meta,
-            retired: self.retired.iter().copied().chain(marker).collect(),
+            retired: self.retired.iter().copied().chain(markers).collect(),
             zones: self.zones.as_ref(),
             release: self.release,
+            replication: self.replication.as_ref(),
         };
         written.serialize(into)
     }
@@ -89,10 +95,17 @@ impl Serialize for MetaState {
 impl<'de> Deserialize<'de> for MetaState {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         const FIELDS: &[&str] = &[
-            "uid", "nodes", "groups", "meta", "retired", "zones", "release",
+            "uid",
+            "nodes",
+            "groups",
+            "meta",
+            "retired",
+            "zones",
+            "release",
+            "replication",
         ];
         let read = from.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
-        let (retired, [.., is_restored]) = without_markers(&read.retired);
+        let (retired, [_, _, is_restored, _]) = without_markers(&read.retired);
         Ok(Self {
             uid: read.uid.0,
             nodes: read.nodes,
@@ -102,6 +115,7 @@ impl<'de> Deserialize<'de> for MetaState {
             zones: read.zones,
             release: read.release,
             is_restored,
+            replication: read.replication,
         })
     }
 }
@@ -128,13 +142,17 @@ impl<'de> Visitor<'de> for ReadVisitor {
             retired: next(&mut fields, "retired")?,
             zones: None,
             release: None,
+            replication: None,
         };
-        let (_, [has_zones, has_release, _]) = without_markers(&read.retired);
+        let (_, [has_zones, has_release, _, has_replication]) = without_markers(&read.retired);
         if has_zones {
             read.zones = next(&mut fields, "zones")?;
         }
         if has_release {
             read.release = next(&mut fields, "release")?;
+        }
+        if has_replication {
+            read.replication = next(&mut fields, "replication")?;
         }
         Ok(read)
     }

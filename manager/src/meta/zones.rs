@@ -201,10 +201,12 @@ impl MetaState {
         group.map_or(&[], |group| &group.policy.leader_zones)
     }
 
-    /// Returns whether `node` is about to be removed from a cluster that uses zones.
+    /// Returns whether `node` is about to be removed from a cluster that uses zones or has a
+    /// replication factor.
     pub(crate) fn is_vacating(&self, node: u64) -> bool {
-        let zones = self.zones.as_ref();
-        zones.is_some_and(|zones| zones.vacating.contains(&node))
+        let zones = self.zones.iter().map(|it| &it.vacating);
+        let mut sets = zones.chain(self.replication.iter().map(|it| &it.vacating));
+        sets.any(|nodes| nodes.contains(&node))
     }
 
     /// Brings the zone settings up to date after a change to the nodes or groups.

@@ -24,7 +24,9 @@ use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::{Scan, scan_interval};
 use crate::timing::is_quorum;
-use crate::{Event, FormationState, GroupName, GroupOperations, NodeAt, NodeStanding};
+use crate::{
+    Event, FormationState, GroupName, GroupOperations, GroupSample, MetaState, NodeAt, NodeStanding,
+};
 
 pub(crate) use self::probe::PeerReport;
 pub(crate) use self::tasks::{monitor_health, watch_disk};
@@ -176,6 +178,14 @@ impl Monitor {
         }
     }
 
+    /// Returns the nodes whose disks are known to be stalled or low on space.
+    pub(crate) fn nodes_with_bad_disks(&self) -> BTreeSet<u64> {
+        let state = lock(&self.state);
+        let responses = state.assessor.responses.iter();
+        let stalled = responses.filter(|it| it.1.is_stalled()).map(|it| *it.0);
+        stalled.chain(state.low_on_space(self.me)).collect()
+    }
+
     /// Returns this node's response to a probe, based on the latest assessment.
     pub(crate) fn peer_report(&self) -> PeerReport {
         let state = lock(&self.state);
@@ -234,14 +244,20 @@ impl Monitor {
         };
         // A new group has no clients before it is bootstrapped. If its bootstrap node fails first,
         // that must not take the other nodes out of service.
-        let meta = self.directory.state().filter(|_| has_served);
+        let cluster = self.directory.state();
+        let meta = cluster.as_ref().filter(|_| has_served);
         let is_exempt = |name: &GroupName| {
-            let group = meta.as_ref().and_then(|meta| meta.groups.get(name));
+            let group = meta.and_then(|meta| meta.groups.get(name));
             group.is_some_and(|group| !group.founded && group.founder != self.me)
         };
         let samples = groups.into_iter().map(|group| group.sample());
-        let samples =
-            samples.filter(|it| it.status.failure.is_some() || !is_exempt(&it.status.name));
+        let samples = samples.filter(|it| {
+            it.status.failure.is_some()
+                || !(is_exempt(&it.status.name)
+                    || cluster
+                        .as_ref()
+                        .is_some_and(|state| is_in_transit(state, self.me, it)))
+        });
         let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
         let (counts, failed_snapshots) = (table.counts(), self.failed_snapshots());
         let of_node = match table.is_stopping() {
@@ -359,6 +375,13 @@ impl State {
 fn is_almost_full(disk: &DiskWatch) -> bool {
     let level = disk.level();
     level.is_some_and(|level| level.free < level.reserve / 2)
+}
+
+/// Returns whether rebalancing is moving the replica in `sample` to the node `me`, or has moved it
+/// away. No client depends on such a replica, so it must not take the node out of service.
+fn is_in_transit(state: &MetaState, me: u64, sample: &GroupSample) -> bool {
+    let (name, is_leader) = (&sample.status.name, sample.followers.is_some());
+    !is_leader && state.replication_factor(name).is_some() && state.holders(name).all(|it| it != me)
 }
 
 fn is_stalled(health: &Health) -> bool {

@@ -33,7 +33,8 @@ impl Recovery {
     /// Restore only on the member with the lowest ID, into empty storage. Then start all members as
     /// usual. The restored node becomes a voter in every group. The other members get the roles
     /// that [`ClusterSpec::groups`] gives them, and vote in every group that is not listed there.
-    /// Zones and zone policies are not restored.
+    /// Groups with a [replication factor](crate::replication) keep it, and are spread over the
+    /// members instead. Zones and zone policies are not restored.
     ///
     /// # Errors
     ///

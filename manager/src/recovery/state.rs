@@ -46,10 +46,25 @@ pub(super) fn restored(old: &MetaState, spec: &ClusterSpec) -> Result<MetaState,
     // The new nodes record their own zones, which may have other names.
     state.zones = None;
     let members: BTreeSet<_> = state.nodes.keys().copied().collect();
+    let others: Vec<_> = members
+        .iter()
+        .copied()
+        .filter(|&it| it != spec.me)
+        .collect();
+    let mut turns = others.iter().copied().cycle();
     for (name, group) in &mut state.groups {
-        (group.voters, group.learners) = match spec.groups.iter().find(|it| it.name == *name) {
-            Some(listed) => (listed.voters.clone(), &listed.learners - &listed.voters),
-            None => (members.clone(), BTreeSet::new()),
+        let listed = spec.groups.iter().find(|it| it.name == *name);
+        (group.voters, group.learners) = match (old.replication_factor(name), listed) {
+            // The restored node is added below, and rebalancing later moves its surplus away.
+            (Some(factor), _) => {
+                let count = others.len().min(factor.saturating_sub(1));
+                let voters: BTreeSet<_> = turns.by_ref().take(count).collect();
+                let is_meta = old.meta.as_ref() == Some(name);
+                let learners = is_meta.then(|| &members - &voters);
+                (voters, learners.unwrap_or_default())
+            }
+            (None, Some(listed)) => (listed.voters.clone(), &listed.learners - &listed.voters),
+            (None, None) => (members.clone(), BTreeSet::new()),
         };
     }
     Ok(led_by(spec.me, state))
@@ -86,6 +101,19 @@ pub(super) fn recovered(
 /// in the cluster.
 fn led_by(me: u64, mut state: MetaState) -> MetaState {
     state.is_restored = state.release.is_some();
+    if let Some(replication) = &mut state.replication {
+        replication.vacating.clear();
+        replication.is_paused = false;
+        // A node that a move has demoted would otherwise stay a learner for good.
+        for (name, moving) in std::mem::take(&mut replication.moves) {
+            let group = state.groups.get_mut(&name);
+            if let Some((group, node)) = group.zip(moving.from)
+                && state.meta.as_ref() != Some(&name)
+            {
+                group.learners.remove(&node);
+            }
+        }
+    }
     let admitted: BTreeSet<_> = state.admitted().map(|it| it.record.node).collect();
     for group in state.groups.values_mut() {
         group.voters = &group.voters & &admitted;

@@ -52,10 +52,16 @@ pub(crate) fn paused(state: &MetaState) -> impl Iterator<Item = Paused> {
     })
 }
 
-/// Returns whether the manager currently chooses the voters of `group`.
+/// Returns the zone settings of `group`, if this module chooses its voters. The planner in
+/// `replication` does that for a group with a replication factor.
+pub(crate) fn settings<'a>(state: &'a MetaState, group: &GroupName) -> Option<&'a GroupZones> {
+    let settings = state.zones.as_ref()?.groups.get(group)?;
+    (settings.policy.spread && state.replication_factor(group).is_none()).then_some(settings)
+}
+
+/// Returns whether this module currently chooses the voters of `group`.
 pub(crate) fn is_spread(state: &MetaState, group: &GroupName) -> bool {
-    let group = state.zones.as_ref().and_then(|it| it.groups.get(group));
-    group.is_some_and(|group| group.policy.spread) && paused(state).next().is_none()
+    settings(state, group).is_some() && paused(state).next().is_none()
 }
 
 /// One step towards spreading the voters of a group.
@@ -116,7 +122,7 @@ pub(crate) fn plan(state: &MetaState, is_reachable: impl Fn(u64) -> bool) -> Vec
     }
     let mut steps = Vec::new();
     for (name, record) in state.groups.iter().filter(|(_, record)| record.founded) {
-        let Some(settings) = zones.groups.get(name).filter(|it| it.policy.spread) else {
+        let Some(settings) = settings(state, name) else {
             continue;
         };
         let is_meta = state.meta.as_ref() == Some(name);

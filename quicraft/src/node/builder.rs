@@ -1,5 +1,6 @@
 //! The settings of a node.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use quicraft_transport::openraft_010::RaftTiming;
 
 use super::credentials::CredentialSource;
 use super::directory::DataDirectory;
-use crate::shard::{Constructor, Declaration, Settings};
-use crate::{DurableStateMachine, StreamingStateMachine};
+use crate::shard::{Constructor, Declaration, Responder, Settings};
+use crate::{DurableStateMachine, Queryable, StreamingStateMachine};
 
 /// Each process opens one session with each shard that it writes to. A shard remembers 256 of them.
 /// The window is far above the limit on requests in flight, so that one slow request does not hold
@@ -36,6 +37,8 @@ pub struct NodeBuilder {
     pub(super) credentials: Option<CredentialSource>,
     pub(super) members: Vec<NodeRecord>,
     pub(super) shards: Vec<Declaration>,
+    pub(super) factors: BTreeMap<String, usize>,
+    pub(super) responders: Vec<Responder>,
     pub(super) bind: Option<SocketAddr>,
     pub(super) zone: Option<Zone>,
     pub(super) discarded: Vec<GroupName>,
@@ -56,12 +59,15 @@ impl NodeBuilder {
         };
         let mut manager = RaftManagerConfig::adaptive();
         manager.activates_releases = true;
+        manager.balances_leaders = true;
         manager.compare_interval = Some(COMPARE_INTERVAL);
         Self {
             directory: DataDirectory(directory),
             credentials: None,
             members: Vec::new(),
             shards: Vec::new(),
+            factors: BTreeMap::new(),
+            responders: Vec::new(),
             bind: None,
             zone: None,
             discarded: Vec::new(),
@@ -112,8 +118,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Declares `count` shards that each hold a state of the type `S`. Every node has a replica of
-    /// every shard. Call this once for each kind of state.
+    /// Declares `count` shards that each hold a state of the type `S`. Call this once for each kind of
+    /// state. Every node has a replica of every shard, unless you set a [replication
+    /// factor](Self::replicas).
     ///
     /// `count` must be from 1 to 65,536, and **can never change**. Shards apply commands and take
     /// snapshots independently, and their leaders are spread over the nodes. To add a set of shards
@@ -139,6 +146,28 @@ impl NodeBuilder {
         let constructor = Constructor::durable::<S>(settings);
         self.shards
             .push(Declaration::new::<S>(name, count, constructor));
+        self
+    }
+
+    /// Keeps each of the shards named `name` on only `replicas` nodes, so that more nodes add
+    /// capacity. Three replicas tolerate one failure, and five tolerate two. By default, every node
+    /// has every shard.
+    ///
+    /// The cluster spreads the replicas evenly over the nodes and across [zones](Self::zone), and
+    /// moves them when nodes are added or removed. Any node accepts proposals and
+    /// [queries](Self::queries) for any shard, but the other reads need a replica.
+    ///
+    /// This sets only the initial factor. Use [`set_replicas`](crate::Node::set_replicas) to change
+    /// it.
+    pub fn replicas(mut self, name: &str, replicas: usize) -> Self {
+        self.factors.insert(name.to_owned(), replicas);
+        self
+    }
+
+    /// Lets this node make and serve [queries](crate::Shard::query) of all shards that hold a state
+    /// of the type `S`. Call this on every node.
+    pub fn queries<S: Queryable>(mut self) -> Self {
+        self.responders.push(Responder::of::<S>());
         self
     }
 
@@ -201,8 +230,8 @@ impl NodeBuilder {
     }
 
     /// Changes the manager's settings, such as the reserve of free disk space. Unlike the manager
-    /// alone, a node uses adaptive timing, switches releases by itself, and compares the replicas
-    /// of one shard every 30 s.
+    /// alone, a node uses adaptive timing, switches releases and balances leaders by itself, and
+    /// compares the replicas of one shard every 30 s.
     pub fn configure_manager(mut self, change: impl FnOnce(&mut RaftManagerConfig)) -> Self {
         change(&mut self.manager);
         self

@@ -6,6 +6,7 @@ mod credentials;
 mod directory;
 mod lifecycle;
 mod replicas;
+mod scaling;
 mod shard_sets;
 mod socket;
 mod start;
@@ -227,6 +228,10 @@ impl Node {
     /// Adds a node to the cluster, and waits until it votes in every shard. The new node must be
     /// started with an empty data directory, either before or after this call begins.
     ///
+    /// Shards with a [replication factor](NodeBuilder::replicas) are copied during the call only if
+    /// they lack a replica. The node gets its share of the others [in the
+    /// background](Node::rebalancing).
+    ///
     /// # Errors
     ///
     /// Returns an error if the ID or the address is in use, or if the change does not finish. See
@@ -242,6 +247,9 @@ impl Node {
 
     /// Permanently removes a node, which does not have to be running. Its ID can never be used
     /// again. A node that is running, including this one, shuts itself down.
+    ///
+    /// The node's replicas of shards with a [replication factor](NodeBuilder::replicas) first move
+    /// to other nodes. Remove several nodes concurrently, so that no replica moves twice.
     ///
     /// # Errors
     ///

@@ -25,11 +25,13 @@ impl Node {
         family.check_count(&cluster)?;
         let is_member = |id: &u64| cluster.standing(*id) == Some(NodeStanding::Member);
         let members: Vec<_> = cluster.nodes.keys().copied().filter(is_member).collect();
-        let groups = family.keys.groups().zip(members.iter().cycle());
-        let mut groups: Vec<_> = groups
-            .filter(|(name, _)| !cluster.groups.contains_key(name))
-            .map(|(name, &first)| NewGroup::new(name, members.clone()).bootstrapped_by(first))
-            .collect();
+        let factor = cluster
+            .replication
+            .as_ref()
+            .and_then(|it| it.factors.get(name));
+        let replicas = factor.copied().unwrap_or(members.len());
+        let mut groups = NewGroup::spread(family.keys.groups(), &members, replicas);
+        groups.retain(|group| !cluster.groups.contains_key(&group.name));
         let manager = self.manager();
         // The last shard comes first, because its number tells other nodes how many there are.
         if let Some(last) = groups.pop() {

@@ -83,7 +83,7 @@ impl NodeBuilder {
         self.settings.sessions = parts.sessions;
         self.settings.release = parts.manager.transport().release();
         async move {
-            let families = Families::new(&self.shards)?;
+            let families = Families::new(&self.shards, &self.responders)?;
             let cluster = self.cluster(parts.manager.transport().node_id().get(), &families)?;
             let (host, meta) = self.host(families, parts.storage).await?;
             join(Node::new(None, parts.manager, host), cluster, meta).await
@@ -92,7 +92,7 @@ impl NodeBuilder {
     }
 
     pub(super) async fn check(&self) -> Result<Checked, Error> {
-        let families = Families::new(&self.shards)?;
+        let families = Families::new(&self.shards, &self.responders)?;
         self.manager.validate()?;
         let source = self.credentials.clone().ok_or(Problem::NoCredentials)?;
         let (credentials, files) = self.blocking(move || source.load()).await?;
@@ -114,12 +114,14 @@ impl NodeBuilder {
         if !ids.contains(&me) {
             return Err(Problem::NotListed { node: me }.into());
         }
-        // The members take turns to bootstrap the shards, which spreads the leaders.
-        let groups = families.slots().zip(ids.iter().cycle());
-        let groups = groups.map(|(slot, &first)| {
-            NewGroup::new(slot.name.clone(), ids.iter().copied()).bootstrapped_by(first)
-        });
-        let spec = ClusterSpec::new(me, self.members.clone()).with_groups(groups);
+        let mut spec = ClusterSpec::new(me, self.members.clone());
+        let names = families.slots().map(|slot| slot.name.clone());
+        let everywhere = names.filter(|name| !self.factors.contains_key(name.family()));
+        spec = spec.with_groups(NewGroup::spread(everywhere, &ids, ids.len()));
+        for (name, &replicas) in &self.factors {
+            let groups = NewGroup::spread(families.get(name)?.keys.groups(), &ids, replicas);
+            spec = spec.with_groups(groups).with_replication(name, replicas);
+        }
         Ok(spec.in_zone(self.zone.clone()))
     }
 

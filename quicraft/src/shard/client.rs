@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use openraft::{LogIdOptionExt as _, ReadPolicy};
 use quicraft_manager::{
-    ClientSession, Proposed, RaftManager, RemoteGroup, RequestError, Reservation,
+    ClientSession, MetaState, Proposed, RaftManager, RemoteGroup, RequestError, Reservation,
 };
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -21,13 +21,14 @@ use super::family::Family;
 use super::host::Host;
 use super::payload::Payload;
 use super::releases::commit_marker;
+use super::session::Session;
 use super::slot::{Local, Replica, Slot};
 use super::time::has_time;
 use crate::error::Problem;
 use crate::{Error, ErrorKind};
 
-/// The destination of a shard's proposals.
-enum Route {
+/// The destination of a shard's proposals and queries.
+pub(super) enum Route {
     Local(Arc<Replica>),
     Remote(RemoteGroup<Types>),
 }
@@ -102,16 +103,22 @@ impl Client {
                 self.scope.node.manager().check_space(&self.slot().name)?;
             }
             loop {
-                if let Some(response) = self.attempt(command, progress, deadline).await? {
-                    return Ok(response);
+                match (self.attempt(command, progress, deadline).await, &*progress) {
+                    (Ok(None), _) => {}
+                    (Ok(Some(response)), _) => return Ok(response),
+                    (Err(source), Progress::Unknown(_)) if !source.is_outcome_unknown() => {
+                        let shard = self.slot().name.clone();
+                        return Err(Problem::StillUnknown { shard, source }.into());
+                    }
+                    (Err(error), _) => return Err(error),
                 }
             }
         }
         .boxed()
     }
 
-    /// Sends a command in the shard's current session. Returns `None` if the command was not
-    /// applied and needs a new session.
+    /// Sends a command in the shard's current session. Returns `None` if the command has to be sent
+    /// again in a new session.
     async fn attempt(
         &self,
         command: &Outgoing,
@@ -124,7 +131,9 @@ impl Client {
             Some(session) => session,
             None => {
                 // Wait no longer than the deadline for a session that another caller opens.
-                let opened = cell.client.get_or_try_init(|| self.open_session(deadline));
+                let opened = cell
+                    .client
+                    .get_or_try_init(|| self.open_session(&cell, deadline));
                 // Boxed to keep the future of every later proposal small.
                 let opened = timeout_at(deadline, opened).boxed().await;
                 opened.map_err(|_| self.not_open())??
@@ -164,6 +173,11 @@ impl Client {
             Err(error) => {
                 if is_first && !error.is_unknown() {
                     *progress = Progress::NotApplied;
+                }
+                // The replica has moved or is being rebuilt, and the other replicas take over.
+                if cell.has_lost_replica() && self.replica().is_ok() && Instant::now() < deadline {
+                    slot.discard_session(&cell);
+                    return Ok(None);
                 }
                 if !matches!(error, RequestError::Stopped { .. }) {
                     return Err(error.into());
@@ -222,18 +236,32 @@ impl Client {
     /// active release.
     pub(super) fn catch_up(&self, deadline: Instant) -> BoxFuture<'_, Result<Arc<Replica>, Error>> {
         async move {
-            let replica = self.wait_for(Some(deadline), || self.replica()).await?;
-            let release = self.active_release();
-            let read = || replica.group.read(ReadPolicy::ReadIndex, deadline);
-            read().await.map_err(|error| self.without_effect(error))?;
-            if replica.published.release.load(Ordering::Acquire) < release {
-                let marker = commit_marker(&replica.group, release, deadline);
-                let upgraded = marker.and_then(|_| read()).boxed().await;
-                upgraded.map_err(|error| self.without_effect(error))?;
-            }
+            let replica = self.wait_for(Some(deadline), || self.readable()).await?;
+            self.confirm(&replica, deadline).await?;
             Ok(replica)
         }
         .boxed()
+    }
+
+    /// Waits like [`Client::catch_up`], for the given replica.
+    pub(super) fn catch_up_on<'a>(
+        &'a self,
+        replica: &'a Replica,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        self.confirm(replica, deadline).boxed()
+    }
+
+    async fn confirm(&self, replica: &Replica, deadline: Instant) -> Result<(), Error> {
+        let release = self.active_release();
+        let read = || replica.group.read(ReadPolicy::ReadIndex, deadline);
+        read().await.map_err(|error| self.without_effect(error))?;
+        if replica.published.release.load(Ordering::Acquire) < release {
+            let marker = commit_marker(&replica.group, release, deadline);
+            let upgraded = marker.and_then(|_| read()).boxed().await;
+            upgraded.map_err(|error| self.without_effect(error))?;
+        }
+        Ok(())
     }
 
     /// Waits until the local replica has applied the entry at `index`.
@@ -244,7 +272,7 @@ impl Client {
     ) -> BoxFuture<'_, Result<Arc<Replica>, Error>> {
         async move {
             loop {
-                let replica = self.wait_for(Some(deadline), || self.replica()).await?;
+                let replica = self.wait_for(Some(deadline), || self.readable()).await?;
                 let mut applies = replica.group.raft().watch_apply_progress();
                 loop {
                     let reached = applies.get().index().unwrap_or(0);
@@ -273,11 +301,24 @@ impl Client {
         running.map_err(|error| self.without_effect(error))
     }
 
-    async fn open_session(&self, deadline: Instant) -> Result<ClientSession<Types>, Error> {
+    async fn open_session(
+        &self,
+        cell: &Session,
+        deadline: Instant,
+    ) -> Result<ClientSession<Types>, Error> {
         let limits = self.scope.node.host().settings.sessions;
-        let opened = match self.wait_for(Some(deadline), || self.route()).await? {
-            Route::Local(replica) => ClientSession::open(&replica.group, limits, deadline).await,
-            Route::Remote(group) => ClientSession::open_remote(&group, limits, deadline).await,
+        let opened = loop {
+            let group = match self.wait_for(Some(deadline), || self.route()).await? {
+                Route::Local(replica) => replica.group.clone(),
+                Route::Remote(group) => {
+                    break ClientSession::open_remote(&group, limits, deadline).await;
+                }
+            };
+            match ClientSession::open(&group, limits, deadline).await {
+                // The replica has moved to another node in the meantime.
+                Err(_) if group.check_running().is_err() => {}
+                opened => break opened.inspect(|_| drop(cell.local.set(group))),
+            }
         };
         opened.map_err(|error| self.without_effect(error))
     }
@@ -294,11 +335,44 @@ impl Client {
         }
     }
 
-    /// Returns the local replica if it is running, and otherwise the replicas on other nodes.
-    fn route(&self) -> Result<Option<Route>, Error> {
-        let remote = || self.scope.node.manager().placed(&self.slot().name).ok();
-        let local = self.replica()?.map(Route::Local);
-        Ok(local.or_else(|| remote().map(Route::Remote)))
+    /// Returns whether a replication factor keeps the shard on other nodes. A replica that is still
+    /// moving to this node does not count.
+    fn is_elsewhere(&self, cluster: &MetaState) -> bool {
+        let (name, me) = (&self.slot().name, self.scope.node.id());
+        cluster.replication_factor(name).is_some()
+            && cluster.holders(name).all(|node| node != me)
+            && cluster.groups.contains_key(name)
+    }
+
+    /// Returns the local replica if it is running, and an error if this node is not meant to have
+    /// one.
+    fn readable(&self) -> Result<Option<Arc<Replica>>, Error> {
+        let (replica, cluster) = (self.replica()?, self.scope.node.host().meta.state());
+        if !self.is_elsewhere(&cluster) {
+            return Ok(replica);
+        }
+        let shard = &self.slot().name;
+        Err(Error::from(Problem::NoReplica {
+            shard: shard.clone(),
+            node: self.scope.node.id(),
+            replicas: cluster.holders(shard).collect(),
+        }))
+    }
+
+    /// Returns the local replica if it can serve, and otherwise the replicas on other nodes.
+    pub(super) fn route(&self) -> Result<Option<Route>, Error> {
+        if let Some(replica) = self.replica()?
+            && replica.group.check_running().is_ok()
+            && !self.is_elsewhere(&self.scope.node.host().meta.state())
+        {
+            return Ok(Some(Route::Local(replica)));
+        }
+        let session = self.slot().session();
+        let remote = session.remote.get().cloned().or_else(|| {
+            let group = self.scope.node.manager().placed(&self.slot().name).ok()?;
+            Some(session.remote.get_or_init(|| group).clone())
+        });
+        Ok(remote.map(Route::Remote))
     }
 
     /// Calls `find` after every change to the shard or the cluster, until it returns a value.
@@ -351,7 +425,7 @@ impl Client {
     }
 
     /// Converts the error of a request that cannot have changed the state.
-    fn without_effect(&self, error: RequestError) -> Error {
+    pub(super) fn without_effect(&self, error: RequestError) -> Error {
         match self.slot().local() {
             Local::Ended(error) => error,
             Local::Running(_) | Local::Absent => Error::new(ErrorKind::Unavailable, error),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quicraft_manager::{GroupName, MetaState, ShardFamily};
 
 use super::application::{Constructor, Kind};
+use super::queries::Responder;
 use super::slot::{Replica, Slot};
 use crate::Error;
 use crate::error::Problem;
@@ -35,18 +36,23 @@ impl Declaration {
 pub(crate) struct Family {
     pub(crate) keys: ShardFamily,
     pub(crate) constructor: Constructor,
+    pub(super) responder: Option<Responder>,
     /// The shards, in the order of their numbers.
     pub(crate) slots: Vec<Arc<Slot>>,
     state: (TypeId, &'static str),
 }
 
 impl Family {
-    pub(crate) fn new(declaration: &Declaration) -> Result<Self, Error> {
+    fn new(declaration: &Declaration, responders: &[Responder]) -> Result<Self, Error> {
         let keys = ShardFamily::new(&declaration.name, declaration.count)?;
         Ok(Self {
             slots: keys.groups().map(Slot::new).map(Arc::new).collect(),
             keys,
             constructor: declaration.constructor.clone(),
+            responder: responders
+                .iter()
+                .copied()
+                .find(|it| it.state == declaration.state.0),
             state: declaration.state,
         })
     }
@@ -98,10 +104,13 @@ impl Family {
 pub(crate) struct Families(BTreeMap<String, Arc<Family>>);
 
 impl Families {
-    pub(crate) fn new(declarations: &[Declaration]) -> Result<Self, Error> {
+    pub(crate) fn new(
+        declarations: &[Declaration],
+        responders: &[Responder],
+    ) -> Result<Self, Error> {
         let mut families = BTreeMap::new();
         for declaration in declarations {
-            let family = Family::new(declaration)?;
+            let family = Family::new(declaration, responders)?;
             let name = family.keys.name().to_owned();
             let is_reserved = name == GroupName::meta().family();
             if is_reserved || families.insert(name.clone(), Arc::new(family)).is_some() {

@@ -19,6 +19,7 @@ use super::application::Kind;
 use super::entry::Types;
 use super::family::Families;
 use super::files::{Files, remove_directory};
+use super::queries::Responder;
 use super::releases::ActiveRelease;
 use super::slot::{Local, Replica, ShardMachine, Slot};
 use super::state::{Published, Settings, ShardState};
@@ -164,8 +165,11 @@ impl Host {
             Local::Running(_) | Local::Absent => slot.close().await,
         }
         count.map_err(|error| self.fail(slot, error))?;
-        let (spec, published) = self.load_or_copy(&manager, slot, id).await?;
+        let (mut spec, published) = self.load_or_copy(&manager, slot, id).await?;
         let (log, machine) = (spec.log.sizes(), spec.machine.clone());
+        let frame = manager.transport().config().frame_bytes_max;
+        let serving = |it: Responder| it.serving(machine.clone(), Arc::clone(&published), frame);
+        spec.queries = family.responder.map(serving);
         let clock = Arc::new(ShardClock::new(Arc::clone(&published), self.meta.clone()));
         let stamper = ShardStamper(Arc::clone(&clock));
         let group = match manager.start_stamped_group(spec, stamper).await {

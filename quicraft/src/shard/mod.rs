@@ -10,6 +10,7 @@ mod journal;
 mod leading;
 mod payload;
 mod proposal;
+mod queries;
 mod reads;
 mod releases;
 mod requests;
@@ -40,6 +41,7 @@ pub(crate) use self::entry::Types;
 pub(crate) use self::family::{Declaration, Families, Family};
 pub(crate) use self::host::{Factory, Host};
 pub use self::proposal::Proposal;
+pub(crate) use self::queries::Responder;
 pub(crate) use self::slot::Local;
 pub(crate) use self::snapshots::take_final_snapshots;
 pub(crate) use self::state::Settings;
@@ -111,7 +113,9 @@ impl<S> fmt::Debug for Shards<S> {
 
 /// One replicated state of the type `S`. May be cloned cheaply.
 ///
-/// A shard can be used on any node, whether or not that node is the shard's leader.
+/// A shard can be used on any node, whether or not that node is the shard's leader. On a node that
+/// has no [replica](crate::NodeBuilder::replicas) of the shard, use proposals and
+/// [queries](Shard::query).
 pub struct Shard<S> {
     client: Client,
     state: PhantomData<fn() -> S>,
@@ -122,6 +126,13 @@ impl<S> Shard<S> {
     /// [manager](crate::Node::manager), logs and metrics use this name.
     pub fn name(&self) -> &GroupName {
         &self.client.slot().name
+    }
+
+    /// Returns the nodes that have a replica of the shard, as this node last heard of them. The list
+    /// is empty until this node has joined its cluster.
+    pub fn replicas(&self) -> Vec<u64> {
+        let cluster = self.client.scope.node.host().meta.state();
+        cluster.holders(self.name()).collect()
     }
 
     /// Sets the timeout of the proposals and reads that are made through this handle. Defaults to

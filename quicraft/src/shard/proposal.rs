@@ -8,7 +8,6 @@ use quicraft_transport::limits::WAIT_MAX;
 use super::Shard;
 use super::client::{Outgoing, Progress};
 use super::payload::Payload;
-use crate::error::Problem;
 use crate::{Error, StreamingStateMachine};
 
 /// A command that is applied at most once, however often it is sent. Created by [`Shard::prepare`].
@@ -68,7 +67,7 @@ impl<S: StreamingStateMachine> Proposal<S> {
     /// An error describes all calls so far. Unless [`Error::is_outcome_unknown`] returns `true`,
     /// none of them has applied the command.
     ///
-    /// The outcome stays unknown if this node or its replica of the shard stops, if the response
+    /// The outcome stays unknown if this node stops or its replica fails, if the response
     /// cannot be encoded or is too large, or if the shard has forgotten this node's session. A
     /// shard remembers the 256 most recently used sessions, and each process normally has one.
     ///
@@ -84,18 +83,10 @@ impl<S: StreamingStateMachine> Proposal<S> {
                 client.propose(&self.command, progress).await
             }
         };
-        match (&self.progress, result) {
-            (Progress::Unknown(_), Err(source)) if !source.is_outcome_unknown() => {
-                let shard = self.shard.name().clone();
-                Err(Problem::StillUnknown { shard, source }.into())
-            }
-            (progress, result) => {
-                if matches!(progress, Progress::Finished) {
-                    self.result = Some(result.clone());
-                }
-                self.shard.decode(&result?)
-            }
+        if matches!(self.progress, Progress::Finished) {
+            self.result = Some(result.clone());
         }
+        self.shard.decode(&result?)
     }
 }
 

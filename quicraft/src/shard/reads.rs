@@ -25,8 +25,10 @@ impl<S: StreamingStateMachine> Shard<S> {
     ///
     /// # Errors
     ///
-    /// Returns an error if the shard has no leader or does not run on this node. A read has no side
-    /// effects, so it is always safe to repeat.
+    /// Returns an error if the shard has no leader or does not run on this node. If a [replication
+    /// factor](crate::NodeBuilder::replicas) keeps the shard on other nodes, the call fails
+    /// immediately with [`NoReplica`](crate::ErrorKind::NoReplica). A read has no side effects, so
+    /// it is always safe to repeat.
     ///
     /// # Cancel safety
     ///
@@ -121,8 +123,9 @@ impl<S: StreamingStateMachine> Shard<S> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`Shard::read`], and an error if the node or the shard stops, or if
-    /// 100,000 callers are already waiting for this shard on this node.
+    /// Returns the errors of [`Shard::read`], and an error if the node or the shard stops, if the
+    /// replica moves to another node, or if 100,000 callers are already waiting for this shard on
+    /// this node.
     ///
     /// # Panics
     ///
@@ -173,7 +176,7 @@ impl<S: StreamingStateMachine> Shard<S> {
 
     /// Calls `read` with the state of `replica` and its log index. `read` returns `None` if the
     /// state has another type.
-    async fn inspect<T>(
+    pub(super) async fn inspect<T>(
         &self,
         replica: &Replica,
         deadline: Instant,

@@ -7,16 +7,17 @@
 //! A session that falls idle after such a burst repeats the ID of its latest command, and thereby
 //! acknowledges all earlier ones. A shard never applies a repeated ID, so no value is needed.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use quicraft_manager::{ClientSession, CommandId};
+use quicraft_manager::{ClientSession, CommandId, Group, RemoteGroup};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::TIMEOUT;
 use super::entry::{Command, Origin, Parts, Stamp, Types};
 use super::payload::INLINE_BYTES;
+use super::slot::ShardMachine;
 
 /// The size in bytes of the responses that are worth an extra log entry to release.
 const RETAINED_BYTES_MAX: u64 = 64 << 10;
@@ -25,6 +26,10 @@ const RETAINED_BYTES_MAX: u64 = 64 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     pub(super) client: OnceCell<ClientSession<Types>>,
+    /// The local replica through which `client` proposes, if any.
+    pub(super) local: OnceLock<Group<Types, ShardMachine>>,
+    /// The route to the replicas on other nodes, which remembers the leader.
+    pub(super) remote: OnceLock<RemoteGroup<Types>>,
     /// The total size of the large responses that the shard may still keep.
     retained_bytes: AtomicU64,
     /// The highest sequence number among the commands that had a large response.
@@ -32,6 +37,12 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    /// Returns whether the session proposes through a local replica that has stopped.
+    pub(super) fn has_lost_replica(&self) -> bool {
+        let group = self.local.get();
+        group.is_some_and(|group| group.check_running().is_err())
+    }
+
     /// Records that a new command acknowledges all earlier responses.
     pub(super) fn acknowledged(&self) {
         // Most sessions have only small responses, and then never write to this shared value.

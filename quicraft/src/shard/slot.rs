@@ -113,6 +113,14 @@ impl Slot {
         Arc::clone(&self.session.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Makes the next proposal open a new session, if the current one bypasses the local replica.
+    pub(super) fn discard_remote_session(&self) {
+        let session = self.session();
+        if session.remote.get().is_some() {
+            self.discard_session(&session);
+        }
+    }
+
     /// Makes the next proposal open a new session, unless `session` has already been replaced.
     pub(crate) fn discard_session(&self, session: &Arc<Session>) {
         let mut current = self.session.lock().unwrap_or_else(PoisonError::into_inner);

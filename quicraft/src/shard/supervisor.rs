@@ -4,10 +4,10 @@ use std::future::pending;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join4;
+use futures_util::future::join5;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
-use quicraft_manager::{FactoryError, Group, RaftManager};
+use quicraft_manager::{FactoryError, Group, MetaState, RaftManager};
 use quicraft_storage::LogSizes;
 
 use super::application::Kind;
@@ -63,6 +63,21 @@ impl Supervisor {
         tokio::spawn(async move { self.machine.close().await });
     }
 
+    /// Makes this node propose through a replica that has moved here, once that has caught up.
+    async fn adopt_proposals(&self, me: u64) {
+        let is_arriving = |cluster: &MetaState| cluster.is_arriving(&self.slot.name, me);
+        if is_arriving(&self.host.meta.state()) {
+            drop(
+                self.host
+                    .meta
+                    .changes()
+                    .wait_for(|it| !is_arriving(it))
+                    .await,
+            );
+        }
+        self.slot.discard_remote_session();
+    }
+
     async fn work(&self) {
         let (group, manager, published) = (&self.group, &self.manager, &self.published);
         let snapshots = Schedule {
@@ -84,10 +99,11 @@ impl Supervisor {
             manager.transport().node_id().get(),
             manager.watch_active_release(),
         );
-        join4(
+        join5(
             snapshots.run(&self.host.measuring),
             commit_markers(group, me, &published.release, active),
             timers.run(),
+            self.adopt_proposals(me),
             self.waiters.run(group.raft(), &self.machine),
         )
         .await;

@@ -44,11 +44,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
+use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::{Comparison, GroupSelection, MetaState, NodeStanding};
 use quicraft_transport::quinn::{Runtime as _, TokioRuntime};
 use tempfile::TempDir;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::clock::Clock;
 use self::network::{Blocked, Socket};
@@ -67,6 +68,10 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(10);
      commands as the active release did"
 )]
 struct Mismatch(Comparison);
+
+#[derive(Debug, thiserror::Error)]
+#[error("replicas are still moving: {0:?}")]
+struct Unbalanced(Rebalancing);
 
 type Configure = Box<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
 
@@ -329,6 +334,25 @@ impl TestCluster {
         self.restart(id).await?;
         member.add_node(id, self.member(id).address).await?;
         Ok(id)
+    }
+
+    /// Waits until the cluster has no [replicas left to move](Node::rebalancing).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if moves remain after a minute, for example because rebalancing is paused.
+    pub async fn wait_until_balanced(&self) -> Result<(), Error> {
+        let deadline = Instant::now() + FORMATION_TIMEOUT;
+        for node in self.live_nodes() {
+            let mut changes = node.host().meta.changes();
+            while !node.rebalancing()?.is_done() {
+                if timeout_at(deadline, changes.changed()).await.is_err() {
+                    let progress = node.rebalancing()?;
+                    return Err(Error::new(ErrorKind::Unavailable, Unbalanced(progress)));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Drops all packets between `nodes` and the other nodes. This replaces any earlier partition.

@@ -14,6 +14,7 @@ mod releases;
 mod replicas;
 mod request_ids;
 mod requests;
+mod scaling;
 mod time;
 mod waiting;
 

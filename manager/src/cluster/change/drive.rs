@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, StreamExt as _};
 use quicraft_transport::chance;
 use quicraft_transport::connection_state::Backoff;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::{ChangeOptions, ChangeReport, GroupChange};
 use crate::change::{ChangePoint, ChangeStep, GroupGoal};
@@ -106,18 +106,10 @@ impl<'a> Change<'a> {
         step: ChangeStep,
         command: MetaCommand,
     ) -> Result<(), ClusterError> {
-        let (cluster, deadline) = (self.cluster, self.options.deadline);
         self.at(None, step, false).await;
-        let index = cluster.record(command, deadline).await?;
         // Wait for the change to be applied locally, because the next steps read the local state.
-        let group = cluster.running(deadline).await?;
-        let started = Instant::now();
-        let applied = timeout_at(deadline, group.applied(index)).await;
-        applied.map_err(|_| ClusterError::NotApplied {
-            node: cluster.me(),
-            index,
-            waited: started.elapsed(),
-        })?;
+        let deadline = self.options.deadline;
+        self.cluster.record_and_apply(command, deadline).await?;
         self.at(None, step, true).await;
         Ok(())
     }

@@ -9,6 +9,8 @@
 //! concurrently.
 
 mod drive;
+mod evacuate;
+mod record;
 mod spread;
 mod votes;
 
@@ -21,6 +23,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 pub(super) use drive::Change;
+pub(super) use record::match_record;
 pub(super) use spread::Spreader;
 
 use crate::change::{ChangePoint, ChangeStep};

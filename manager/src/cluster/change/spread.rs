@@ -12,17 +12,17 @@ use tokio::time::{Instant, timeout};
 
 use super::ChangeOptions;
 use super::drive::Change;
+use super::record::match_record;
 use crate::GroupName;
 use crate::change::ChangeStep;
 use crate::cluster::replicas::Replicas;
 use crate::cluster::{Cluster, MetaGroup};
-use crate::control::at_most;
 use crate::error::ClusterError;
 use crate::forward::reaches;
 use crate::many::{Scan, pause_after_scan};
-use crate::meta::{GroupRole, MetaCommand, NodeStanding};
+use crate::meta::MetaCommand;
 use crate::zones::SpreadRole;
-use crate::zones::spread::{Step, plan};
+use crate::zones::spread::{Step, plan, settings};
 
 /// The work for each group: the group completes its recorded steps, and then takes the given step.
 type Work = BTreeMap<GroupName, Option<Step>>;
@@ -48,9 +48,9 @@ impl Spreader {
             let mut work = Work::new();
             if meta.leader() == Some(cluster.me()) {
                 if std::mem::take(&mut is_interrupted) {
-                    let spread = state.zones.iter().flat_map(|zones| &zones.groups);
-                    let spread = spread.filter(|(_, group)| group.policy.spread);
-                    work.extend(spread.map(|(name, _)| (name.clone(), None)));
+                    let spread = state.groups.keys();
+                    let spread = spread.filter(|name| settings(&state, name).is_some());
+                    work.extend(spread.map(|name| (name.clone(), None)));
                 }
                 work.extend(self.planned().map(|step| (step.group.clone(), Some(step))));
             } else {
@@ -86,7 +86,7 @@ impl Spreader {
         // Completing the steps of an outdated state would undo newer steps.
         cluster.current_state(options.deadline).await?;
         let all = stream::iter(work).map(|(group, step)| async move {
-            self.complete_steps(&group, options).await?;
+            match_record(cluster, &self.replicas, &group, options).await?;
             let Some(step) = step else {
                 return Ok(());
             };
@@ -98,49 +98,11 @@ impl Spreader {
             let change = Change::new(cluster, &self.replicas, step.node, options);
             let assign = MetaCommand::Zones(step.into());
             change.record(ChangeStep::NotePlace, assign).await?;
-            self.complete_steps(&group, options).await
+            match_record(cluster, &self.replicas, &group, options).await
         });
         let parallelism = options.concurrency(cluster.config());
         let results: Vec<_> = all.buffer_unordered(parallelism).collect().await;
         results.into_iter().collect()
-    }
-
-    /// Gives every member of the cluster the role in `group` that the meta state records for it.
-    /// Promotions come first, so that the group never has fewer voters than necessary.
-    async fn complete_steps(
-        &self,
-        group: &GroupName,
-        options: &ChangeOptions,
-    ) -> Result<(), ClusterError> {
-        let cluster = &self.cluster;
-        let state = cluster.meta.state();
-        let record = state.groups.get(group).filter(|record| record.founded);
-        let (Some(record), Ok(client)) = (record, cluster.directory.placed(group)) else {
-            return Ok(());
-        };
-        let deadline = at_most(options.deadline, cluster.config().step_timeout);
-        let progress = client.progress(deadline).await;
-        let progress = progress.map_err(|error| ClusterError::Groups {
-            node: cluster.me(),
-            total: 1,
-            failed: [(group.clone(), error)].into(),
-        })?;
-        let actual = |node| {
-            let learner = progress.learners.contains(&node);
-            let voter = progress.voters.contains(&node).then_some(GroupRole::Voter);
-            voter.or_else(|| learner.then_some(GroupRole::Learner))
-        };
-        let others = state.nodes.keys().filter(|it| !record.voters.contains(it));
-        for &node in record.voters.iter().chain(others) {
-            // The calls that add and remove nodes complete their own steps.
-            let is_member = state.standing(node) == Some(NodeStanding::Member);
-            let differs = progress.joint || actual(node) != record.role(node);
-            if is_member && !state.is_vacating(node) && differs {
-                let mut change = Change::new(cluster, &self.replicas, node, options);
-                change.settle(|name, _| name == group).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Gives the node's votes to other nodes, as far as spreading calls for it, before the node is
@@ -154,12 +116,11 @@ impl Spreader {
         let Some(zones) = &state.zones else {
             return Ok(());
         };
-        if !state.is_vacating(node) {
+        if !zones.vacating.contains(&node) {
             change.record_vacating(node, None).await?;
         }
         let is_own = |name: &GroupName| {
-            let is_spread = zones.groups.get(name).is_some_and(|it| it.policy.spread);
-            is_spread
+            settings(&state, name).is_some()
                 && state
                     .groups
                     .get(name)

@@ -53,8 +53,9 @@ impl Change<'_> {
         let cluster = self.cluster;
         // Do not promote any node for a removal that would be refused.
         let leave = MetaCommand::Leave { node: self.node };
-        if is_spread(&cluster.meta.state(), &cluster.meta_name) {
-            // The substitute was chosen by its zone instead.
+        let (state, meta) = (cluster.meta.state(), &cluster.meta_name);
+        if is_spread(&state, meta) || state.replication_factor(meta).is_some() {
+            // The substitute was chosen by its zone or by rebalancing instead.
             return Ok(());
         }
         let mut silent = BTreeSet::new();

@@ -1,0 +1,55 @@
+//! Makes the actual membership of one group match the group's record in the cluster state.
+
+use std::sync::Arc;
+
+use super::ChangeOptions;
+use super::drive::Change;
+use crate::GroupName;
+use crate::cluster::Cluster;
+use crate::cluster::replicas::Replicas;
+use crate::control::at_most;
+use crate::error::ClusterError;
+use crate::meta::{GroupRole, NodeStanding};
+
+/// Gives every member of the cluster the role in `group` that the meta state records for it.
+/// Promotions come first, so that the group never has fewer voters than necessary.
+pub(in crate::cluster) async fn match_record(
+    cluster: &Cluster,
+    replicas: &Arc<Replicas>,
+    group: &GroupName,
+    options: &ChangeOptions,
+) -> Result<(), ClusterError> {
+    let state = cluster.meta.state();
+    let record = state.groups.get(group).filter(|record| record.founded);
+    let (Some(record), Ok(client)) = (record, cluster.directory.placed(group)) else {
+        return Ok(());
+    };
+    let deadline = at_most(options.deadline, cluster.config().step_timeout);
+    let progress = client.progress(deadline).await;
+    let progress = progress.map_err(|error| ClusterError::Groups {
+        node: cluster.me(),
+        total: 1,
+        failed: [(group.clone(), error)].into(),
+    })?;
+    let actual = |node| {
+        let learner = progress.learners.contains(&node);
+        let voter = progress.voters.contains(&node).then_some(GroupRole::Voter);
+        voter.or_else(|| learner.then_some(GroupRole::Learner))
+    };
+    // A former leader may have responded, so always have the new voter of a move confirmed.
+    let moving = state.replica_move(group);
+    let is_moving = |node| moving.is_some_and(|it| [it.from, it.to].contains(&Some(node)));
+    let others = state.nodes.keys().filter(|it| !record.voters.contains(it));
+    for &node in record.voters.iter().chain(others) {
+        // The calls that add and remove nodes complete their own steps. A removal takes a node's
+        // votes before it changes the record.
+        let is_member = state.standing(node) == Some(NodeStanding::Member);
+        let is_losing_vote = state.is_vacating(node) && record.voters.contains(&node);
+        let differs = progress.joint || actual(node) != record.role(node) || is_moving(node);
+        if is_member && !is_losing_vote && differs {
+            let mut change = Change::new(cluster, replicas, node, options);
+            change.settle(|name, _| name == group).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,290 @@
+//! The part of the cluster state that describes replication factors and replica moves, and the
+//! commands that change it.
+//!
+//! Each stage of a move changes the group's record, and ends when the group's actual membership
+//! matches that record. Any node can therefore resume a move after a crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{GroupRecord, GroupRole, MetaRefusal, MetaState, NodeStanding};
+use crate::GroupName;
+
+/// The most voters that the `meta` group has in a cluster with a replication factor. All other
+/// nodes are learners of that group.
+pub const META_REPLICAS: usize = 5;
+
+/// The replication factors of a cluster, and the replica moves that are in progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Replication {
+    /// The desired number of voters in each group of a family, by the family's name.
+    pub factors: BTreeMap<String, usize>,
+    /// Whether an operator has paused rebalancing.
+    pub is_paused: bool,
+    /// The nodes that are about to be removed, and whose replicas are moved to other nodes first.
+    pub vacating: BTreeSet<u64>,
+    /// The moves in progress. A group has at most one.
+    pub moves: BTreeMap<GroupName, ReplicaMove>,
+}
+
+/// A change to the voters of one group. The new voter is added before the old one is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReplicaMove {
+    /// The node that loses its replica, or `None` if the group only gains one.
+    pub from: Option<u64>,
+    /// The node that gains a replica, or `None` if the group only loses one.
+    pub to: Option<u64>,
+    /// The stage that the move has reached.
+    pub stage: MoveStage,
+}
+
+/// The stages of a [`ReplicaMove`], in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum MoveStage {
+    /// The new node receives the group's data, and then becomes a voter.
+    Adding,
+    /// The old node gives up its leadership and its vote.
+    Demoting,
+    /// The old node leaves the group and deletes its data.
+    Removing,
+}
+
+/// A change to the [`Replication`] of a cluster. Every command is idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ReplicationCommand {
+    /// Sets the replication factor of a family of groups, including groups that are created later.
+    Factor {
+        /// The family's name.
+        family: String,
+        /// The desired number of voters in each group.
+        replicas: usize,
+    },
+    /// Pauses or resumes rebalancing.
+    Pause(bool),
+    /// Records that a node is about to be removed. Adding the node again cancels this.
+    Vacate {
+        /// The node's ID.
+        node: u64,
+    },
+    /// Takes one step in each of several groups.
+    Steps(Vec<(GroupName, MoveStep)>),
+}
+
+/// One step of a replica move. Each step names the state that it was planned from, and has no
+/// effect in any other state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum MoveStep {
+    /// Begins a move.
+    Begin {
+        /// The group's voters before the move.
+        voters: BTreeSet<u64>,
+        /// See [`ReplicaMove::from`].
+        from: Option<u64>,
+        /// See [`ReplicaMove::to`].
+        to: Option<u64>,
+    },
+    /// Ends the current stage of a move.
+    Advance(ReplicaMove),
+    /// Gives up a move that is still adding its new voter, and removes that node again.
+    Cancel(ReplicaMove),
+}
+
+impl MetaState {
+    /// Returns the replication factor of `group`, or `None` if the application places the group's
+    /// replicas itself.
+    pub fn replication_factor(&self, group: &GroupName) -> Option<usize> {
+        let factors = &self.replication.as_ref()?.factors;
+        match self.meta.as_ref() == Some(group) {
+            true => (!factors.is_empty()).then_some(META_REPLICAS),
+            false => factors.get(group.family()).copied(),
+        }
+    }
+
+    /// Returns the nodes that are assigned to `group`, except one that is still receiving the
+    /// group's data in a move. Voters come first.
+    pub fn holders<'a>(&'a self, group: &'a GroupName) -> impl Iterator<Item = u64> + 'a {
+        let record = self.groups.get(group).into_iter();
+        let members = record.flat_map(|it| it.voters.iter().chain(&it.learners));
+        members.copied().filter(|&it| !self.is_arriving(group, it))
+    }
+
+    /// Returns whether `node` is still receiving the data of `group` in a move.
+    pub fn is_arriving(&self, group: &GroupName, node: u64) -> bool {
+        // Every node has the data of the meta group.
+        self.replica_move(group)
+            .filter(|_| self.meta.as_ref() != Some(group))
+            .is_some_and(|it| it.stage == MoveStage::Adding && it.to == Some(node))
+    }
+
+    pub(crate) fn replica_move(&self, group: &GroupName) -> Option<ReplicaMove> {
+        self.replication.as_ref()?.moves.get(group).copied()
+    }
+
+    /// Returns whether `group` has a replication factor, and fewer voters than that once the nodes
+    /// that are being removed have left.
+    pub(crate) fn lacks_replicas(&self, group: &GroupName) -> bool {
+        let voters = self.groups.get(group).into_iter().flat_map(|it| &it.voters);
+        let staying = voters.filter(|&&node| !self.is_vacating(node)).count();
+        self.replication_factor(group)
+            .is_some_and(|factor| staying < factor)
+    }
+
+    /// Returns whether `node` may be given a vote that it has not asked for. A node that is a
+    /// learner in some group other than `meta`, and a voter in none, was added without a vote on
+    /// purpose.
+    pub(crate) fn is_recruitable(&self, node: u64) -> bool {
+        let is_moving_out = |name| {
+            self.replica_move(name)
+                .is_some_and(|it| it.from == Some(node))
+        };
+        let mut is_learner = false;
+        for (name, role) in self.groups_of(node) {
+            if role == GroupRole::Voter {
+                return true;
+            }
+            is_learner |= self.meta.as_ref() != Some(name) && !is_moving_out(name);
+        }
+        !is_learner
+    }
+
+    /// Drops the entries of deleted groups and removed nodes.
+    pub(super) fn update_replication(&mut self) {
+        if let Some(replication) = &mut self.replication {
+            let is_removed = |node| {
+                let entry = self.nodes.get(&node);
+                entry.is_some_and(|it| it.standing == NodeStanding::Removed)
+            };
+            replication.vacating.retain(|&node| !is_removed(node));
+            let moves = &mut replication.moves;
+            moves.retain(|name, _| self.groups.contains_key(name));
+        }
+    }
+
+    /// Applies a replication command. The caller must discard the state if the command is refused.
+    pub(super) fn apply_replication(
+        &mut self,
+        command: &ReplicationCommand,
+    ) -> Result<(), MetaRefusal> {
+        match command {
+            ReplicationCommand::Factor { family, replicas } => {
+                self.set_factor(family, *replicas)?;
+            }
+            ReplicationCommand::Pause(is_paused) => {
+                self.replication.get_or_insert_default().is_paused = *is_paused;
+            }
+            ReplicationCommand::Vacate { node } => {
+                self.entry_mut(*node)?;
+                let replication = self.replication.get_or_insert_default();
+                replication.vacating.insert(*node);
+            }
+            ReplicationCommand::Steps(steps) => {
+                for (group, step) in steps {
+                    self.take_step(group, step);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn set_factor(&mut self, family: &str, replicas: usize) -> Result<(), MetaRefusal> {
+        let name = GroupName::single(family);
+        let name = name.map_err(|invalid| MetaRefusal::Invalid(invalid.to_string()))?;
+        let meta = self.meta.clone().unwrap_or_else(GroupName::meta);
+        if replicas == 0 || name.family() == meta.family() {
+            return Err(MetaRefusal::Invalid(format!(
+                "{family} cannot have {replicas} replicas; the factor must be at least 1, and \
+                 cannot be set for the {meta} group"
+            )));
+        }
+        let factors = &mut self.replication.get_or_insert_default().factors;
+        factors.insert(family.to_owned(), replicas);
+        // Zones no longer choose the voters of these groups, so nothing would release a standby.
+        let zoned = self.zones.iter_mut().flat_map(|zones| &mut zones.groups);
+        for (name, settings) in zoned.filter(|(name, _)| name.family() == family) {
+            if let Some(record) = self.groups.get_mut(name) {
+                for node in std::mem::take(&mut settings.standby) {
+                    record.place(node, Some(GroupRole::Voter));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn take_step(&mut self, name: &GroupName, step: &MoveStep) {
+        let (current, is_meta) = (self.replica_move(name), self.meta.as_ref() == Some(name));
+        let can_receive = match *step {
+            MoveStep::Begin { to: Some(node), .. } => {
+                self.standing(node) == Some(NodeStanding::Member) && !self.is_vacating(node)
+            }
+            _ => true,
+        };
+        let record = self.groups.get_mut(name).filter(|record| record.founded);
+        let (Some(record), Some(replication)) = (record, &mut self.replication) else {
+            return;
+        };
+        let next = match (step, current) {
+            (
+                &MoveStep::Begin {
+                    ref voters,
+                    from,
+                    to,
+                },
+                None,
+            ) if can_receive && *voters == record.voters => begin(record, from, to),
+            (MoveStep::Advance(done), Some(current)) if *done == current => {
+                advance(record, current, is_meta)
+            }
+            (MoveStep::Cancel(failed), Some(current))
+                if *failed == current && current.stage == MoveStage::Adding =>
+            {
+                demote(record, current.to, None)
+            }
+            _ => return,
+        };
+        replication.moves.remove(name);
+        replication.moves.extend(next.map(|it| (name.clone(), it)));
+    }
+}
+
+// Each of these functions changes `record` for the next stage of a move, and returns the move in
+// that stage. The result is `None` if the move has ended.
+
+fn begin(record: &mut GroupRecord, from: Option<u64>, to: Option<u64>) -> Option<ReplicaMove> {
+    let Some(node) = to else {
+        return demote(record, from, None);
+    };
+    record.place(node, Some(GroupRole::Voter));
+    let stage = MoveStage::Adding;
+    Some(ReplicaMove { from, to, stage })
+}
+
+fn advance(record: &mut GroupRecord, done: ReplicaMove, is_meta: bool) -> Option<ReplicaMove> {
+    // An operator may have changed the role of either node in the meantime.
+    let has_role = |node: Option<u64>, role| node.filter(|&it| record.role(it) == Some(role));
+    match done.stage {
+        MoveStage::Adding => {
+            has_role(done.to, GroupRole::Voter)?;
+            demote(record, done.from, done.to)
+        }
+        MoveStage::Demoting if !is_meta => {
+            let node = has_role(done.from, GroupRole::Learner)?;
+            record.place(node, None);
+            let stage = MoveStage::Removing;
+            Some(ReplicaMove { stage, ..done })
+        }
+        MoveStage::Demoting | MoveStage::Removing => None,
+    }
+}
+
+fn demote(record: &mut GroupRecord, from: Option<u64>, to: Option<u64>) -> Option<ReplicaMove> {
+    let node = from.filter(|node| record.voters.contains(node) && record.voters.len() > 1)?;
+    record.place(node, Some(GroupRole::Learner));
+    let stage = MoveStage::Demoting;
+    Some(ReplicaMove { from, to, stage })
+}

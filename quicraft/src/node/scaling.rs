@@ -1,0 +1,62 @@
+//! Changes the number of replicas, and controls rebalancing.
+
+use quicraft_manager::replication::Rebalancing;
+use tokio::time::Instant;
+
+use super::Node;
+use crate::Error;
+use crate::shard::TIMEOUT;
+
+impl Node {
+    /// Sets the [replication factor](crate::NodeBuilder::replicas) of the shards named `name`. The
+    /// call returns once the factor is recorded, and replicas then move in the background.
+    ///
+    /// Before you first set a factor, make sure that every node reads these shards with
+    /// [queries](crate::Shard::query).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `replicas` is 0, if this node does not declare the shards, or if the
+    /// cluster has no majority for 10 s. If the cluster has never switched or held a release, all
+    /// nodes must be up and use protocol version 6.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the factor may or may not be set. It is safe to call again.
+    pub async fn set_replicas(&self, name: &str, replicas: usize) -> Result<(), Error> {
+        self.host().families.get(name)?;
+        let deadline = Instant::now() + TIMEOUT;
+        Ok(self
+            .manager()
+            .set_replication(name, replicas, deadline)
+            .await?)
+    }
+
+    /// Pauses or resumes the automatic moves of replicas and leaders in the whole cluster. Moves
+    /// that have begun still end, and [`Node::remove_node`] still moves the node's replicas.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cluster has no majority for 10 s. If the cluster has never switched
+    /// or held a release, all nodes must be up and use protocol version 6.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the setting may or may not change. It is safe to call again.
+    pub async fn pause_rebalancing(&self, is_paused: bool) -> Result<(), Error> {
+        let deadline = Instant::now() + TIMEOUT;
+        Ok(self
+            .manager()
+            .pause_rebalancing(is_paused, deadline)
+            .await?)
+    }
+
+    /// Returns the replica moves that are in progress or planned, as this node sees them.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this node has been shut down.
+    pub fn rebalancing(&self) -> Result<Rebalancing, Error> {
+        Ok(self.manager().rebalancing()?)
+    }
+}

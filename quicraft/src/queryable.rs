@@ -1,0 +1,47 @@
+//! The trait with which a node reads a shard that it has no replica of.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::StreamingStateMachine;
+
+/// A state that any node can [query](crate::Shard::query). A closure cannot be sent to another
+/// node, so shards with a [replication factor](crate::NodeBuilder::replicas) need this trait for
+/// their reads. Enable it with [`NodeBuilder::queries`](crate::NodeBuilder::queries).
+///
+/// ```
+/// use std::collections::BTreeMap;
+///
+/// use quicraft::{Error, Node, Queryable, StateMachine};
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Counters(BTreeMap<String, u64>);
+/// # impl StateMachine for Counters {
+/// #     type Command = String;
+/// #     type Response = ();
+/// #     fn apply(&mut self, name: String) { *self.0.entry(name).or_default() += 1; }
+/// # }
+///
+/// impl Queryable for Counters {
+///     type Query = String;
+///     type Output = Option<u64>;
+///
+///     fn query(&self, name: &String) -> Option<u64> {
+///         self.0.get(name).copied()
+///     }
+/// }
+///
+/// async fn count(node: &Node, name: String) -> Result<Option<u64>, Error> {
+///     node.shards::<Counters>("counters")?.for_key(&name).query(name).await
+/// }
+/// ```
+pub trait Queryable: StreamingStateMachine {
+    /// A question about the state. Use an enum for several kinds. Like a command, a new kind may be
+    /// used only once the release that introduces it is [active](crate::Node::active_release).
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query. Use a `Result` for queries that can fail.
+    type Output: Serialize + DeserializeOwned;
+
+    /// Runs a query. The shard's commands wait until this method returns, so keep it short.
+    fn query(&self, query: &Self::Query) -> Self::Output;
+}
