@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::process::ExitCode;
 
-use quicraft_nemesis::runner::{CHILD_ARGUMENT, Launcher, Options, play_as_child, run};
+use quicraft_nemesis::runner::{CHILD_ARGUMENT, Launcher, Options, play_as_child, run, simulate};
+use quicraft_nemesis::simulation::grow_and_lose_a_zone;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -32,6 +33,17 @@ fn run_command() -> Result<ExitCode, Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1).peekable();
     if arguments.next_if_eq(CHILD_ARGUMENT).is_some() {
         play_as_child()?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if arguments.next_if_eq("large").is_some() {
+        let [nodes, shards] = <[_; 2]>::try_from(Vec::from_iter(arguments))
+            .map_err(|_| "usage: quicraft-nemesis large NODES SHARDS")?;
+        let (nodes, shards) = (nodes.parse()?, shards.parse()?);
+        if !(6..=96).contains(&nodes) || nodes % 6 != 0 {
+            return Err("NODES must be a multiple of 6, and at most 96".into());
+        }
+        let print = |line| println!("{line}");
+        simulate(1, grow_and_lose_a_zone(nodes, shards, print))?;
         return Ok(ExitCode::SUCCESS);
     }
     let options = Options::parse(arguments)?;

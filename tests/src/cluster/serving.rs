@@ -47,6 +47,11 @@ impl<A: Application> ServingNodes<A> {
         lock(&self.0).values().choose(rng).cloned()
     }
 
+    /// Returns the access to `node`, if it serves.
+    pub fn of(&self, node: u64) -> Option<ClientAccess<A>> {
+        lock(&self.0).get(&node).cloned()
+    }
+
     /// Returns the nodes that host `group`, ordered by ID.
     pub fn hosting(&self, group: &GroupName) -> Vec<(A::Replica, ClientAccess<A>)> {
         let replica = |it: &ClientAccess<A>| Some((it.app.replica(group)?, it.clone()));

@@ -102,6 +102,12 @@ impl Client {
 
     /// Reads a register. Returns `None` if no node hosts the group.
     async fn read(&mut self, register: u64) -> Option<()> {
+        if self.workload.has_queries && self.rng.random() {
+            let access = self.shared.serving.any(&mut self.rng)?;
+            self.query_at(&Proposer::remote(&self.group, access)?, register)
+                .await;
+            return Some(());
+        }
         let (hosted, access) = self.shared.serving.choose(&self.group, &mut self.rng)?;
         // All monotonic clocks run at the same rate here, so both policies are linearizable.
         let policy = if self.rng.random() {
@@ -133,6 +139,24 @@ impl Client {
             number: register,
         };
         self.record(access.node, key, Action::Read, read).await
+    }
+
+    /// Reads a register with a query, at the node of `route`.
+    pub(super) async fn query_at(&self, route: &Proposer, register: u64) -> Outcome {
+        let query = async {
+            let value = while_up(&route.access, route.query(register))
+                .await
+                .flatten();
+            value.map_or(Outcome::NotDone, Outcome::Read)
+        };
+        let (group, number) = (route.group, register);
+        self.record(
+            route.access.node,
+            Key { group, number },
+            Action::Read,
+            query,
+        )
+        .await
     }
 
     /// Returns the replicas that consider themselves the group's leader.

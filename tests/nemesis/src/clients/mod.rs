@@ -68,6 +68,8 @@ pub(crate) struct Workload {
     pub(crate) encodings: &'static [Encoding],
     /// Whether one client of each group uses a session.
     pub(crate) has_sessions: bool,
+    /// Whether clients also read with queries, on nodes that may have no replica.
+    pub(crate) has_queries: bool,
     /// Whether clients send [`Encoding::Newer`] only once every node can decode it.
     pub(crate) waits_for_upgrade: bool,
 }
@@ -153,7 +155,21 @@ impl Clients {
         let replica = replicas.find(|(_, access)| access.node == node);
         let id = OUTAGE_IDS + node;
         let mut client = Client::new(id, group.clone(), 0, workload, self.shared.clone());
+        let remote = self
+            .shared
+            .serving
+            .of(node)
+            .filter(|_| workload.has_queries);
+        let remote = remote.map(|access| Proposer::remote(group, access));
         async move {
+            if let Some(proposer) = remote {
+                let Some(proposer) = proposer else {
+                    return false;
+                };
+                let written = client.change_through(proposer.clone(), 0, false).await;
+                let read = client.query_at(&proposer, 0).await;
+                return matches!((written, read), (Outcome::Written, Outcome::Read(_)));
+            }
             let Some((hosted, access)) = replica else {
                 return false;
             };

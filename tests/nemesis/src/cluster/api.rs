@@ -11,13 +11,12 @@ use quicraft_manager::{
 
 use super::app::App;
 use super::leaderships::Leaderships;
+use super::plan::FAMILY;
 use crate::kv::{
     ApiRegisters, AuditedRegisters, Content, DurableCommand, DurableRegisters, DurableResponse,
     KvCommand, KvResponse, Order, Surroundings, Version,
 };
 
-/// The name of the shards, which matches the names of the groups in other runs.
-const FAMILY: &str = "orders";
 /// The limits of the session tables. They are low, so that sessions are evicted in most runs.
 const SESSIONS: SessionLimits = SessionLimits::new(4, 1 << 16);
 /// The request timeout. It is longer than an election and shorter than many faults.
@@ -98,6 +97,9 @@ pub(super) async fn start(
         (None, Version::One) => builder.shards::<ApiRegisters>(FAMILY, count),
         (None, Version::Two) => builder.shards::<AuditedRegisters>(FAMILY, count),
     };
+    for (name, &replicas) in &cluster.replication {
+        builder = builder.replicas(name, replicas).queries::<ApiRegisters>();
+    }
     if let Some(zone) = cluster.zone {
         builder = builder.zone(zone);
     }

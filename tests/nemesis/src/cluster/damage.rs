@@ -14,7 +14,7 @@ use crate::disk::{FileDamage, Tail};
 pub enum Damage {
     /// The process is killed, and its log files are damaged.
     Files(FileDamage),
-    /// A bit flips in the log files while the node keeps running.
+    /// Bits flip in the log files while the node keeps running.
     BitFlipInUse,
     /// The node loses the directory of its incarnation, but keeps its logs and snapshots.
     IncarnationLost,
@@ -50,7 +50,7 @@ impl Cluster {
         };
         match damage {
             Damage::Files(damage) => self.base.host(id).disk.damage(damage, &mut self.rng),
-            Damage::BitFlipInUse => self.base.node(id).storage.flip_bit(&mut self.rng),
+            Damage::BitFlipInUse => self.base.node(id).storage.flip_bits(&mut self.rng),
             Damage::IncarnationLost => {
                 (self.base.host(id).directory, state.full_backup) = (new_directory(), None);
                 state.disk += 1;

@@ -30,7 +30,7 @@ pub use self::damage::Damage;
 pub use self::hosted::{Hosted, HostedIn};
 pub use self::leaderships::Leaderships;
 pub use self::lifecycle::Cluster;
-pub use self::plan::{Plan, Preset, begins_alone, scratch_group, zone_of};
+pub use self::plan::{FAMILY, Plan, Preset, REPLICAS, begins_alone, scratch_group, zone_of};
 pub use self::proposer::Proposer;
 pub use self::recovery::{Contents, OnlineBackup, Source};
 pub use self::state::{Directory, Next, Protocol};

@@ -16,6 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::state::Protocol;
 
+/// The family of all register groups.
+pub const FAMILY: &str = "orders";
+/// The initial replication factor, in runs that have one.
+pub const REPLICAS: usize = 3;
+
 /// Returns whether a group starts with one voter and then grows. Its log keeps the single-voter
 /// entries until they are purged.
 pub const fn begins_alone(group: u32) -> bool {
@@ -121,6 +126,10 @@ pub struct Plan {
     pub switches_releases: bool,
     /// Whether the states are durable and have timers. This needs `uses_api`.
     pub is_durable: bool,
+    /// Whether the groups have a replication factor.
+    pub rebalances: bool,
+    /// Whether the manager keeps its default intervals, instead of ones that suit a short run.
+    pub has_defaults: bool,
 }
 
 impl Plan {
@@ -148,11 +157,18 @@ impl Plan {
             uses_api: false,
             switches_releases: false,
             is_durable: false,
+            rebalances: false,
+            has_defaults: false,
             protocol: Protocol::default(),
             managed: true,
             // Switch every 20 seeds, so that each kind of run occurs with and without host names.
             has_names: (seed / 20).is_multiple_of(2),
         }
+    }
+
+    /// Returns whether a node can read a group that it has no replica of.
+    pub const fn has_queries(&self) -> bool {
+        self.rebalances && self.uses_api
     }
 
     /// Returns the IDs of the meta group and of the groups that exist for the whole run.

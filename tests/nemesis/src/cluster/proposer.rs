@@ -97,6 +97,14 @@ impl Proposer {
         Ok(Self { route, ..self })
     }
 
+    /// Queries a register. Returns `None` if that fails, or if the shard has no queries.
+    pub async fn query(&self, register: u64) -> Option<Option<u64>> {
+        match &self.route {
+            AnyRoute::Api(AnyShard::One(shard)) => shard.query(register).await.ok(),
+            _ => None,
+        }
+    }
+
     /// Returns whether this proposer has a session, whose commands have their own encoding.
     pub const fn has_session(&self) -> bool {
         matches!(

@@ -15,7 +15,7 @@ use rand::RngExt as _;
 use super::api;
 use super::app::{App, META, Opened};
 use super::lifecycle::Cluster;
-use super::plan::{begins_alone, zone_of};
+use super::plan::{FAMILY, REPLICAS, begins_alone, zone_of};
 use super::state::NodeState;
 use crate::disk::{Power, Storage, SyncTime};
 use crate::kv::{Surroundings, Version, demands_release_two};
@@ -25,6 +25,9 @@ const FIRST_GROUP: u64 = 2;
 
 /// The pause between comparisons of replicas. It is short, so that faults hit some of them.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The delay of rebalancing. It is short, so that replicas and leaders move during the faults.
+const REBALANCE_DELAY: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Returns the cluster configuration of `node`. Operators keep the member list up to date when
@@ -50,6 +53,11 @@ impl Cluster {
                 spec.taking_over(NewGroup::new(name.clone(), voters), GroupId::new(id))
             });
         }
+        if self.plan.rebalances {
+            let (names, nodes) = (self.plan.groups.clone(), Vec::from_iter(members));
+            let spec = spec.with_groups(NewGroup::spread(names, &nodes, REPLICAS));
+            return spec.with_replication(FAMILY, REPLICAS);
+        }
         let groups = self.plan.groups.iter().zip(members.iter().cycle());
         let groups = (0..).zip(groups).map(|(number, (name, &founder))| {
             let has_one_voter = self.plan.grows && begins_alone(number);
@@ -65,7 +73,12 @@ impl Cluster {
         let state = &self.states[&id];
         let mut manager = state.preset().manager();
         manager.activates_releases = self.plan.switches_releases || self.plan.is_durable;
-        manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
+        manager.balances_leaders = self.plan.uses_api;
+        if !self.plan.has_defaults {
+            manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
+            manager.rebalance_delay = REBALANCE_DELAY;
+            manager.rebuild_after = self.plan.seed.is_multiple_of(3).then_some(REBALANCE_DELAY);
+        }
         NodeConfig {
             members: self.cluster_spec(id).members,
             dial: quicraft_transport::Dial::Eager,

@@ -160,9 +160,11 @@ impl Storage {
         *lock(&self.flushed_meta) = self.meta.copy();
     }
 
-    /// Flips a bit in a recent record while the store is running.
-    pub fn flip_bit(&self, rng: &mut SmallRng) {
-        FileDamage::RecentBitFlip.apply(&self.files, rng);
+    /// Flips a few bits in recent records while the store is running.
+    pub fn flip_bits(&self, rng: &mut SmallRng) {
+        for _ in 0..4 {
+            FileDamage::RecentBitFlip.apply(&self.files, rng);
+        }
     }
 
     /// Closes the log store gracefully. The power may still fail in the meantime.

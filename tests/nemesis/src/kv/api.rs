@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use quicraft::{Context, StateMachine};
+use quicraft::{Context, Queryable, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::command::{KvCommand, Order};
@@ -40,6 +40,15 @@ impl StateMachine for ApiRegisters {
 
     fn apply(&mut self, command: KvCommand<Order>) -> KvResponse {
         apply(&mut self.content, &command, 0)
+    }
+}
+
+impl Queryable for ApiRegisters {
+    type Query = u64;
+    type Output = Option<u64>;
+
+    fn query(&self, register: &u64) -> Option<u64> {
+        self.content.value(*register)
     }
 }
 

@@ -41,7 +41,7 @@ impl Settings {
         let spec = self.spec(seed);
         // The `quicraft` crate always uses adaptive timing. So do three in five runs of most kinds.
         let is_adaptive = match spec.kind {
-            Kind::Api | Kind::Releases | Kind::Timers => true,
+            kind if kind.uses_api(seed) => true,
             Kind::Presets => false,
             _ => (seed + seed / 20) % 5 < 3,
         };
@@ -85,12 +85,13 @@ impl Case {
             // A running node finds a damaged entry only if it reads that entry from the disk.
             plan.log.cache_bytes = 2 << 10;
         }
-        plan.uses_api = matches!(spec.kind, Kind::Api | Kind::Releases | Kind::Timers);
+        plan.uses_api = spec.kind.uses_api(seed);
+        plan.rebalances = spec.kind == Kind::Scaling;
         plan.switches_releases = spec.kind == Kind::Releases;
         plan.is_durable = spec.kind == Kind::Timers;
         plan.preset = self.preset;
         plan.has_zones = spec.has_zones(seed);
-        plan.grows = !spec.kind.damages_disks() && spec.kind != Kind::Disasters;
+        plan.grows = !spec.kind.damages_disks() && spec.kind != Kind::Disasters && !plan.rebalances;
         Simulation {
             plan,
             spec,
@@ -100,24 +101,10 @@ impl Case {
     }
 
     /// Plays the run on the current thread.
-    ///
-    /// The run is deterministic only if this thread has not used a random number yet, and the
-    /// process has never created a tokio runtime: tokio mixes a process-wide counter into its seed.
     pub(super) fn play_here(self) -> Report {
-        quicraft_entropy::seed(self.seed);
-        quicraft_transport::task::run_blocking_work_inline();
-        let runtime = Builder::new_current_thread()
-            // There are no real sockets, so the I/O driver is not needed.
-            .enable_time()
-            .start_paused(true)
-            // `disk::with_real_files` relies on file operations running in order.
-            .max_blocking_threads(1)
-            .build();
-        let runtime = runtime.unwrap_or_else(|error| panic!("no runtime: {error}"));
-        let simulation = self.simulation();
+        let (seed, simulation) = (self.seed, self.simulation());
         watch_panics();
-        let played = catch_unwind(AssertUnwindSafe(|| runtime.block_on(simulation.play())));
-        drop(runtime);
+        let played = catch_unwind(AssertUnwindSafe(|| simulate(seed, simulation.play())));
         let mut report = played.unwrap_or_default();
         // This includes panics in tasks that are never joined.
         let panics = PANICS.take().into_iter();
@@ -125,6 +112,28 @@ impl Case {
         report.violations.extend(panics);
         report
     }
+}
+
+/// Runs `simulation` on the current thread, in virtual time.
+///
+/// The run is deterministic only if this thread has not used a random number yet, and the process
+/// has never created a tokio runtime: tokio mixes a process-wide counter into its seed.
+///
+/// # Panics
+///
+/// If the runtime cannot be created.
+pub fn simulate<T>(seed: u64, simulation: impl Future<Output = T>) -> T {
+    quicraft_entropy::seed(seed);
+    quicraft_transport::task::run_blocking_work_inline();
+    let runtime = Builder::new_current_thread()
+        // There are no real sockets, so the I/O driver is not needed.
+        .enable_time()
+        .start_paused(true)
+        // `disk::with_real_files` relies on file operations running in order.
+        .max_blocking_threads(1)
+        .build();
+    let runtime = runtime.unwrap_or_else(|error| panic!("no runtime: {error}"));
+    runtime.block_on(simulation)
 }
 
 thread_local! {

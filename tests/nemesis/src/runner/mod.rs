@@ -12,7 +12,7 @@ mod run;
 mod seeds;
 mod shrink;
 
-pub use self::case::{Case, Settings};
+pub use self::case::{Case, Settings, simulate};
 pub use self::options::Options;
 pub use self::process::{CHILD_ARGUMENT, Launcher, play_as_child};
 pub use self::run::run;

@@ -8,11 +8,13 @@
 //! - [`Impairment`]: a temporary degradation of a network path.
 //! - [`Outage`]: the lasting failure of a minority, during which the majority must serve.
 //! - [`Simulation`]: plays a schedule and produces a [`Report`].
+//! - [`grow_and_lose_a_zone`]: one scripted run of a large cluster.
 
 mod generate;
 mod impairment;
 mod injector;
 mod judge;
+mod large;
 mod liveness;
 mod observe;
 mod play;
@@ -22,6 +24,7 @@ mod spec;
 mod view;
 
 pub use self::impairment::Impairment;
+pub use self::large::grow_and_lose_a_zone;
 pub use self::play::Simulation;
 pub use self::report::Report;
 pub use self::schedule::{Disaster, Fault, LastingFault, Outage, Place, Remedy, Schedule, Step};

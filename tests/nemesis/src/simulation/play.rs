@@ -81,6 +81,7 @@ impl Simulation {
             encodings: self.spec.kind.encodings(),
             // A node that is rolled back could not read a session's commands.
             has_sessions: self.spec.kind != Kind::Rollbacks,
+            has_queries: self.plan.has_queries(),
             // An application that does not wait stalls its old nodes, but must not lose writes.
             waits_for_upgrade: (self.plan.seed / 40).is_multiple_of(2),
         };

@@ -139,6 +139,10 @@ pub enum Step {
     DeleteGroup(u64),
     /// Prefers the zone of this node for the leaders of all groups.
     PreferZone(u64),
+    /// Sets the replication factor through this node's manager.
+    SetReplicas(u64, u8),
+    /// Pauses or resumes rebalancing through this node's manager.
+    PauseRebalancing(u64, bool),
     /// Takes an online backup through this node's manager.
     BackUpOnline(u64),
     /// Destroys the cluster or its majority, and builds a new cluster.

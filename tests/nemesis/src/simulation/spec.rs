@@ -45,6 +45,8 @@ pub enum Kind {
     Timers,
     /// The cluster is restored from an online backup, or recovered from a lost majority.
     Disasters,
+    /// The groups have a replication factor, which changes while nodes come and go.
+    Scaling,
 }
 
 impl Kind {
@@ -64,6 +66,7 @@ impl Kind {
             16 => Self::Disasters,
             17 => Self::Commands,
             18 => Self::Api,
+            19 if seed % 40 == 39 => Self::Scaling,
             19 => Self::Rollbacks,
             _ => Self::Whole,
         }
@@ -84,6 +87,15 @@ impl Kind {
                 Encoding::Full,
                 Encoding::Ambiguous,
             ],
+        }
+    }
+
+    /// Returns whether the nodes of the run for `seed` run through the `quicraft` crate.
+    pub const fn uses_api(self, seed: u64) -> bool {
+        match self {
+            Self::Api | Self::Releases | Self::Timers => true,
+            Self::Scaling => (seed / 40).is_multiple_of(2),
+            _ => false,
         }
     }
 
@@ -120,7 +132,7 @@ impl Kind {
 }
 
 /// The command-line name of each kind.
-const NAMES: [(&str, Kind); 15] = [
+const NAMES: [(&str, Kind); 16] = [
     ("whole", Kind::Whole),
     ("moves", Kind::Moves),
     ("restarts", Kind::Restarts),
@@ -136,6 +148,7 @@ const NAMES: [(&str, Kind); 15] = [
     ("releases", Kind::Releases),
     ("timers", Kind::Timers),
     ("disasters", Kind::Disasters),
+    ("scaling", Kind::Scaling),
 ];
 
 impl FromStr for Kind {
@@ -176,6 +189,7 @@ impl SimulationSpec {
         let (nodes, groups, seconds) = match kind {
             Kind::Whole => (5, 8, 60),
             Kind::Api | Kind::Releases | Kind::Timers => (3, 2, 20),
+            Kind::Scaling => (4, 4, 20),
             // With three nodes, a single voter can decide the quorum.
             _ => (3, 4, 30),
         };
@@ -195,7 +209,7 @@ impl SimulationSpec {
     /// Returns whether the nodes of the run for `seed` have zones.
     pub const fn has_zones(&self, seed: u64) -> bool {
         let is_possible = match self.kind {
-            Kind::Whole | Kind::Moves | Kind::Api => true,
+            Kind::Whole | Kind::Moves | Kind::Api | Kind::Scaling => true,
             // A fourth node would become a standby, and a group could shrink to two voters.
             Kind::Losses | Kind::Restores => self.nodes == 3,
             _ => false,

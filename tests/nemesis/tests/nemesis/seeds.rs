@@ -2,6 +2,8 @@
 //!
 //! The runs are small because CI builds without optimisation. `make seeds` runs full-size ones.
 
+use std::process::Command;
+
 use quicraft_nemesis::runner::{Launcher, Options, run};
 
 /// Makes small runs of the seeds that these arguments select, and asserts that none fails.
@@ -20,7 +22,19 @@ fn holds(arguments: &str) {
 /// next test, these seeds select every kind of run.
 #[test]
 fn small_runs_have_no_violations() {
-    holds("--seeds 1,3,5-7,9-11,15,17,19,28");
+    holds("--seeds 1,3,5-7,9-11,15,17,19,28,39");
+}
+
+#[test]
+fn cluster_in_three_zones_doubles_and_survives_the_loss_of_a_zone() {
+    let mut nemesis = Command::new(env!("CARGO_BIN_EXE_quicraft-nemesis"));
+    assert!(
+        nemesis
+            .args(["large", "6", "6"])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 /// These seeds select the kinds `whole`, `timers`, `losses`, `disasters` and `api`, which between

@@ -66,6 +66,10 @@ impl Generator {
         }
         self.step(from, Step::Damage(node, damage));
         if damage == Damage::BitFlipInUse {
+            // A leader reads its log to serve the lagging node.
+            for group in 0..self.groups {
+                self.step(Duration::from_millis(300), Step::Transfer(group, node));
+            }
             lasts += self.milliseconds(0, 4_000);
             let tail = self.tail();
             self.step(from + lasts, Step::Crash(node, tail));

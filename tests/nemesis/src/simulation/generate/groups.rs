@@ -125,6 +125,17 @@ impl Generator {
         }
     }
 
+    pub(super) fn change_factor(&mut self) {
+        let (by, replicas) = (self.node(), self.rng.random_range(1..=5));
+        self.step(Duration::ZERO, Step::SetReplicas(by, replicas));
+    }
+
+    pub(super) fn pause_rebalancing(&mut self) {
+        let (by, lasts) = (self.node(), self.milliseconds(0, 4_000));
+        let [pause, resume] = [true, false].map(|it| Step::PauseRebalancing(by, it));
+        self.both(lasts, pause, resume);
+    }
+
     /// Creates a group and deletes it again. Every such group has the same name.
     pub(super) fn scratch_group(&mut self) {
         let (founder, by, lasts) = (self.node(), self.node(), self.milliseconds(0, 8_000));

@@ -147,6 +147,7 @@ const fn faults(kind: Kind) -> (&'static [Weighted], &'static [Weighted]) {
                 (1, G::online_backup),
             ],
         ),
+        Kind::Scaling => (SCALING, BESIDES_SCALING),
         Kind::Commands => (
             &[(12, G::upgrade_for_good), (3, G::add_node_late)],
             &[(3, G::leaders), (3, G::stop_and_start), (3, G::partition)],
@@ -163,6 +164,25 @@ const fn faults(kind: Kind) -> (&'static [Weighted], &'static [Weighted]) {
         ),
     }
 }
+
+/// The faults that make replicas move. A node that stays down loses its replicas in some runs.
+const SCALING: &[Weighted] = &[
+    (6, G::members),
+    (4, G::change_factor),
+    (4, G::stop_and_start),
+];
+
+/// The faults that may accompany those moves.
+const BESIDES_SCALING: &[Weighted] = &[
+    (2, G::pause_rebalancing),
+    (2, G::power_cut),
+    (2, G::restart_of_a_leader),
+    (3, G::partition),
+    (2, G::impairment),
+    (1, G::leave_and_return),
+    (2, G::leaders),
+    (1, G::online_backup),
+];
 
 /// The faults that may accompany a loss of data.
 const DAMAGED: &[Weighted] = &[

@@ -83,6 +83,8 @@ impl Schedule {
             Kind::Takeovers => {}
             _ if generator.is_taken_over => generator.take_over_all(),
             Kind::Losses | Kind::Restores | Kind::Api | Kind::Timers => {}
+            Kind::Scaling => generator.add_node(),
+            Kind::Releases if (seed / 40) % 4 == 1 => generator.upgrade_without_one_node(),
             Kind::Releases => generator.hold_release(),
             Kind::Disasters => generator.disaster(spec.lasts()),
             _ => generator.growth(),
@@ -262,6 +264,8 @@ mod tests {
             Step::HoldRelease(1),
             Step::ActivateRelease(1),
             Step::Rebuild(0, 1),
+            Step::SetReplicas(1, 3),
+            Step::PauseRebalancing(1, true),
             Step::Disaster(Disaster {
                 node: 1,
                 remedy: Remedy::Restore,

@@ -8,11 +8,14 @@ use super::Generator;
 use crate::cluster::Tail;
 use crate::simulation::impairment::Impairment;
 use crate::simulation::schedule::{LastingFault, Outage, Step};
+use crate::simulation::spec::Kind;
 
 impl Generator {
     /// Adds an outage in the last two seconds of a run that takes `lasts`.
     pub(super) fn outage(&mut self, lasts: Duration) {
         let fault = match self.rng.random_range(0..10) {
+            // These runs change no membership, which the removal of a needed voter requires.
+            0 | 1 if self.kind == Kind::Restarts => LastingFault::HungDisk,
             0 | 1 => LastingFault::Unchanged,
             2 => LastingFault::Crash(None),
             3 | 4 => LastingFault::Crash(Some(self.rng.random_range(300..=1_000))),

@@ -7,7 +7,7 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
 use super::Generator;
-use crate::cluster::Protocol;
+use crate::cluster::{Protocol, Tail};
 use crate::kv::Version;
 use crate::simulation::schedule::Step;
 use crate::simulation::spec::Kind;
@@ -43,6 +43,20 @@ impl Generator {
             let node = self.node();
             self.step(Duration::ZERO, Step::HoldRelease(node));
         }
+    }
+
+    /// Upgrades all nodes but one, which is down. The cluster must not switch without that node.
+    pub(super) fn upgrade_without_one_node(&mut self) {
+        let (absent, lasts) = (self.node(), Duration::from_secs(8));
+        self.both(lasts, Step::Crash(absent, Tail::Kept), Step::Start(absent));
+        for node in (1..=self.nodes).filter(|&node| node != absent) {
+            self.both(
+                Duration::ZERO,
+                Step::Install(node, Version::Two),
+                Step::Start(node),
+            );
+        }
+        self.now += lasts;
     }
 
     /// Upgrades or rolls back some nodes. Sometimes an operator also asks for the switch, or holds

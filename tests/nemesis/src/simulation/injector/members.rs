@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quicraft_manager::zones::ZonePolicy;
-use quicraft_manager::{ChangeOptions, GroupRole, GroupSelection, NewGroup, NodeStanding};
+use quicraft_manager::{
+    ChangeOptions, GroupRole, GroupSelection, MetaState, NewGroup, NodeStanding,
+};
 use tokio::time::Instant;
 
 use super::Injector;
@@ -191,12 +193,36 @@ impl Injector {
         if let Some(id) = wrong {
             self.change_member(id);
         }
+        if self.cluster.plan().rebalances {
+            self.promote_learners(&state);
+            return !busy && moved.is_empty() && wrong.is_none() && self.settle_replicas();
+        }
         // A departing node may be a group's last voter until others are promoted.
         let missing: Vec<_> = self.members.iter().map(|&id| self.missing(id)).collect();
         for &place in missing.iter().flatten() {
             self.place(place);
         }
         !busy && moved.is_empty() && wrong.is_none() && missing.iter().all(Option::is_none)
+    }
+
+    /// Promotes the learners that an operator has placed, which rebalancing leaves alone.
+    fn promote_learners(&mut self, state: &MetaState) {
+        for (number, name) in (0..).zip(self.groups.clone()) {
+            let is_moving = state
+                .replication
+                .iter()
+                .any(|it| it.moves.contains_key(&name));
+            let learners = state.groups.get(&name).filter(|_| !is_moving);
+            for &node in learners.iter().flat_map(|it| &it.learners) {
+                let (groups, role, by) = (1 << number, Some(GroupRole::Voter), node + 1);
+                self.place(Place {
+                    node,
+                    groups,
+                    role,
+                    by,
+                });
+            }
+        }
     }
 
     /// Describes each member's view of the membership.
@@ -221,7 +247,11 @@ impl Injector {
             )]
         });
         let views = self.repairs.pending().into_iter().chain(views);
-        views.collect::<Vec<_>>().join("; ")
+        let moves = self
+            .member_from(1)
+            .filter(|_| self.cluster.plan().rebalances);
+        let moves = moves.map(|it| format!("{:?}", (it.manager.rebalancing(), it.cluster_state())));
+        views.chain(moves).collect::<Vec<_>>().join("; ")
     }
 
     /// Returns the groups in which any member sees `node` as not being a current and desired voter.

@@ -7,6 +7,7 @@ mod network;
 mod outage;
 mod releases;
 mod repair;
+mod scaling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -56,6 +57,8 @@ pub(super) struct Injector {
     releases: Releases,
     /// The node that has lost its durable states, and may not have rebuilt them yet.
     stateless: Option<u64>,
+    /// Whether the replicas have been spread evenly since the faults ended.
+    has_balanced: bool,
 }
 
 impl Injector {
@@ -67,6 +70,7 @@ impl Injector {
             repairs: Repairs::new(cluster.plan().seed),
             releases: Releases::default(),
             stateless: None,
+            has_balanced: false,
             cluster,
             cuts: BTreeMap::new(),
             impairment: Vec::new(),
@@ -169,6 +173,8 @@ impl Injector {
             Step::HoldRelease(node) => self.hold_release(node),
             Step::ActivateRelease(node) => self.activate_release(node),
             Step::Rebuild(group, node) => self.rebuild_replica(group, node),
+            Step::SetReplicas(by, replicas) => self.set_replicas(by, replicas.into()),
+            Step::PauseRebalancing(by, is_paused) => self.pause_rebalancing(by, is_paused),
             Step::SetProtocol(node, protocol) => {
                 self.cluster.stop(node, STOP).await;
                 self.cluster.prepare(node, Next::Protocol(protocol));

@@ -52,7 +52,8 @@ impl Majority {
         self.nodes.iter().filter_map(|&id| cluster.running(id))
     }
 
-    /// Returns the healthy nodes that currently vote in `group`, or all of them if none knows.
+    /// Returns the healthy nodes that currently vote in `group`. Returns all of them if none knows,
+    /// or if nodes without a replica serve queries.
     pub(in crate::simulation) fn voters_of(
         &self,
         cluster: &Cluster,
@@ -60,6 +61,7 @@ impl Majority {
     ) -> Vec<u64> {
         let newest = newest_replicas(self.running(cluster));
         let replica = newest.values().find(|it| it.status.name == *group);
+        let replica = replica.filter(|_| !cluster.plan().has_queries());
         let votes = |id: &u64| replica.is_none_or(|it| it.status.voters.contains(id));
         self.nodes.iter().copied().filter(votes).collect()
     }
@@ -109,13 +111,13 @@ impl Injector {
     pub(in crate::simulation) async fn begin_outage(&mut self, outage: Outage) -> Option<Majority> {
         let groups = newest_replicas(self.cluster.nodes().filter(|node| !node.is_alone));
         let nodes = self.choose_majority(outage.node, &groups)?;
-        let has_zones = self.cluster.plan().has_zones;
+        let moves_voters = self.cluster.plan().has_zones || self.cluster.plan().rebalances;
         let is_changing = self.cluster.nodes().any(Node::is_busy);
         let is_joint = groups.values().any(|group| group.voter_sets.len() > 1);
         // A node that is down may have a newer membership than any that runs.
         let is_hidden = nodes.iter().any(|&id| self.cluster.running(id).is_none());
         let majority = Majority {
-            may_change: has_zones || is_changing || is_joint || is_hidden || self.is_joining(),
+            may_change: moves_voters || is_changing || is_joint || is_hidden || self.is_joining(),
             nodes,
         };
         for &id in &majority.nodes {

@@ -1,0 +1,84 @@
+//! Changes the replication factor as an operator would, and checks where the replicas end up.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use super::Injector;
+use super::members::CHANGE_TIMEOUT;
+use crate::cluster::{FAMILY, Node, REPLICAS};
+
+/// A factor that gives every node a replica.
+const EVERYWHERE: usize = 100;
+
+impl Injector {
+    pub(super) fn set_replicas(&self, by: u64, replicas: usize) {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        if let Some(node) = self.member_from(by) {
+            node.run(move |it| async move {
+                drop(it.set_replication(FAMILY, replicas, deadline).await)
+            });
+        }
+    }
+
+    pub(super) fn pause_rebalancing(&self, by: u64, is_paused: bool) {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        if let Some(node) = self.member_from(by) {
+            node.run(
+                move |it| async move { drop(it.pause_rebalancing(is_paused, deadline).await) },
+            );
+        }
+    }
+
+    /// Returns whether the replicas have settled. They must first be spread evenly with the initial
+    /// factor. Every node then gets a replica, so that the final checks can compare all nodes.
+    pub(super) fn settle_replicas(&mut self) -> bool {
+        let factor = if self.has_balanced {
+            EVERYWHERE
+        } else {
+            REPLICAS
+        };
+        let Some(state) = self.member_from(1).map(|node| node.cluster_state()) else {
+            return false;
+        };
+        if state.replication.as_ref().is_some_and(|it| it.is_paused) {
+            self.pause_rebalancing(1, false);
+        } else if state.replication_factor(&self.groups[0]) != Some(factor) {
+            self.set_replicas(1, factor);
+        } else if self.is_balanced(factor) {
+            return std::mem::replace(&mut self.has_balanced, true);
+        }
+        false
+    }
+
+    /// Returns whether each group runs on exactly `factor` members, or on all of them, and whether
+    /// the members hold and lead the same number of groups, give or take one.
+    fn is_balanced(&self, factor: usize) -> bool {
+        let is_member = |node: &&Node| self.members.contains(&node.id);
+        let members: Vec<_> = self.cluster.nodes().filter(is_member).collect();
+        let is_placed = self.groups.iter().all(|name| {
+            let replicas = members
+                .iter()
+                .filter_map(|it| Some((it.id, it.opened.get(name)?)));
+            let hosts: BTreeSet<_> = replicas.clone().map(|it| it.0).collect();
+            hosts.len() == factor.min(self.members.len())
+                && replicas.into_iter().all(|it| it.1.voters() == hosts)
+        });
+        let is_even = |count: fn(&Node) -> usize| {
+            let counts = members.iter().map(|node| count(node));
+            counts.clone().max() <= counts.min().map(|least| least + 1)
+        };
+        is_placed
+            && members
+                .iter()
+                .all(|it| it.manager.rebalancing().is_ok_and(|it| it.is_done()))
+            && is_even(|node| node.opened.all().len())
+            && is_even(|node| {
+                node.opened
+                    .all()
+                    .iter()
+                    .filter(|it| it.1.leads(node.id))
+                    .count()
+            })
+    }
+}
