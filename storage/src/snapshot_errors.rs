@@ -64,6 +64,7 @@ impl SnapshotErrors {
                 failures.groups.remove(&group);
                 return false;
             };
+            metrics::counter!("quicraft_snapshot_errors_total").increment(1);
             failures.count += 1;
             failures.groups.insert(group, (failures.count, error));
             true

@@ -81,7 +81,8 @@ impl BackupFile {
     ///
     /// # Errors
     ///
-    /// Returns [`BackupError::Read`] if the file cannot be opened, or an error from [`verify`].
+    /// Returns [`BackupError::Read`] if the file cannot be opened or is not a regular file, or an
+    /// error from [`verify`].
     ///
     /// # Cancel safety
     ///
@@ -91,6 +92,11 @@ impl BackupFile {
         inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
     ) -> Result<Self, BackupError> {
         let file = File::open(path).await.map_err(BackupError::Read)?;
+        if !file.metadata().await.map_err(BackupError::Read)?.is_file() {
+            let reason = "it has to be read twice, so it must be a regular file and not a pipe";
+            let error = io::Error::new(io::ErrorKind::InvalidInput, reason);
+            return Err(BackupError::Read(error));
+        }
         let (summary, heads) = scan(file, inspect).await?;
         Ok(Self {
             path: path.to_owned(),

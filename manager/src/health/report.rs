@@ -5,11 +5,17 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::ser::SerializeStruct as _;
+use serde::{Serialize, Serializer};
+
 use super::DiskWatch;
 use super::limits::{DISK_STALL_MAX, GROUPS_NAMED_MAX};
 use crate::{GroupName, NodeAt};
 
 /// The health of one node.
+///
+/// It is displayed as `ready` or `not ready`, followed by the reasons. It is serialized with the
+/// fields `ready`, `live`, `reasons` and `groups_without_leader`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {
@@ -46,7 +52,33 @@ impl Health {
     }
 }
 
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_ready() {
+            "ready"
+        } else {
+            "not ready"
+        })?;
+        let mut reasons = self.reasons.iter();
+        reasons.try_for_each(|reason| write!(f, "; {reason}"))
+    }
+}
+
+impl Serialize for Health {
+    fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
+        let mut health = into.serialize_struct("Health", 4)?;
+        health.serialize_field("ready", &self.is_ready())?;
+        health.serialize_field("live", &self.is_live())?;
+        health.serialize_field("reasons", &self.reasons)?;
+        health.serialize_field("groups_without_leader", &self.groups_without_leader)?;
+        health.end()
+    }
+}
+
 /// A condition that keeps a node from serving normally. Lists of groups are sorted by name.
+///
+/// It is serialized with its [label](Reason::label) in the field `reason`, and its text in the field
+/// `message`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {
@@ -196,6 +228,15 @@ impl Reason {
             Self::DiskStalled { waited, .. } => *waited >= DISK_STALL_MAX,
             _ => false,
         }
+    }
+}
+
+impl Serialize for Reason {
+    fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
+        let mut reason = into.serialize_struct("Reason", 2)?;
+        reason.serialize_field("reason", self.label())?;
+        reason.serialize_field("message", &self.to_string())?;
+        reason.end()
     }
 }
 

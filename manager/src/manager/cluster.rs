@@ -20,7 +20,8 @@ use crate::cluster::{
 use crate::error::ClusterError;
 use crate::lock::lock;
 use crate::meta::{
-    ClusterNode, GroupRole, GroupSelection, Meta, MetaCommand, MetaReply, NewGroup, NodeRecord,
+    ClusterNode, GroupRole, GroupSelection, Meta, MetaCommand, MetaReply, MetaState, NewGroup,
+    NodeRecord,
 };
 use crate::watch::FormationReport;
 use crate::zones::{Zone, ZoneCommand, ZonePolicy};
@@ -117,6 +118,15 @@ impl RaftManager {
             *slot = Some(runtime);
         }
         Ok(())
+    }
+
+    /// Returns the cluster state that this node has applied, which may be outdated.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
+    pub fn cluster_state(&self) -> Result<Arc<MetaState>, ClusterError> {
+        self.directory().state().ok_or(ClusterError::NotStarted)
     }
 
     /// Returns the progress of cluster formation for each node and group, as seen by this node.

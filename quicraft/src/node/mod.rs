@@ -10,6 +10,7 @@ mod scaling;
 mod shard_sets;
 mod socket;
 mod start;
+mod state_size;
 
 use std::collections::BTreeMap;
 use std::fmt;

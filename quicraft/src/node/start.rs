@@ -11,7 +11,7 @@ use quicraft_manager::{
 use quicraft_storage::Storage;
 use quicraft_transport::{Incarnation, Transport, TransportBuilder};
 
-use super::{Node, NodeBuilder, socket};
+use super::{Node, NodeBuilder, socket, state_size};
 use crate::Error;
 use crate::error::Problem;
 use crate::shard::{Factory, Families, Host};
@@ -164,7 +164,9 @@ impl NodeBuilder {
             let manager = RaftManager::new(transport.handle(), self.manager.clone())?;
             manager.watch_disk(storage.log().disk());
             prepare(&manager);
+            let sizes = state_size::report(Arc::clone(&host), self.directory.states());
             let node = Node::new(Some(transport), manager, host);
+            node.0.lifecycle.spawn(sizes);
             join(node, checked.cluster, meta).await
         };
         let started = started.await;

@@ -45,6 +45,7 @@ pub(super) struct Ledger {
     journal: Journal,
     watermark: Watermark,
     usage: Usage,
+    size: metrics::Gauge,
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
@@ -71,10 +72,12 @@ impl Ledger {
             watch: disk.watch(),
             journal,
             usage: recovered.usage,
+            size: metrics::gauge!("quicraft_log_bytes"),
             options,
             carry: Vec::new(),
             evictable: BTreeMap::new(),
         };
+        ledger.size.set(ledger.usage.total_bytes() as f64);
         ledger.choose_carry();
         Ok(ledger)
     }
@@ -121,6 +124,7 @@ impl Ledger {
             self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         }
         self.usage.written(self.current(), self.journal.size());
+        self.size.set(self.usage.total_bytes() as f64);
         let mut places = places.into_iter();
         for queued in work() {
             self.apply(queued, &mut places);

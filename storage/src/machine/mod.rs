@@ -20,6 +20,7 @@ use openraft::{EntryPayload, LogIdOptionExt as _, OptionalSend, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
 use tokio::sync::{RwLock, SetOnce};
+use tokio::time::Instant;
 
 pub use self::digest::{Digest, Digests, TakenDigest};
 use self::durable::Durability;
@@ -48,6 +49,7 @@ struct Shared<C: RaftTypeConfig, S> {
     /// Held while an unreadable snapshot is replaced, and during the pause after a failure.
     rebuild_turn: Arc<tokio::sync::Mutex<()>>,
     digests: Digests,
+    apply_seconds: metrics::Histogram,
     durability: Option<Box<Durability<C>>>,
 }
 
@@ -82,6 +84,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         durability: Option<Box<Durability<C>>>,
     ) -> Self {
         let position = SnapshotMetaOf::<C>::default();
+        // An alert can detect the first error only if the counter has been zero before.
+        metrics::counter!("quicraft_snapshot_errors_total").increment(0);
         Self(Arc::new(Shared {
             group,
             may_block: state.may_block() || state.durable().is_some(),
@@ -92,6 +96,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             snapshot_bytes: Mutex::new(None),
             rebuild_turn: Arc::default(),
             digests: Digests::default(),
+            apply_seconds: metrics::histogram!("quicraft_apply_seconds"),
             durability,
         }))
     }
@@ -281,6 +286,7 @@ where
         batch: Vec<io::Result<EntryResponder<C>>>,
     ) -> io::Result<()> {
         self.check()?;
+        let started = Instant::now();
         for entry in batch {
             let (entry, responder) = entry?;
             let index = entry.log_id.index;
@@ -308,6 +314,7 @@ where
             }
         }
         let committed = catch_panic(|| self.commit(applied, false));
+        self.0.apply_seconds.record(started.elapsed());
         Ok(committed.map_err(|source| self.fail_files("commit to", source))?)
     }
 }

@@ -47,6 +47,11 @@ impl Usage {
         }
     }
 
+    /// Returns the size in bytes of the records in all segments.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.0.values().map(|bytes| bytes.written).sum()
+    }
+
     /// Returns the number of the oldest segment that is still needed. The segment `current`, which
     /// is being written, is always needed.
     pub(crate) fn oldest(&self, current: u32) -> u32 {

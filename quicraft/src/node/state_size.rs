@@ -1,0 +1,39 @@
+//! Reports the total size of this node's states as a metric.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quicraft_transport::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::shard::{Host, Kind};
+
+const INTERVAL: Duration = Duration::from_secs(15);
+
+/// Updates the metric until the node stops. A state in memory counts with its latest snapshot, and
+/// any other state with its files in `directory`.
+pub(super) async fn report(host: Arc<Host>, directory: PathBuf) {
+    let gauge = metrics::gauge!("quicraft_state_bytes");
+    while !host.stopped.initialized() {
+        let directory = directory.clone();
+        let on_disk = spawn_blocking(move || size_of_files(&directory)).await;
+        let replicas = host.families.running(Kind::InMemory).into_iter();
+        let in_memory: u64 = replicas.map(|it| it.machine.snapshot_bytes()).sum();
+        gauge.set((in_memory + on_disk.unwrap_or(0)) as f64);
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Returns the size in bytes of the files under `directory`. A file that cannot be read, usually
+/// because it has just been deleted, counts as empty.
+fn size_of_files(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => size_of_files(&entry.path()),
+        Ok(metadata) => metadata.len(),
+        Err(_) => 0,
+    });
+    sizes.sum()
+}
