@@ -71,6 +71,7 @@
 //!
 //! # Features
 //!
+//! - `admin`: enables the operator's tools. See `NodeBuilder::admin`.
 //! - `testing`: enables the `testing` module, which runs a cluster inside a test.
 
 mod context;
@@ -91,6 +92,8 @@ pub use error::{Error, ErrorKind};
 pub use node::Simulation;
 pub use node::{Node, NodeBuilder};
 pub use queryable::Queryable;
+#[cfg(feature = "admin")]
+pub use quicraft_admin as admin;
 pub use quicraft_storage::Digest;
 pub use shard::{Proposal, Shard, Shards};
 pub use state_machine::{StateMachine, StreamingStateMachine};

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use openraft::SnapshotPolicy;
+use quicraft_admin::Admin;
+use quicraft_admin::events::Events;
 use quicraft_manager::health::LowDiskSpace;
 use quicraft_manager::{
     ClusterError, ClusterSpec, GroupName, InvalidConfig, Meta, NewFamilyError, NewGroup,
@@ -16,7 +18,6 @@ use quicraft_transport::openraft_010::FileSnapshots;
 use quicraft_transport::{NodeId, TransportHandle};
 
 use super::config::Config;
-use super::events::Events;
 use super::groups::{Groups, KvGroup, OpenError, bootstrapped_family, family};
 use super::lock::lock;
 use super::status::millis;
@@ -91,7 +92,7 @@ pub struct KvHost {
     manager: RaftManager,
     groups: Groups,
     cluster: Meta,
-    events: Events,
+    admin: Admin,
     /// Cached handles for forwarding client requests to groups that do not run on this node.
     elsewhere: Mutex<BTreeMap<u64, RemoteGroup<TypeConfig>>>,
     stopping: AtomicBool,
@@ -130,7 +131,7 @@ impl KvHost {
         let wanted = family(config.groups)?;
         let host = Self {
             family: OnceLock::new(),
-            events: Events::follow(&manager),
+            admin: Admin::new(manager.clone()),
             manager,
             groups,
             cluster: cluster.clone(),
@@ -177,7 +178,11 @@ impl KvHost {
 
     /// Returns the node's recent events.
     pub const fn events(&self) -> &Events {
-        &self.events
+        self.admin.events()
+    }
+
+    pub(super) const fn admin(&self) -> &Admin {
+        &self.admin
     }
 
     /// Returns the set of shard groups that the cluster was bootstrapped with, or `None` until this

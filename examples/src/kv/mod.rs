@@ -8,7 +8,6 @@
 pub mod backup;
 mod calls;
 pub mod config;
-pub mod events;
 pub mod folder;
 pub mod groups;
 pub mod host;
@@ -16,7 +15,6 @@ pub mod http;
 pub(crate) mod links;
 mod lock;
 mod log_queue;
-pub mod metrics;
 pub mod node;
 mod panics;
 pub mod process;
@@ -33,6 +31,8 @@ pub mod types;
 #[doc(hidden)]
 #[cfg(not(without_drills))]
 pub use crate::cluster::die_at;
+
+pub use quicraft_admin::{events, metrics};
 
 pub use config::{Config, ConfigError, Settings};
 pub use folder::{DataFolder, FolderError, Layout};

@@ -294,6 +294,11 @@ impl Node {
         let links = Links::new(self.running.transport.handle(), calls);
         let host = Arc::clone(&self.running.host);
         let router = http::router(Arc::clone(&host), Box::new(links));
+        let socket = http::tools(&host).serve_socket(&host.config().data).await;
+        if let Err(error) = &socket {
+            let error = one_line(error);
+            tracing::warn!(target: "quicraft::kv", error, "`quicraft --data` cannot reach this node");
+        }
         let (refused, why) = oneshot::channel();
         let refuse = async move {
             tokio::select! {
@@ -309,6 +314,7 @@ impl Node {
             served = http::serve_with_limits(self.http, router, limits, refuse) => served,
             source = store.failed() => return Err(self.running.fail(source).await),
         };
+        drop(socket);
         let stopped = self.running.stop().await;
         if let Ok(error) = why.await {
             return Err(HostError::from(error).into());

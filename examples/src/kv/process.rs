@@ -4,13 +4,13 @@
 //! The `kv` binary only calls this module. `kv-cluster` also uses it to run copies of itself as
 //! nodes, so the failover demo needs no second binary.
 
-use std::error::Error;
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use quicraft_admin::one_line;
 use tokio::sync::oneshot;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -161,8 +161,6 @@ fn serve<N: Runs>(args: NodeArgs, log: &Arc<LogQueue>) -> Result<(), ProcessErro
         .enable_all()
         .build()
         .map_err(ProcessError::System)?;
-    // The task stops with the runtime.
-    drop(runtime.spawn(metrics::upkeep()));
     let result = runtime.block_on(until_stopped::<N>(config, until_stdin_ends));
     runtime.shutdown_timeout(REST);
     result
@@ -218,19 +216,4 @@ fn stdin_ends() -> std::io::Result<oneshot::Receiver<()>> {
             drop(ended);
         })?;
     Ok(ends)
-}
-
-/// Formats an error and its chain of sources on one line, skipping any source whose text is already
-/// included.
-pub fn one_line(error: &dyn Error) -> String {
-    let mut line = error.to_string();
-    let mut reason = error.source();
-    while let Some(error) = reason {
-        let text = error.to_string();
-        if !line.contains(&text) {
-            line = format!("{line}: {text}");
-        }
-        reason = error.source();
-    }
-    line.split_whitespace().collect::<Vec<_>>().join(" ")
 }

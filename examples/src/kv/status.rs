@@ -1,106 +1,17 @@
 //! The node status that `GET /status` returns.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
+pub use quicraft_admin::links::{LinkStatus, ReleaseStatus};
+pub(crate) use quicraft_admin::millis;
 use quicraft_manager::health::{Health, Reason};
 use serde::Serialize;
 
 use super::groups::KvGroup;
 use super::host::KvHost;
 use super::store::StoreError;
-
-/// Converts a duration to milliseconds, saturating at `u64::MAX`.
-pub(crate) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// The status of the link to one peer, as reported by the transport.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct LinkStatus {
-    /// The peer's node ID.
-    pub peer: u64,
-    /// Whether the link is currently up.
-    pub connected: bool,
-    /// The state of the link: `up`, `dialling`, `down` or `parked`. A parked link is backing off
-    /// because a connection was refused with a fatal error.
-    pub state: &'static str,
-    /// The time spent in the current state, in milliseconds.
-    pub since_ms: u64,
-    /// The measured round-trip time, in microseconds.
-    pub rtt_us: Option<u64>,
-    /// The ID of the peer's current process, which changes on every restart. It is a string of 32
-    /// hexadecimal digits, because JSON parsers would round such a large number.
-    pub boot: Option<String>,
-    /// The number of times that the peer has started.
-    pub epoch: Option<u64>,
-    /// The `kv` release that the peer runs, or ran when it was last seen.
-    pub release: Option<u64>,
-    /// The number of bytes sent on this link.
-    pub bytes_sent: u64,
-    /// The number of bytes received on this link.
-    pub bytes_received: u64,
-    /// The ID of the node that initiated the connection.
-    pub dialled_by: Option<u64>,
-    /// The link's ID as 32 hexadecimal digits. Both ends report the same value.
-    pub link_id: Option<String>,
-    /// The number of open, authenticated connections to this peer. Connections that have been
-    /// replaced and are only finishing their calls are not counted.
-    pub links: u32,
-    /// The number of connections that have been replaced by a newer connection but are still
-    /// finishing their calls.
-    pub draining: usize,
-    /// The highest number of authenticated connections to this peer that were open at the same
-    /// time.
-    pub links_max: u32,
-    /// The number of calls, requests and transfers in flight to this peer.
-    pub in_flight: usize,
-    /// The number of QUIC streams that the peer has open to this node. This includes idle streams
-    /// that the peer keeps for later calls.
-    pub peer_streams: usize,
-    /// The number of streams that the peer has open to replicate log entries to this node.
-    pub peer_sessions: usize,
-    /// The number of links established with this peer since the node started.
-    pub links_total: u64,
-    /// How long it took to establish this link, in milliseconds. The time is measured from when the
-    /// node started or lost the previous link.
-    pub established_in_ms: Option<u64>,
-    /// The time from the first handshake packet until the connection was accepted as a link, in
-    /// milliseconds.
-    pub handshake_ms: Option<u64>,
-    /// The number of liveness probes received from the peer. The peer sends a probe when another
-    /// process connects to it using this node's ID.
-    pub probes: u64,
-    /// The serial number of the certificate that the peer presented on this link.
-    pub certificate: Option<String>,
-    /// The CA that issued the peer's certificate.
-    pub issuer: Option<String>,
-    /// The expiry time of the peer's certificate, in Unix seconds.
-    pub certificate_ends: Option<u64>,
-    /// The reason why the last link closed or the last dial failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_problem: Option<String>,
-    /// A description of the most recent log entry that this node or the peer failed to decode. The
-    /// node that failed runs an older release of `kv` and needs an upgrade.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub undecodable: Option<String>,
-    /// The code with which the previous connection was closed, if either node sent a close code.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_code: Option<&'static str>,
-}
-
-impl LinkStatus {
-    /// Creates a status for `peer` with all other fields at their defaults.
-    pub fn new(peer: u64) -> Self {
-        Self {
-            peer,
-            ..Self::default()
-        }
-    }
-}
 
 /// The number of QUIC handshakes since the node started, including failed ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -123,17 +34,6 @@ pub struct CredentialStatus {
     pub certificate: String,
     /// The expiry time of the node's certificate, in Unix seconds.
     pub ends: u64,
-}
-
-/// The `kv` releases that this node and the cluster run, which show the progress of an upgrade.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct ReleaseStatus {
-    /// The release of this node.
-    pub own: u64,
-    /// The oldest release that any node runs, or `None` until this node has heard from every node.
-    /// An upgrade is complete when this value equals the new release.
-    pub lowest: Option<u64>,
 }
 
 /// Statistics on the echo calls that this node has sent since it started. Echo calls are only used

@@ -16,12 +16,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use bytes::Bytes;
+use quicraft_admin::Refusal;
 use tokio::time::timeout;
 
 use super::Put;
 use super::node::{Group, Host};
 use super::status::status;
-use crate::kv::http::{Network, Refusal};
+use crate::kv::http::Network;
 use crate::kv::shard::group_of;
 use crate::kv::store::limits::{KEY_BYTES, VALUE_BYTES};
 

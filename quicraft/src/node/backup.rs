@@ -158,7 +158,7 @@ impl NodeBuilder {
         close(&stopped.storage, recovered.await).await
     }
 
-    fn open_stopped(&self) -> BoxFuture<'_, Result<Stopped, Error>> {
+    pub(super) fn open_stopped(&self) -> BoxFuture<'_, Result<Stopped, Error>> {
         async move {
             let checked = self.check().await?;
             let storage = self.open_storage(&checked).await?;
@@ -193,9 +193,9 @@ impl NodeBuilder {
     }
 }
 
-struct Stopped {
-    node: StoppedNode,
-    host: Arc<Host>,
+pub(super) struct Stopped {
+    pub(super) node: StoppedNode,
+    pub(super) host: Arc<Host>,
     storage: Storage,
     cluster: ClusterSpec,
     cluster_name: String,

@@ -46,6 +46,8 @@ pub struct NodeBuilder {
     pub(super) raft: openraft::Config,
     pub(super) manager: RaftManagerConfig,
     pub(super) transport: TransportConfig,
+    #[cfg(feature = "admin")]
+    pub(super) tools: super::tools::Settings,
 }
 
 impl NodeBuilder {
@@ -81,6 +83,8 @@ impl NodeBuilder {
             manager,
             transport: TransportConfig::default().with_timing(RaftTiming::derive(&raft)),
             raft,
+            #[cfg(feature = "admin")]
+            tools: super::tools::Settings::default(),
         }
     }
 

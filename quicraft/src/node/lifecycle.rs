@@ -25,6 +25,8 @@ pub(super) struct Parts {
     pub(super) transport: Option<Transport>,
     pub(super) manager: RaftManager,
     pub(super) host: Arc<Host>,
+    #[cfg(feature = "admin")]
+    pub(super) tools: super::tools::Tools,
 }
 
 /// Controls the task that owns a node's parts. Dropping this value shuts the node down.
@@ -106,6 +108,9 @@ impl Parts {
         let limit = self.manager.config().shutdown_timeout;
         drop(timeout(limit, join(snapshots, files)).await);
         drop(durable);
+        // The probes respond until here. The socket must be gone before the directory is unlocked.
+        #[cfg(feature = "admin")]
+        drop(self.tools);
         let closed = self.host.storage.close().await;
         if let Some(transport) = self.transport {
             transport.shutdown(CLOSE_TIMEOUT).await;

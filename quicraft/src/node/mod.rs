@@ -11,6 +11,8 @@ mod shard_sets;
 mod socket;
 mod start;
 mod state_size;
+#[cfg(feature = "admin")]
+mod tools;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,7 +26,7 @@ use quicraft_manager::{
     ChangeOptions, ClusterStatus, GroupName, GroupSelection, MetaState, NodeRecord, RaftManager,
 };
 use quicraft_storage::StorageError;
-use quicraft_transport::{Transport, TransportHandle};
+use quicraft_transport::TransportHandle;
 use tokio::time::Instant;
 
 pub use self::builder::NodeBuilder;
@@ -57,6 +59,8 @@ struct Shared {
     manager: RaftManager,
     host: Arc<Host>,
     lifecycle: Lifecycle,
+    #[cfg(feature = "admin")]
+    admin: Option<quicraft_admin::Admin>,
 }
 
 impl Owner for Shared {
@@ -88,16 +92,13 @@ impl Node {
         NodeBuilder::new(directory.into())
     }
 
-    fn new(transport: Option<Transport>, manager: RaftManager, host: Arc<Host>) -> Self {
-        let lifecycle = Lifecycle::start(Parts {
-            transport,
-            manager: manager.clone(),
-            host: Arc::clone(&host),
-        });
+    fn new(parts: Parts) -> Self {
         Self(Arc::new(Shared {
-            manager,
-            host,
-            lifecycle,
+            manager: parts.manager.clone(),
+            host: Arc::clone(&parts.host),
+            #[cfg(feature = "admin")]
+            admin: parts.tools.admin.clone(),
+            lifecycle: Lifecycle::start(parts),
         }))
     }
 

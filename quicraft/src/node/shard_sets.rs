@@ -89,7 +89,7 @@ impl Node {
     }
 }
 
-fn check_all_declared(host: &Host) -> Result<(), Error> {
+pub(super) fn check_all_declared(host: &Host) -> Result<(), Error> {
     let cluster = host.meta.state();
     let name = host.families.undeclared(&cluster).next().map(str::to_owned);
     name.map_or(Ok(()), |name| Err(Problem::Unused { name }.into()))

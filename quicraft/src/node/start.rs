@@ -11,6 +11,9 @@ use quicraft_manager::{
 use quicraft_storage::Storage;
 use quicraft_transport::{Incarnation, Transport, TransportBuilder};
 
+use super::lifecycle::Parts;
+#[cfg(feature = "admin")]
+use super::tools::Tools;
 use super::{Node, NodeBuilder, socket, state_size};
 use crate::Error;
 use crate::error::Problem;
@@ -86,7 +89,14 @@ impl NodeBuilder {
             let families = Families::new(&self.shards, &self.responders)?;
             let cluster = self.cluster(parts.manager.transport().node_id().get(), &families)?;
             let (host, meta) = self.host(families, parts.storage).await?;
-            join(Node::new(None, parts.manager, host), cluster, meta).await
+            let node = Node::new(Parts {
+                transport: None,
+                manager: parts.manager,
+                host,
+                #[cfg(feature = "admin")]
+                tools: Tools::default(),
+            });
+            join(node, cluster, meta).await
         }
         .boxed()
     }
@@ -148,6 +158,8 @@ impl NodeBuilder {
         connect: impl FnOnce(TransportBuilder) -> TransportBuilder,
         prepare: impl FnOnce(&RaftManager),
     ) -> Result<Node, Error> {
+        #[cfg(feature = "admin")]
+        self.tools.prepare();
         let storage = self.open_storage(&checked).await?;
         let started = async {
             let (host, meta) = self.host(checked.families, storage.clone()).await?;
@@ -165,7 +177,13 @@ impl NodeBuilder {
             manager.watch_disk(storage.log().disk());
             prepare(&manager);
             let sizes = state_size::report(Arc::clone(&host), self.directory.states());
-            let node = Node::new(Some(transport), manager, host);
+            let node = Node::new(Parts {
+                #[cfg(feature = "admin")]
+                tools: Tools::start(self, &manager, &host).await?,
+                transport: Some(transport),
+                manager,
+                host,
+            });
             node.0.lifecycle.spawn(sizes);
             join(node, checked.cluster, meta).await
         };

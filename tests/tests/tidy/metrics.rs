@@ -70,7 +70,9 @@ fn metrics_table_matches_the_code() {
         "identity/src/",
         "certs/src/",
         "transport/src/",
+        "storage/src/",
         "manager/src/",
+        "quicraft/src/",
     ];
     let sources = tree().iter().filter(|source| {
         let is_library = library.iter().any(|prefix| source.path.starts_with(prefix));

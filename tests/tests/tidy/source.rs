@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{LazyLock, OnceLock};
 
 /// The directories to scan, in addition to the files in the repository root.
-const DIRECTORIES: [&str; 10] = [
+const DIRECTORIES: [&str; 11] = [
     "identity",
     "certs",
     "transport",
     "storage",
     "manager",
+    "admin",
     "quicraft",
     "tests",
     "examples",

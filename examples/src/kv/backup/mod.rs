@@ -1,23 +1,21 @@
-//! The commands that back up, restore and recover a cluster. The manager does the work.
+//! The commands that back up, restore and recover a cluster. `quicraft-admin` does the work.
 //!
 //! Results go to standard output. Progress goes to standard error, and so does the one line that
 //! reports a failure.
 
 mod check;
-mod download;
-mod offline;
-mod output;
-mod serve;
+mod stopped;
 
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use quicraft_manager::backup::BackupError;
-use quicraft_manager::recovery::RecoveryError;
+use quicraft_admin::backup::{self, FileError};
+use quicraft_admin::{Client, ClientError, Task as Offline};
 
-pub(super) use self::serve::routes;
-use super::config::ConfigError;
+use self::stopped::Stopped;
+use super::DataFolder;
+use super::config::{ConfigError, check_address};
 use super::node::NodeError;
 use super::process::{NodeArgs, one_line, start_log};
 
@@ -30,19 +28,19 @@ pub enum Task {
         /// HTTP address of any node
         #[arg(long, value_name = "HOST:PORT")]
         from: String,
-        /// File to create
+        /// File to create, or - for standard output
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
     /// Check a backup without restoring it, and list its contents
     Verify {
-        /// The backup
+        /// The backup, or - for standard input
         file: PathBuf,
     },
     /// Restore a backup as a new cluster. Run this only for the node with the lowest ID, and then
     /// start all nodes
     Restore {
-        /// The backup
+        /// The backup, or - for standard input
         file: PathBuf,
         /// Name of the cluster that the backup comes from, if different from --cluster
         #[arg(long, value_name = "NAME")]
@@ -67,7 +65,7 @@ pub enum Task {
     /// Write the data of a stopped surviving node to a file, for `recover --with` on another
     /// survivor
     Export {
-        /// File to create
+        /// File to create, or - for standard output
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
         /// The node to export.
@@ -94,29 +92,15 @@ enum TaskError {
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
-    Recovery(#[from] RecoveryError),
-    #[error("cannot use {}", path.display())]
-    File {
-        path: PathBuf,
-        #[source]
-        source: BackupError,
-    },
-    #[error("the backup from {from} failed")]
-    Download {
-        from: String,
-        #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
-    #[error("cannot create {}", path.display())]
-    Output {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Offline(#[from] quicraft_admin::TaskError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("the backup from {from} failed: --from is not a HOST:PORT: {reason}")]
+    Address { from: String, reason: String },
     #[error("{} is not a node's data directory; correct --data", path.display())]
     NoDirectory { path: PathBuf },
-    #[error("the recovery was not confirmed, and nothing was changed")]
-    NotConfirmed,
     #[error("cannot create threads; raise the operating system's limits")]
     System(#[source] io::Error),
 }
@@ -136,16 +120,46 @@ impl Task {
     }
 
     async fn perform(self) -> Result<(), TaskError> {
-        match self {
-            Self::Backup { from, out } => download::backup(&from, &out).await,
-            Self::Verify { file } => check::verify(&file).await,
+        let discard = Vec::new();
+        let (task, node, die_after_steps) = match self {
+            Self::Backup { from, out } => {
+                if let Err(reason) = check_address(&from).map_err(|it| it.to_string()) {
+                    return Err(TaskError::Address { from, reason });
+                }
+                let (client, mut check) = (Client::of_address(&from)?, check::snapshots());
+                let summary = backup::download(&client, &out, false, &mut check).await?;
+                backup::print_written(&out, &summary);
+                return Ok(());
+            }
+            Self::Verify { file } => {
+                let summary = backup::verify(&file, &mut check::snapshots()).await?;
+                let (table, contents) = (backup::contents(&summary), backup::describe(&summary));
+                println!("{table}{} is intact: {contents}", file.display());
+                return Ok(());
+            }
             Self::Restore {
                 file,
                 from_cluster,
                 node,
-            } => offline::restore(node, &file, from_cluster).await,
-            Self::Recover { with, yes, node } => offline::recover(node, &with, yes).await,
-            Self::Export { out, node } => offline::export(*node, &out).await,
+            } => {
+                let task = Offline::Restore {
+                    file,
+                    from_cluster,
+                    discard,
+                };
+                (task, node.node, node.die_after_steps)
+            }
+            Self::Recover { with, yes, node } => (
+                Offline::Recover { with, yes, discard },
+                node.node,
+                node.die_after_steps,
+            ),
+            Self::Export { out, node } => (Offline::Export { out, discard }, node, None),
+        };
+        let config = node.into_config()?;
+        if !matches!(task, Offline::Restore { .. }) && !DataFolder::exists(&config.data) {
+            return Err(TaskError::NoDirectory { path: config.data });
         }
+        Ok(task.run(Stopped::new(config, die_after_steps)?).await?)
     }
 }

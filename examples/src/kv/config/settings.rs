@@ -116,6 +116,10 @@ pub struct Settings {
     /// Size of the database cache in MiB [default: 32]
     #[arg(long, value_name = "MIB")]
     pub cache_mib: Option<usize>,
+    /// Refuse backups and changes to the cluster on the HTTP port, so that they need the socket in
+    /// the data directory [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub read_only_admin: Option<bool>,
     /// Number of echo calls per second to send to the other nodes, for fault-injection tests
     /// [default: 0]
     #[arg(long, value_name = "NUMBER", hide = true)]
@@ -195,6 +199,7 @@ impl Settings {
             disk_reserve_mib: self.disk_reserve_mib.or(other.disk_reserve_mib),
             disk_deadline_ms: self.disk_deadline_ms.or(other.disk_deadline_ms),
             cache_mib: self.cache_mib.or(other.cache_mib),
+            read_only_admin: self.read_only_admin.or(other.read_only_admin),
             calls_per_second: self.calls_per_second.or(other.calls_per_second),
             drill_release: self.drill_release.or(other.drill_release),
             drill_changes: self.drill_changes.or(other.drill_changes),

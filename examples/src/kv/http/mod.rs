@@ -25,16 +25,10 @@
 //! Every error response has the body `{"error": ..., "group": ..., "leader": ...}`.
 
 mod abort;
-mod admin;
 mod connections;
-mod deadline;
 mod elsewhere;
-mod health;
 mod listener;
-mod origin;
-mod overview;
-mod page;
-mod refusal;
+mod tools;
 mod turn;
 
 use std::future::Future;
@@ -47,12 +41,13 @@ use axum::extract::{DefaultBodyLimit, FromRequest as _, Path, Request, State};
 use axum::handler::Handler as _;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::middleware;
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bytes::Bytes;
 use openraft::ReadPolicy;
+use quicraft_admin::{Refusal, deadline_of, origin};
 use quicraft_manager::RequestOptions;
 use quicraft_manager::health::LowDiskSpace;
 use serde::Serialize;
@@ -62,10 +57,8 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::connections::ConnectionLimits;
 use self::connections::{Connection, keep_open};
-use self::deadline::deadline_of;
 use self::listener::ClientListener;
-use self::origin::{own_names, own_pages};
-pub(crate) use self::refusal::Refusal;
+pub(super) use self::tools::tools;
 use self::turn::Turn;
 use super::host::KvHost;
 use super::status::{NetworkStatus, NodeStatus};
@@ -106,25 +99,24 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
         network,
         requests: Arc::new(Semaphore::new(requests)),
     });
-    let operators = admin::routes().merge(page::routes());
-    let operators = operators.merge(super::backup::routes(front.host.manager().clone()));
-    let operators = operators.layer(middleware::from_fn_with_state(
-        Arc::clone(&front),
-        own_names,
-    ));
+    let admin = tools(&front.host);
+    let operators = match front.host.config().read_only_admin {
+        true => admin.router(),
+        false => {
+            let names = middleware::from_fn_with_state(Arc::clone(&front), own_names);
+            Router::new()
+                .route("/admin/move-logs", post(tools::move_logs).layer(names))
+                .route("/peers/{peer}/forget", post(tools::forget))
+                .route("/restore/finish", post(tools::finish_restore))
+                .method_not_allowed_fallback(wrong_method)
+                .merge(admin.control_router())
+        }
+    };
     let pages = middleware::from_fn_with_state(Arc::clone(&front), own_pages);
     let keys = get(read).put(write).delete(remove);
     let keys = keys.fallback(wrong_method.layer(pages.clone()));
     Router::new()
         .route("/status", get(status).fallback(wrong_method))
-        .route("/peers/{peer}/forget", post(forget).fallback(wrong_method))
-        .route(
-            "/restore/finish",
-            post(finish_restore).fallback(wrong_method),
-        )
-        .route("/healthz", get(health::live).fallback(wrong_method))
-        .route("/readyz", get(health::ready).fallback(wrong_method))
-        .route("/metrics", get(admin::metrics).fallback(wrong_method))
         .merge(operators)
         .fallback(no_such_path)
         .layer(pages)
@@ -133,6 +125,26 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
         // `Turn` checks the origin and keeps the connection open instead.
         .route("/kv/{key}", keys)
         .with_state(front)
+}
+
+/// Middleware that refuses cross-origin requests.
+async fn own_pages(
+    State(front): Shared,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    origin::check_page(request.headers(), &front.host.config().own().http)?;
+    Ok(next.run(request).await)
+}
+
+/// Middleware that guards against DNS rebinding.
+async fn own_names(
+    State(front): Shared,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    origin::check_name(request.headers(), &front.host.config().own().http)?;
+    Ok(next.run(request).await)
 }
 
 /// Serves HTTP requests with `router` until `stop` completes, and then shuts down gracefully.
@@ -368,36 +380,6 @@ async fn status(State(front): Shared) -> Result<Json<NodeStatus>, Refusal> {
     NodeStatus::of(&front.host, front.network.status())
         .map(Json)
         .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
-}
-
-/// The response to `POST /peers/{peer}/forget`, which contains the ID of the peer.
-#[derive(Serialize)]
-struct Forgotten {
-    forgotten: u64,
-}
-
-/// Lets a peer that was restored from a backup connect again. The operator must first make sure
-/// that no newer incarnation of the peer is running.
-async fn forget(
-    State(front): Shared,
-    peer: Result<Path<u64>, PathRejection>,
-) -> Result<Json<Forgotten>, Refusal> {
-    let bad = |error: PathRejection| Refusal::new(StatusCode::BAD_REQUEST, error.body_text());
-    let Path(peer) = peer.map_err(bad)?;
-    if front.network.forget(peer) {
-        tracing::warn!(target: "quicraft::kv", peer, "forgot the peer's previous incarnations");
-        return Ok(Json(Forgotten { forgotten: peer }));
-    }
-    let error = format!("node {peer} is not a peer of this node");
-    Err(Refusal::new(StatusCode::NOT_FOUND, error))
-}
-
-/// Lets this node vote again after it was restored from a backup, without waiting for it to catch
-/// up. Writes that the node acknowledged after the backup was taken may be lost.
-async fn finish_restore(State(front): Shared) -> StatusCode {
-    front.host.manager().transport().finish_restore();
-    tracing::warn!(target: "quicraft::kv", "an operator has finished the restore of this node");
-    StatusCode::NO_CONTENT
 }
 
 async fn no_such_path(uri: Uri) -> Refusal {

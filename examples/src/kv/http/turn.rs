@@ -8,12 +8,11 @@ use axum::http::header::CONNECTION;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use quicraft_admin::{Refusal, origin};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Front;
 use super::connections::InFlight;
-use super::origin::foreign_page;
-use super::refusal::Refusal;
 
 /// A permit to serve one request that reads or writes a key. Dropping the value releases the
 /// permit.
@@ -44,9 +43,8 @@ impl FromRequestParts<Arc<Front>> for Turn {
 
     async fn from_request_parts(parts: &mut Parts, front: &Arc<Front>) -> Result<Self, Response> {
         let unavailable = |why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why).into_response();
-        if let Some(error) = foreign_page(&parts.headers, &front.host.config().own().http) {
-            return Err(Refusal::new(StatusCode::FORBIDDEN, error).into_response());
-        }
+        let checked = origin::check_page(&parts.headers, &front.host.config().own().http);
+        checked.map_err(Refusal::into_response)?;
         if front.host.is_stopping() {
             let mut refused = unavailable("this node is stopping");
             close(refused.headers_mut());

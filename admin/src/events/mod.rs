@@ -10,7 +10,7 @@ mod told;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quicraft_manager::RaftManager;
 use serde::Serialize;
@@ -19,8 +19,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::kv::lock::lock;
-use crate::kv::status::millis;
+use crate::millis;
 
 pub use self::told::{Told, Weight};
 
@@ -30,12 +29,13 @@ pub use self::told::{Told, Weight};
 /// groups reports the loss of its leader, an election and a new leader.
 pub const EVENTS_KEPT_MAX: usize = 512;
 
-/// The history of recent events on a node's groups and links. Recording stops when this value is
-/// dropped.
+/// The history of recent events on a node's groups and links. May be cloned to obtain another
+/// handle to the same history. Recording stops when the last handle is dropped.
+#[derive(Clone)]
 pub struct Events {
     kept: Arc<Mutex<Kept>>,
     run: String,
-    _following: JoinSet<()>,
+    _following: Arc<JoinSet<()>>,
 }
 
 impl fmt::Debug for Events {
@@ -49,7 +49,7 @@ impl fmt::Debug for Events {
 
 impl Events {
     /// Starts recording the events of `manager` and its transport.
-    pub(super) fn follow(manager: &RaftManager) -> Self {
+    pub(crate) fn follow(manager: &RaftManager) -> Self {
         let kept = Arc::default();
         let links = manager.transport().events();
         let mut following = JoinSet::new();
@@ -62,7 +62,7 @@ impl Events {
         Self {
             kept,
             run: format!("{:032x}", manager.transport().boot()),
-            _following: following,
+            _following: Arc::new(following),
         }
     }
 
@@ -137,6 +137,10 @@ impl Kept {
     }
 }
 
+fn lock(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
+    kept.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Stores each event for which `describe` returns a description, until the channel closes.
 async fn keep<E: Clone>(
     mut events: Receiver<E>,
@@ -168,7 +172,7 @@ mod tests {
         Events {
             kept,
             run: "a".to_owned(),
-            _following: JoinSet::new(),
+            _following: Arc::default(),
         }
     }
 

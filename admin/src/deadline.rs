@@ -5,18 +5,22 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
-use super::refusal::Refusal;
+use crate::Refusal;
 
 /// The header that sets the request's timeout, in milliseconds.
-const HEADER: &str = "x-deadline-ms";
+pub(crate) const HEADER: &str = "x-deadline-ms";
 
-/// The longest timeout that a client may request, in milliseconds (10 minutes). A client is
-/// unlikely to still be waiting after that time.
-const LONGEST_MS: u64 = 600_000;
+/// The longest timeout that a client may request. A client is unlikely to still be waiting after
+/// that time.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the deadline of a request. The timeout is taken from the `x-deadline-ms` header, or from
 /// `default` if the header is absent.
-pub(super) fn deadline_of(headers: &HeaderMap, default: Duration) -> Result<Instant, Refusal> {
+///
+/// # Errors
+///
+/// Returns a 400 response unless the header is a number from 1 to 600,000.
+pub fn deadline_of(headers: &HeaderMap, default: Duration) -> Result<Instant, Refusal> {
     let refused = |error| Refusal::new(StatusCode::BAD_REQUEST, error);
     let wait = wait_of(headers, default).map_err(refused)?;
     Ok(Instant::now() + wait)
@@ -27,10 +31,11 @@ fn wait_of(headers: &HeaderMap, default: Duration) -> Result<Duration, String> {
         return Ok(default);
     };
     let millis = value.to_str().ok().and_then(|text| text.parse().ok());
-    let millis = millis.filter(|millis| (1..=LONGEST_MS).contains(millis));
+    let most = crate::millis(TIMEOUT_MAX);
+    let millis = millis.filter(|millis| (1..=most).contains(millis));
     millis
         .map(Duration::from_millis)
-        .ok_or_else(|| format!("{HEADER} must be a number from 1 to {LONGEST_MS}"))
+        .ok_or_else(|| format!("{HEADER} must be a number from 1 to {most}"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Protects the HTTP API against cross-site requests and DNS rebinding.
 //!
-//! The API has no authentication, and a web page can make the browser send requests to any address
+//! A port has no authentication, and a web page can make the browser send requests to any address
 //! that the user can reach. All cross-origin requests are therefore refused.
 //!
 //! With DNS rebinding, an attacker's page appears to the browser to have the same origin as the
@@ -8,47 +8,37 @@
 //! names.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use axum::body::Body;
-use axum::extract::{Request, State};
 use axum::http::header::{HOST, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::middleware::Next;
-use axum::response::{IntoResponse as _, Response};
 
-use super::Front;
-use super::refusal::Refusal;
+use crate::Refusal;
 
-/// Middleware that refuses cross-origin requests.
-pub(super) async fn own_pages(
-    State(front): State<Arc<Front>>,
-    request: Request<Body>,
-    next: Next,
-) -> Response {
-    match foreign_page(request.headers(), &front.host.config().own().http) {
-        None => next.run(request).await,
-        Some(error) => Refusal::new(StatusCode::FORBIDDEN, error).into_response(),
-    }
+/// Checks that a request does not come from a page of another origin. `own` is the node's host name.
+/// A request without an `Origin` header is accepted, because browsers omit the header only on
+/// same-origin reads.
+///
+/// # Errors
+///
+/// Returns a 403 response.
+pub fn check_page(headers: &HeaderMap, own: &str) -> Result<(), Refusal> {
+    let refuse = |error| Err(Refusal::new(StatusCode::FORBIDDEN, error));
+    foreign_page(headers, own).map_or(Ok(()), refuse)
 }
 
-/// Middleware that guards against DNS rebinding. It refuses a request whose `Host` header is not
-/// this node's advertised host name, an IP address or `localhost`.
-pub(super) async fn own_names(
-    State(front): State<Arc<Front>>,
-    request: Request<Body>,
-    next: Next,
-) -> Response {
-    match foreign_name(request.headers(), &front.host.config().own().http) {
-        None => next.run(request).await,
-        Some(error) => Refusal::new(StatusCode::MISDIRECTED_REQUEST, error).into_response(),
-    }
+/// Checks that the `Host` header of a request is the node's host name `own`, an IP address or
+/// `localhost`.
+///
+/// # Errors
+///
+/// Returns a 421 response.
+pub fn check_name(headers: &HeaderMap, own: &str) -> Result<(), Refusal> {
+    let refuse = |error| Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, error));
+    foreign_name(headers, own).map_or(Ok(()), refuse)
 }
 
-/// Returns an error message if the request is cross-origin, and `None` otherwise. A request without
-/// an `Origin` header is accepted, because browsers omit the header only on same-origin reads.
-pub(super) fn foreign_page(headers: &HeaderMap, own: &str) -> Option<String> {
+fn foreign_page(headers: &HeaderMap, own: &str) -> Option<String> {
     let origin = headers.get(ORIGIN)?;
     let origin = String::from_utf8_lossy(origin.as_bytes());
     let from = origin.parse::<Uri>().ok();
@@ -64,8 +54,8 @@ fn foreign_name(headers: &HeaderMap, own: &str) -> Option<String> {
     let error = || {
         let asked = String::from_utf8_lossy(asked.as_bytes());
         format!(
-            "{asked} is not a name of this node; use {own} or an IP address, or start it with \
-             --advertise-http {asked}"
+            "{asked} is not a name of this node; use {own} or an IP address, or configure that name \
+             (with_host_name, or --advertise-http in kv)"
         )
     };
     (!known).then(error)
@@ -76,7 +66,7 @@ fn host(headers: &HeaderMap) -> Option<Authority> {
 }
 
 /// Returns whether `asked`, the value of a request's `Host` header, names this node. `own` is the
-/// node's advertised HTTP address. IP addresses and `localhost` are always accepted, because DNS
+/// node's host name, with or without a port. IP addresses and `localhost` are always accepted, because DNS
 /// rebinding cannot affect them.
 fn is_name(asked: &Authority, own: &str) -> bool {
     let name = asked.host();

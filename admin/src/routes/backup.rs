@@ -4,53 +4,49 @@
 //! reason, and does not pass verification.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
-use axum::http::StatusCode;
+use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
 use futures_util::{StreamExt as _, stream};
-use quicraft_manager::RaftManager;
 use tokio::io::AsyncReadExt as _;
-use tokio::sync::Semaphore;
 
-use crate::kv::http::Refusal;
-use crate::kv::process::one_line;
+use super::context::{BACKUPS_MAX, Context};
+use crate::{Refusal, one_line};
 
 /// How long a group may take to build its snapshot, and how long a client may stop reading.
-pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// The number of backups that a node writes concurrently. A client that has disconnected counts
-/// until the next write fails, so an immediate retry needs a second slot.
-const BACKUPS_MAX: usize = 2;
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The size of the buffer between the backup and the connection.
-pub(super) const BUFFER_BYTES: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
-/// Returns the route for backups.
-pub(in crate::kv) fn routes<S: Clone + Send + Sync + 'static>(manager: RaftManager) -> Router<S> {
-    let slots = Arc::new(Semaphore::new(BACKUPS_MAX));
-    let handler = move || backup(manager.clone(), Arc::clone(&slots));
-    let wrong_method = async || Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "use GET");
-    Router::new().route("/admin/backup", get(handler).fallback(wrong_method))
-}
-
-async fn backup(manager: RaftManager, slots: Arc<Semaphore>) -> Result<Response, Refusal> {
+/// With the query `partial`, a group that cannot provide a snapshot is left out.
+pub(super) async fn backup(State(context): State<Context>, uri: Uri) -> Result<Response, Refusal> {
+    let is_partial = uri.query() == Some("partial");
+    if !is_partial {
+        context.check_all_groups()?;
+    }
+    let (manager, slots) = (context.manager, context.backups);
     let unavailable = |error: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error);
     let busy = format!("this node is already writing {BACKUPS_MAX} backups");
     let slot = slots.try_acquire_owned().map_err(|_| unavailable(busy))?;
     let (output, input) = tokio::io::duplex(BUFFER_BYTES);
     let writing = tokio::spawn(async move {
-        let written = manager.backup(output, STEP_TIMEOUT, |_| {}).await;
+        let written = match is_partial {
+            true => manager.backup_partial(output, STEP_TIMEOUT, |_| {}).await,
+            false => manager.backup(output, STEP_TIMEOUT, |_| {}).await,
+        };
         drop(slot);
+        for (group, error) in written.iter().flat_map(|it| &it.errors) {
+            tracing::warn!(target: "quicraft::admin", %group, error, "a backup lacks a group");
+        }
         let written = written.map(|it| it.bytes).map_err(|error| one_line(&error));
         match &written {
-            Ok(bytes) => tracing::info!(target: "quicraft::kv", bytes, "wrote a backup"),
-            Err(error) => tracing::warn!(target: "quicraft::kv", error, "a backup failed"),
+            Ok(bytes) => tracing::info!(target: "quicraft::admin", bytes, "wrote a backup"),
+            Err(error) => tracing::warn!(target: "quicraft::admin", error, "a backup failed"),
         }
         written
     });

@@ -1,17 +1,22 @@
 //! Error responses: their status codes, headers and bodies.
 
 use axum::Json;
+use axum::extract::rejection::{JsonRejection, PathRejection};
 use axum::http::header::{CONNECTION, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use quicraft_manager::RequestError;
+use quicraft_manager::{ClusterError, MetaRefusal, OperationError, RequestError};
 use serde::Serialize;
+
+use crate::one_line;
 
 /// The value of the `Retry-After` header, in seconds. An election takes about this long.
 const RETRY_AFTER_SECONDS: &str = "1";
 
-/// An error response.
-pub(crate) struct Refusal {
+/// An error response, whose body is `{"error": ..., "group": ..., "leader": ...}`.
+#[derive(Debug)]
+#[must_use]
+pub struct Refusal {
     status: StatusCode,
     error: String,
     group: Option<u64>,
@@ -32,7 +37,8 @@ struct RefusalBody<'a> {
 const UNKNOWN: &str = "unknown";
 
 impl Refusal {
-    pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
+    /// Creates a response with the message `error`. A 503 response asks the client to retry.
+    pub fn new(status: StatusCode, error: impl Into<String>) -> Self {
         Self {
             status,
             error: error.into(),
@@ -42,13 +48,14 @@ impl Refusal {
         }
     }
 
-    pub(crate) fn of(mut self, group: u64) -> Self {
+    /// Names the group that the error concerns.
+    pub const fn of(mut self, group: u64) -> Self {
         self.group = Some(group);
         self
     }
 
     /// Converts the error of a failed request to `group` into a response.
-    pub(super) fn request(group: u64, error: &RequestError) -> Self {
+    pub fn request(group: u64, error: &RequestError) -> Self {
         let text = error.to_string();
         match error {
             RequestError::NoLeader { leader, .. } => Self {
@@ -72,6 +79,56 @@ impl Refusal {
             _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, text),
         }
         .of(group)
+    }
+}
+
+impl From<ClusterError> for Refusal {
+    fn from(error: ClusterError) -> Self {
+        let status = match &error {
+            ClusterError::Node(_) | ClusterError::Name(_) => StatusCode::BAD_REQUEST,
+            // The manager's message names a method, where an operator needs the route.
+            ClusterError::Refused(MetaRefusal::OtherAddress { node, known }) => {
+                let error = format!(
+                    "node {node} is already a member at {known}; to change its address, POST its \
+                     \"node\" and \"raft\" to /admin/address"
+                );
+                return Self::new(StatusCode::CONFLICT, error);
+            }
+            ClusterError::Refused(_)
+            | ClusterError::UpgradeNeeded { .. }
+            | ClusterError::NotUpgraded { .. }
+            | ClusterError::ReleaseTooOld { .. }
+            | ClusterError::NotRebuilt { .. } => StatusCode::CONFLICT,
+            ClusterError::NotStarted | ClusterError::ShuttingDown => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            error if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, one_line(&error))
+    }
+}
+
+impl From<OperationError> for Refusal {
+    fn from(error: OperationError) -> Self {
+        let status = match error {
+            OperationError::UnknownGroup { .. } => StatusCode::NOT_FOUND,
+            OperationError::Timeout { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::CONFLICT,
+        };
+        Self::new(status, one_line(&error))
+    }
+}
+
+impl From<JsonRejection> for Refusal {
+    fn from(error: JsonRejection) -> Self {
+        Self::new(error.status(), error.body_text())
+    }
+}
+
+impl From<PathRejection> for Refusal {
+    fn from(error: PathRejection) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, error.body_text())
     }
 }
 

@@ -1,0 +1,125 @@
+//! Writes, reads and verifies backups for a command-line program. The path `-` stands for standard
+//! input or standard output.
+
+#[cfg(feature = "client")]
+mod download;
+mod input;
+mod output;
+
+use std::borrow::Cow;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quicraft_manager::backup::{
+    BackupError, BackupKind, BackupProgress, BackupSummary, FORMAT_VERSION,
+};
+
+#[cfg(feature = "client")]
+pub use self::download::download;
+pub(crate) use self::input::Input;
+pub use self::input::verify;
+pub(crate) use self::output::Output;
+
+/// A function that checks the application's snapshots in a backup. See
+/// [`verify`](quicraft_manager::backup::verify).
+pub type Inspect<'a> = &'a mut (dyn FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()> + Send);
+
+/// The reason why a backup cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FileError {
+    /// The backup cannot be read, or does not pass verification.
+    #[error("cannot use {}", name_of(path, "standard input"))]
+    Input {
+        /// The backup's path.
+        path: PathBuf,
+        /// The cause.
+        source: BackupError,
+    },
+    /// A backup from a pipe cannot be copied to a temporary file.
+    #[error(
+        "cannot copy the backup to {}; set TMPDIR to a directory with enough space",
+        directory.display()
+    )]
+    Spool {
+        /// The directory for temporary files.
+        directory: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The backup cannot be written.
+    #[error("cannot write to {}", name_of(path, "standard output"))]
+    Output {
+        /// The backup's path.
+        path: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The node has not sent a complete backup.
+    #[error("the backup from {from} failed")]
+    Download {
+        /// The node's address or socket.
+        from: String,
+        /// The cause.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+}
+
+/// Returns whether `path` stands for standard input or standard output.
+pub fn is_standard_stream(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Returns `stream` if `path` stands for it, and otherwise the path.
+fn name_of<'a>(path: &'a Path, stream: &'a str) -> Cow<'a, str> {
+    match is_standard_stream(path) {
+        true => stream.into(),
+        false => path.to_string_lossy(),
+    }
+}
+
+/// Describes a backup in one line.
+pub fn describe(summary: &BackupSummary) -> String {
+    let header = &summary.header;
+    let kind = match header.kind {
+        BackupKind::Export => format!("export of node {}", header.node),
+        _ => format!("backup {:016x}", header.id),
+    };
+    let began = header
+        .began
+        .map(|time| format!(", begun at Unix time {time}"));
+    format!(
+        "{kind} of cluster {} ({:032x}), {} groups, {} bytes, format {FORMAT_VERSION}{}",
+        header.cluster.escape_debug(),
+        header.uid,
+        summary.groups.len(),
+        summary.bytes,
+        began.unwrap_or_default()
+    )
+}
+
+/// Describes the groups in a backup as a table, with one line for each.
+pub fn contents(summary: &BackupSummary) -> String {
+    let row =
+        |name: &str, last: &str, bytes: &str| format!("{name:<12}  {last:>12}  {bytes:>14}\n");
+    let groups = summary.groups.iter().map(|group| {
+        let last = group.last_index.map(|index| index.to_string());
+        let (name, bytes) = (group.name.to_string(), group.snapshot_bytes.to_string());
+        row(&name, &last.unwrap_or_default(), &bytes)
+    });
+    row("GROUP", "LAST ENTRY", "SNAPSHOT BYTES") + &groups.collect::<String>()
+}
+
+/// Prints that a backup has been written to `path`. The message goes to standard error if the backup
+/// itself has gone to standard output.
+#[expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "this is a command's result"
+)]
+pub fn print_written(path: &Path, summary: &BackupSummary) {
+    match is_standard_stream(path) {
+        true => eprintln!("wrote {}", describe(summary)),
+        false => println!("wrote {}: {}", path.display(), describe(summary)),
+    }
+}

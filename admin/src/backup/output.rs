@@ -1,0 +1,106 @@
+//! Writes a backup to standard output, or to a file that has its final name only once it is complete
+//! and synced.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, IsTerminal as _};
+use std::path::{Path, PathBuf};
+
+use tokio::fs::File;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _, Stdout};
+
+use super::{FileError, is_standard_stream};
+
+/// A backup that is being written. Dropping it removes the temporary file.
+pub(crate) struct Output {
+    stream: Stream,
+    path: PathBuf,
+    /// The temporary name, until the file is renamed.
+    part: Option<PathBuf>,
+}
+
+enum Stream {
+    File(File),
+    Standard(Stdout),
+}
+
+impl Output {
+    /// Creates the temporary file for `path`, which must not exist. Only the owner can read it,
+    /// because it holds all of the application's data.
+    pub(crate) fn create(path: &Path) -> Result<Self, FileError> {
+        let mut output = Self {
+            stream: Stream::Standard(tokio::io::stdout()),
+            path: path.to_owned(),
+            part: None,
+        };
+        if !is_standard_stream(path) {
+            let mut part = path.as_os_str().to_owned();
+            part.push(".part");
+            let file = create_locked(path, part.as_ref()).map_err(|it| output.error(it))?;
+            (output.stream, output.part) = (Stream::File(File::from_std(file)), Some(part.into()));
+        } else if io::stdout().is_terminal() {
+            let reason = "standard output is a terminal; redirect it, or name a file";
+            return Err(output.error(io::Error::other(reason)));
+        }
+        Ok(output)
+    }
+
+    pub(crate) fn writer(&mut self) -> &mut (dyn AsyncWrite + Send + Unpin) {
+        match &mut self.stream {
+            Stream::File(file) => file,
+            Stream::Standard(stdout) => stdout,
+        }
+    }
+
+    /// Adds the path of the output to an error.
+    pub(super) fn error(&self, source: io::Error) -> FileError {
+        let path = self.path.clone();
+        FileError::Output { path, source }
+    }
+
+    /// Flushes the output. A file is also synced, and gets its final name.
+    pub(crate) async fn finish(mut self) -> Result<(), FileError> {
+        let finished = async {
+            self.writer().flush().await?;
+            let (Stream::File(file), Some(part)) = (&self.stream, &self.part) else {
+                return Ok(());
+            };
+            file.sync_all().await?;
+            fs::rename(part, &self.path)?;
+            self.part = None;
+            // A directory can be synced only on systems that can open it as a file.
+            if cfg!(unix) {
+                let parent = self.path.parent().filter(|it| !it.as_os_str().is_empty());
+                let parent = File::open(parent.unwrap_or_else(|| Path::new("."))).await?;
+                parent.sync_all().await?;
+            }
+            Ok(())
+        };
+        finished.await.map_err(|error| self.error(error))
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        // The next attempt overwrites a file that cannot be removed.
+        drop(self.part.take().map(fs::remove_file));
+    }
+}
+
+fn create_locked(path: &Path, part: &Path) -> io::Result<fs::File> {
+    if path.try_exists()? {
+        return Err(io::Error::other("it already exists; choose another name"));
+    }
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let file = options
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(part)?;
+    // A temporary file that is not locked was left by a command that was killed.
+    let busy = |error| io::Error::other(format!("another process is writing it: {error}"));
+    fs4::FileExt::try_lock(&file).map_err(busy)?;
+    file.set_len(0)?;
+    Ok(file)
+}

@@ -1,0 +1,175 @@
+//! The command line.
+
+use std::path::PathBuf;
+
+use clap::{Args, Parser, Subcommand};
+use quicraft_manager::GroupName;
+use quicraft_manager::zones::Zone;
+
+/// Operates a cluster of any Quicraft application, through one of its nodes
+#[derive(Debug, Parser)]
+#[command(
+    name = "quicraft",
+    version,
+    after_help = "A change that fails or is interrupted can be repeated on any node. To restore a \
+                  backup or recover from a lost majority, run the application's own program with \
+                  the subcommand restore or recover."
+)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    pub(crate) options: Options,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Options for all commands")]
+pub(crate) struct Options {
+    /// Data directory of a running node on this machine [default: $QUICRAFT_DATA]
+    #[arg(long, global = true, value_name = "DIRECTORY", conflicts_with = "url")]
+    pub(crate) data: Option<PathBuf>,
+    /// HTTP address of a node, which is usually read-only
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    pub(crate) url: Option<String>,
+    /// Print the result as JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// Do not ask for confirmation
+    #[arg(long, global = true)]
+    pub(crate) yes: bool,
+    /// Time after which to stop waiting for a change
+    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 600)]
+    pub(crate) timeout: u32,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Show the nodes and any problems. Fails if a group has no leader
+    Status,
+    /// List the nodes
+    Members,
+    /// List the groups, with their leaders and replicas
+    Groups,
+    /// List the recent events of the node
+    Events,
+    /// Add a node, which must be started with an empty data directory
+    Add(NewNode),
+    /// Permanently remove nodes, after moving their replicas
+    Remove {
+        /// IDs of the nodes
+        #[arg(required = true)]
+        nodes: Vec<u64>,
+    },
+    /// Add a node, and then permanently remove the lost node that it replaces
+    Replace {
+        /// ID of the lost node
+        old: u64,
+        #[command(flatten)]
+        new: NewNode,
+    },
+    /// Transfer a node's leaderships to other nodes, shortly before you stop it
+    Drain {
+        /// ID of the node
+        node: u64,
+    },
+    /// Spread the leaders evenly now
+    Balance,
+    /// Show or change the zones
+    Zones {
+        #[command(subcommand)]
+        action: Option<Zones>,
+    },
+    /// Show the progress of an upgrade, or control the switch to the new release
+    Upgrade {
+        #[command(subcommand)]
+        action: Option<Upgrade>,
+    },
+    /// Set the number of replicas of each shard in a set
+    Replicas {
+        /// Name of the set of shards, such as `orders`
+        name: String,
+        /// Number of replicas
+        replicas: usize,
+    },
+    /// Show or control the automatic moves of replicas and leaders
+    Rebalance {
+        #[command(subcommand)]
+        action: Option<Rebalance>,
+    },
+    /// Compare the replicas of every group. Fails unless they are all equal
+    Compare,
+    /// Delete a node's replica of a group, and copy the leader's state to that node
+    Rebuild {
+        /// Name of the group, such as `orders/7`
+        group: GroupName,
+        /// ID of the node
+        node: u64,
+    },
+    /// Let a peer that was restored from a copy of its data directory connect to this node again
+    Forget {
+        /// ID of the restored peer
+        node: u64,
+    },
+    /// Let this restored node vote without waiting for it to catch up. This can lose writes
+    FinishRestore,
+    /// Take a backup of the cluster
+    Backup {
+        /// File to create, or - for standard output
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+        /// Leave out the groups that cannot provide a snapshot
+        #[arg(long)]
+        partial: bool,
+    },
+    /// Check a backup without restoring it, and list its contents. This needs no node
+    Verify {
+        /// The backup, or - for standard input
+        file: PathBuf,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NewNode {
+    /// ID of the new node
+    pub(crate) node: u64,
+    /// Address at which the other nodes reach the new node
+    #[arg(value_name = "HOST:PORT")]
+    pub(crate) address: String,
+    /// HTTP address of the new node, if the application records one
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) http: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Zones {
+    /// Set the zone of a node
+    Set {
+        /// ID of the node
+        node: u64,
+        /// Name of the zone
+        zone: Zone,
+    },
+    /// Keep all leaders in the first of these zones that is available, or anywhere if none is given
+    Prefer {
+        /// Names of the zones
+        zones: Vec<Zone>,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq, Subcommand)]
+pub(crate) enum Upgrade {
+    /// Keep the cluster from switching to a new release, so that a rollback stays possible
+    Hold,
+    /// Switch the cluster to this node's release. This cannot be undone
+    Activate,
+}
+
+#[derive(Debug, PartialEq, Eq, Subcommand)]
+pub(crate) enum Rebalance {
+    /// Begin no further moves
+    Pause,
+    /// Undo `pause`
+    Resume,
+    /// Show the progress until no replica is left to move
+    Wait,
+}

@@ -1,0 +1,57 @@
+//! The commands that take and verify backups.
+
+use std::path::Path;
+
+use quicraft_admin::backup::{self, contents, describe, is_standard_stream, print_written};
+use quicraft_manager::backup::BackupSummary;
+use serde_json::{Value, json};
+
+use crate::session::{Failure, Session};
+
+pub(crate) async fn backup(
+    session: &Session,
+    path: &Path,
+    is_partial: bool,
+) -> Result<(), Failure> {
+    let client = session.client()?;
+    let summary = backup::download(&client, path, is_partial, &mut |_, _| Ok(())).await?;
+    for group in summary
+        .groups
+        .iter()
+        .filter(|it| is_partial && it.last_index.is_none())
+    {
+        let name = &group.name;
+        eprintln!(
+            "{name} is left out, for a reason in the node's log; restore with --discard {name}"
+        );
+    }
+    if session.0.json && !is_standard_stream(path) {
+        return session.print(&to_json(&summary), "");
+    }
+    print_written(path, &summary);
+    Ok(())
+}
+
+pub(crate) async fn verify(session: &Session, path: &Path) -> Result<(), Failure> {
+    let summary = backup::verify(path, &mut |_, _| Ok(())).await?;
+    let text = format!(
+        "{}The backup is intact: {}",
+        contents(&summary),
+        describe(&summary)
+    );
+    session.print(&to_json(&summary), &text)
+}
+
+fn to_json(summary: &BackupSummary) -> Value {
+    let groups = summary.groups.iter().map(|it| {
+        json!({ "name": it.name, "last_index": it.last_index, "snapshot_bytes": it.snapshot_bytes })
+    });
+    json!({
+        "id": format!("{:016x}", summary.header.id),
+        "cluster": summary.header.cluster,
+        "uid": format!("{:032x}", summary.header.uid),
+        "began": summary.header.began,
+        "bytes": summary.bytes,
+        "groups": groups.collect::<Vec<_>>(),
+    })
+}

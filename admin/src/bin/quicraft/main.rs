@@ -1,0 +1,70 @@
+//! The `quicraft` command, which operates any application that has enabled the operator's tools.
+//!
+//! Results go to standard output. Questions, progress and errors go to standard error.
+
+#![expect(clippy::print_stderr, reason = "this is a command-line program")]
+
+mod arguments;
+mod changes;
+mod files;
+mod reports;
+mod session;
+
+use std::process::ExitCode;
+
+use clap::Parser as _;
+use quicraft_admin::one_line;
+
+use self::arguments::{Arguments, Command, Rebalance, Upgrade, Zones};
+use self::session::{Failure, Session, printable};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let Arguments { options, command } = Arguments::parse();
+    match Box::pin(run(&Session(options), command)).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{}", printable(&one_line(&error)));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(session: &Session, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Status => reports::status(session).await,
+        Command::Members => reports::members(session).await,
+        Command::Groups => reports::groups(session).await,
+        Command::Events => reports::events(session).await,
+        Command::Add(new) => changes::add(session, None, new).await,
+        Command::Replace { old, new } => changes::add(session, Some(old), new).await,
+        Command::Remove { nodes } => changes::remove(session, &nodes).await,
+        Command::Drain { node } => changes::move_leaders(session, Some(node)).await,
+        Command::Balance => changes::move_leaders(session, None).await,
+        Command::Zones { action: None } => reports::zones(session).await,
+        Command::Zones {
+            action: Some(Zones::Set { node, zone }),
+        } => changes::set_zone(session, node, &zone).await,
+        Command::Zones {
+            action: Some(Zones::Prefer { zones }),
+        } => changes::prefer_zones(session, &zones).await,
+        Command::Upgrade { action: None } => reports::releases(session).await,
+        Command::Upgrade {
+            action: Some(action),
+        } => changes::switch_release(session, action == Upgrade::Activate).await,
+        Command::Replicas { name, replicas } => changes::set_factor(session, &name, replicas).await,
+        Command::Rebalance { action: None } => reports::rebalancing(session).await,
+        Command::Rebalance {
+            action: Some(Rebalance::Wait),
+        } => reports::wait_for_balance(session).await,
+        Command::Rebalance {
+            action: Some(action),
+        } => changes::pause(session, action == Rebalance::Pause).await,
+        Command::Compare => changes::compare(session).await,
+        Command::Rebuild { group, node } => changes::rebuild(session, &group, node).await,
+        Command::Forget { node } => changes::forget(session, node).await,
+        Command::FinishRestore => changes::finish_restore(session).await,
+        Command::Backup { out, partial } => files::backup(session, &out, partial).await,
+        Command::Verify { file } => files::verify(session, &file).await,
+    }
+}

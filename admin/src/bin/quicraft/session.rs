@@ -1,0 +1,170 @@
+//! Connects a command to its node and to the operator.
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+use quicraft_admin::backup::FileError;
+use quicraft_admin::overview::Overview;
+use quicraft_admin::{Client, ClientError};
+use reqwest::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::arguments::Options;
+
+/// How long the node waits for the other nodes' reports.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The timeout of one attempt at a change. The operator sees the reason after each attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The pause between two attempts, and between two checks of the progress.
+pub(crate) const PAUSE: Duration = Duration::from_secs(1);
+
+/// The reason why a command has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("name a node with --data DIRECTORY or --url HOST:PORT, or set QUICRAFT_DATA")]
+    NoNode,
+    #[error("the change was not confirmed, so nothing was changed; type yes, or pass --yes")]
+    NotConfirmed,
+    #[error("cannot write the result")]
+    Output(#[from] io::Error),
+    /// The command has run, and has found a problem.
+    #[error("{0}")]
+    Problem(String),
+}
+
+/// Replaces the control characters in text from the cluster, which a terminal would act on.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(|it: char| it.is_control() && it != '\n', "\u{fffd}")
+}
+
+/// Formats values as a comma-separated list, or as a dash if there are none.
+pub(crate) fn list(values: impl IntoIterator<Item = impl ToString>) -> String {
+    let values: Vec<_> = values.into_iter().map(|it| it.to_string()).collect();
+    match values.is_empty() {
+        true => "-".to_owned(),
+        false => values.join(", "),
+    }
+}
+
+/// Formats rows as aligned columns.
+pub(crate) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let mut table = Table::new();
+    table.load_style(NOTHING);
+    table.set_header(header).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt()
+}
+
+/// One invocation of the command.
+pub(crate) struct Session(pub(crate) Options);
+
+impl Session {
+    pub(crate) fn client(&self) -> Result<Client, Failure> {
+        let default = || std::env::var_os("QUICRAFT_DATA").map(PathBuf::from);
+        match (&self.0.url, self.0.data.clone().or_else(default)) {
+            (Some(address), _) => Ok(Client::of_address(address)?),
+            #[cfg(unix)]
+            (None, Some(directory)) => Ok(Client::of_directory(&directory)?),
+            (None, _) => Err(Failure::NoNode),
+        }
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_secs(self.0.timeout.into())
+    }
+
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        let client = self.client()?;
+        Ok(client
+            .request(Method::GET, path, &Value::Null, REPORT_TIMEOUT)
+            .await?)
+    }
+
+    pub(crate) async fn overview(&self) -> Result<Overview, Failure> {
+        self.get("/admin/overview").await
+    }
+
+    /// Requests a change, and repeats the request until the change has finished or timed out.
+    pub(crate) async fn change(
+        &self,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> Result<Value, Failure> {
+        let (client, deadline) = (self.client()?, Instant::now() + self.timeout());
+        loop {
+            let timeout = ATTEMPT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
+            match client.request(method.clone(), path, &body, timeout).await {
+                Err(error) if error.is_retryable() && Instant::now() + PAUSE < deadline => {
+                    eprintln!("still trying: {}", printable(&error.to_string()));
+                    sleep(PAUSE).await;
+                }
+                result => return Ok(result?),
+            }
+        }
+    }
+
+    /// Runs `work`, and prints the line from `progress` whenever that line changes.
+    pub(crate) async fn with_progress<T>(
+        &self,
+        work: impl Future<Output = T>,
+        progress: impl Fn(&Overview) -> String,
+    ) -> T {
+        let (mut work, mut printed) = (Box::pin(work), String::new());
+        loop {
+            let check = async {
+                sleep(PAUSE).await;
+                self.overview().await
+            };
+            tokio::select! {
+                output = &mut work => return output,
+                // The work itself reports it if the node stops responding.
+                overview = check => if let Ok(line) = overview.as_ref().map(&progress) && line != printed {
+                    eprintln!("{}", printable(&line));
+                    printed = line;
+                },
+            }
+        }
+    }
+
+    /// Describes the `consequence` of a change, and fails unless the operator confirms it.
+    pub(crate) fn confirm(&self, consequence: &str) -> Result<(), Failure> {
+        if self.0.yes {
+            return Ok(());
+        }
+        eprintln!("{}", printable(consequence));
+        quicraft_admin::confirm()
+            .then_some(())
+            .ok_or(Failure::NotConfirmed)
+    }
+
+    /// Prints the command's result, as `value` with `--json` and otherwise as `text`.
+    pub(crate) fn print(&self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
+        let text = match self.0.json {
+            true => serde_json::to_string_pretty(value).map_err(io::Error::from)?,
+            false => printable(text),
+        };
+        match writeln!(io::stdout(), "{text}") {
+            // A reader such as `head` has seen enough.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            written => Ok(written?),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Sends requests to the routes of a running node.
+
+use std::fmt;
+#[cfg(unix)]
+use std::path::Path;
+use std::time::Duration;
+
+use reqwest::{ClientBuilder, Method, RequestBuilder, Response, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::deadline::{HEADER, TIMEOUT_MAX};
+use crate::millis;
+use crate::routes::STEP_TIMEOUT;
+
+/// The time allowed for connecting, and for a response to arrive after the node's own timeout.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// An error from a request to a node.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClientError {
+    /// The node cannot be reached, or its response cannot be read.
+    #[error("no response from {node}; {advice}")]
+    Unreachable {
+        /// The node's address or socket.
+        node: String,
+        /// The things to check.
+        advice: &'static str,
+        /// The cause.
+        source: reqwest::Error,
+    },
+    /// The node has refused the request.
+    #[error("{reason} ({status})")]
+    Refused {
+        /// The status of the response.
+        status: StatusCode,
+        /// The node's error message.
+        reason: String,
+    },
+}
+
+impl ClientError {
+    /// Returns whether the node has responded that the same request may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Refused { status, .. } if *status == StatusCode::SERVICE_UNAVAILABLE)
+    }
+}
+
+/// A client of one node. It is displayed as the node's address or socket.
+#[derive(Clone, Debug)]
+pub struct Client {
+    http: reqwest::Client,
+    base: String,
+    node: String,
+    advice: &'static str,
+}
+
+impl fmt::Display for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.node)
+    }
+}
+
+impl Client {
+    /// Creates a client for the HTTP port at `address`, which is a `HOST:PORT` or a URL.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the HTTP client cannot be created.
+    pub fn of_address(address: &str) -> Result<Self, ClientError> {
+        let scheme = if address.contains("://") {
+            ""
+        } else {
+            "http://"
+        };
+        let base = format!("{scheme}{}", address.trim_end_matches('/'));
+        let advice = "check the address, and that the node is running";
+        Self::new(ClientBuilder::new(), base, address.to_owned(), advice)
+    }
+
+    /// Creates a client for the Unix socket in the data directory `directory`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the HTTP client cannot be created.
+    #[cfg(unix)]
+    pub fn of_directory(directory: &Path) -> Result<Self, ClientError> {
+        let socket = directory.join(crate::SOCKET);
+        let (base, node) = ("http://localhost".to_owned(), socket.display().to_string());
+        let advice = "check that the node is running with its tools enabled, that this is its data \
+                      directory, and that you are the user that runs it";
+        Self::new(ClientBuilder::new().unix_socket(socket), base, node, advice)
+    }
+
+    fn new(
+        http: ClientBuilder,
+        base: String,
+        node: String,
+        advice: &'static str,
+    ) -> Result<Self, ClientError> {
+        let http = http.no_proxy().redirect(reqwest::redirect::Policy::none());
+        match http
+            .connect_timeout(GRACE)
+            .read_timeout(STEP_TIMEOUT + GRACE)
+            .build()
+        {
+            Ok(http) => Ok(Self {
+                http,
+                base,
+                node,
+                advice,
+            }),
+            Err(source) => Err(ClientError::Unreachable {
+                node,
+                advice,
+                source,
+            }),
+        }
+    }
+
+    /// Sends a request with a JSON `body`, unless that is null, and returns the JSON response. The
+    /// node works on the request for up to `timeout`, which is capped at ten minutes.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the node does not respond, or refuses the request.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, a change may stop partway. Repeat the request to resume it.
+    pub async fn request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+        timeout: Duration,
+    ) -> Result<T, ClientError> {
+        let timeout = timeout.clamp(Duration::from_millis(1), TIMEOUT_MAX);
+        let mut request = self.http.request(method, format!("{}{path}", self.base));
+        request = request
+            .header(HEADER, millis(timeout))
+            .timeout(timeout + GRACE);
+        if !body.is_null() {
+            request = request.json(body);
+        }
+        let response = self.send(request).await?.json().await;
+        response.map_err(|source| self.unreachable(source))
+    }
+
+    /// Starts a backup, and returns the response whose body is the backup.
+    pub(crate) async fn backup(&self, is_partial: bool) -> Result<Response, ClientError> {
+        let query = if is_partial { "?partial" } else { "" };
+        let url = format!("{}/admin/backup{query}", self.base);
+        self.send(self.http.get(url)).await
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<Response, ClientError> {
+        let mut response = request.send().await.map_err(|it| self.unreachable(it))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        // Another kind of server may send a body of any length.
+        let mut body = Vec::new();
+        while body.len() < 1 << 20
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            body.extend(chunk);
+        }
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let reason = body["error"]
+            .as_str()
+            .unwrap_or("the server may not be a Quicraft node");
+        let reason = reason.to_owned();
+        Err(ClientError::Refused { status, reason })
+    }
+
+    fn unreachable(&self, source: reqwest::Error) -> ClientError {
+        ClientError::Unreachable {
+            node: self.node.clone(),
+            advice: self.advice,
+            source: source.without_url(),
+        }
+    }
+}

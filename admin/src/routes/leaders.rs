@@ -1,0 +1,101 @@
+//! The routes that transfer leadership.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use quicraft_manager::{GroupName, GroupResult, LeaderMove};
+use serde::{Deserialize, Serialize};
+
+use super::context::{Body, Context, LONG_TIMEOUT, SHORT_TIMEOUT};
+use super::members::Named;
+use crate::{Refusal, deadline_of, millis, one_line};
+
+/// A request to transfer a group's leadership.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Handover {
+    group: GroupName,
+    to: u64,
+}
+
+/// The response to a leadership transfer.
+#[derive(Serialize)]
+pub(super) struct Moved {
+    group: GroupName,
+    from: u64,
+    to: u64,
+    took_ms: u64,
+}
+
+pub(super) async fn transfer(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<Handover>,
+) -> Result<Json<Moved>, Refusal> {
+    let Json(Handover { group, to }) = body?;
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
+    let moved = context.manager.transfer(&group, to, deadline).await;
+    let moved = moved?;
+    Ok(Json(Moved {
+        group,
+        from: moved.from,
+        to: moved.to,
+        took_ms: millis(moved.took),
+    }))
+}
+
+/// The result for one group in the response to `/admin/balance` or `/admin/drain`.
+#[derive(Serialize)]
+pub(super) struct LeaderSeen {
+    group: GroupName,
+    /// The current leader, if known.
+    leader: Option<u64>,
+    moved: bool,
+    /// The error message, if the group's leadership should have been transferred but the transfer
+    /// failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
+}
+
+impl LeaderSeen {
+    fn all(results: Vec<GroupResult<LeaderMove>>) -> Json<Vec<Self>> {
+        let seen = results
+            .into_iter()
+            .map(|GroupResult { group, result, .. }| {
+                let (leader, moved, problem) = match result {
+                    Ok(LeaderMove::Moved(moved)) => (Some(moved.to), true, None),
+                    Ok(LeaderMove::Kept { leader }) => (leader, false, None),
+                    Ok(_) => (None, false, None),
+                    Err(error) => (None, false, Some(one_line(&error))),
+                };
+                Self {
+                    group,
+                    leader,
+                    moved,
+                    problem,
+                }
+            });
+        Json(seen.collect())
+    }
+}
+
+pub(super) async fn balance(
+    State(context): State<Context>,
+    headers: HeaderMap,
+) -> Result<Json<Vec<LeaderSeen>>, Refusal> {
+    let deadline = deadline_of(&headers, LONG_TIMEOUT)?;
+    let moved = context.manager.balance(deadline).await;
+    Ok(LeaderSeen::all(moved))
+}
+
+/// Moves the leadership of every group that a node leads to other nodes.
+pub(super) async fn drain(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<Named>,
+) -> Result<Json<Vec<LeaderSeen>>, Refusal> {
+    let Json(Named { node }) = body?;
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
+    let moved = context.manager.drain(node, deadline).await;
+    Ok(LeaderSeen::all(moved))
+}

@@ -1,0 +1,238 @@
+//! The routes that add, remove and replace nodes, and change their addresses, zones and roles.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use quicraft_manager::zones::{Zone, ZonePolicy};
+use quicraft_manager::{ChangeReport, GroupName, GroupRole, GroupSelection, NodeRecord};
+use serde::{Deserialize, Serialize};
+
+use super::context::{Body, Context, SHORT_TIMEOUT};
+use crate::{Refusal, deadline_of, links, millis};
+
+/// A request to add a node.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewNode {
+    node: u64,
+    raft: String,
+    /// The node's HTTP address, if the application records one.
+    http: Option<String>,
+}
+
+impl NewNode {
+    fn record(self, context: &Context) -> Result<NodeRecord, Refusal> {
+        if self.http.is_none() && context.application.has_http_addresses() {
+            let error = "missing field `http`: this application needs the new node's HTTP address";
+            return Err(Refusal::new(StatusCode::UNPROCESSABLE_ENTITY, error));
+        }
+        Ok(NodeRecord::new(self.node, [self.raft]).with_data(self.http.unwrap_or_default()))
+    }
+}
+
+/// The response to a membership change.
+#[derive(Serialize)]
+pub(super) struct Changed {
+    node: u64,
+    groups: usize,
+    /// The number of groups that this request changed.
+    changed: usize,
+    took_ms: u64,
+}
+
+impl Changed {
+    fn of(report: &ChangeReport) -> Json<Self> {
+        let groups = report.groups.values();
+        Json(Self {
+            node: report.node,
+            groups: report.groups.len(),
+            changed: groups.filter(|group| !group.steps.is_empty()).count(),
+            took_ms: millis(report.took),
+        })
+    }
+}
+
+pub(super) async fn add(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<NewNode>,
+) -> Result<Json<Changed>, Refusal> {
+    let Json(new) = body?;
+    let record = new.record(&context)?;
+    let options = context.change_options(&headers)?;
+    let manager = &context.manager;
+    let added = manager
+        .add_node(record, GroupSelection::All, &options)
+        .await;
+    Ok(Changed::of(&added?))
+}
+
+pub(super) async fn remove(
+    State(context): State<Context>,
+    node: Result<Path<u64>, PathRejection>,
+    headers: HeaderMap,
+) -> Result<Json<Changed>, Refusal> {
+    let Path(node) = node?;
+    let options = context.change_options(&headers)?;
+    let removed = context.manager.remove_node(node, &options).await;
+    Ok(Changed::of(&removed?))
+}
+
+/// A request to replace a lost node.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Replacement {
+    old: u64,
+    new: NewNode,
+}
+
+pub(super) async fn replace(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<Replacement>,
+) -> Result<Json<Changed>, Refusal> {
+    let Json(Replacement { old, new }) = body?;
+    if old == new.node {
+        let error = format!("node {old} cannot replace itself; give the new node a new ID");
+        return Err(Refusal::new(StatusCode::BAD_REQUEST, error));
+    }
+    let (record, options) = (new.record(&context)?, context.change_options(&headers)?);
+    let (added, _) = Box::pin(context.manager.replace_node(old, record, &options)).await?;
+    Ok(Changed::of(&added))
+}
+
+/// A request to change the address at which the other nodes reach a node.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewAddress {
+    node: u64,
+    raft: String,
+}
+
+pub(super) async fn address(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<NewAddress>,
+) -> Result<Json<Changed>, Refusal> {
+    let Json(NewAddress { node, raft }) = body?;
+    let options = context.change_options(&headers)?;
+    let manager = &context.manager;
+    let moved = manager.change_address(node, vec![raft], &options).await;
+    Ok(Changed::of(&moved?))
+}
+
+/// A request to set a node's zone, which is also the response.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NodeZone {
+    node: u64,
+    /// The zone, or `null` to clear it. The field is required, so that no zone is cleared by mistake.
+    #[serde(deserialize_with = "Option::deserialize")]
+    zone: Option<Zone>,
+}
+
+pub(super) async fn zone(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<NodeZone>,
+) -> Result<Json<NodeZone>, Refusal> {
+    let Json(new) = body?;
+    let (manager, deadline) = (&context.manager, deadline_of(&headers, SHORT_TIMEOUT)?);
+    let set = manager.set_zone(new.node, new.zone.clone(), deadline).await;
+    set?;
+    Ok(Json(new))
+}
+
+/// A request to replace the zone policy of some groups, or of all groups if `groups` is absent.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewPolicy {
+    groups: Option<BTreeSet<GroupName>>,
+    leader_zones: Vec<Zone>,
+    spread: Option<bool>,
+}
+
+pub(super) async fn policy(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<NewPolicy>,
+) -> Result<Json<ZonePolicy>, Refusal> {
+    let Json(new) = body?;
+    let groups = new.groups.map_or(GroupSelection::All, GroupSelection::Some);
+    let mut policy = ZonePolicy::leaders_in(new.leader_zones);
+    policy.spread = new.spread.unwrap_or(policy.spread);
+    let (manager, deadline) = (&context.manager, deadline_of(&headers, SHORT_TIMEOUT)?);
+    let set = manager.set_zone_policy(groups, policy.clone(), deadline);
+    set.await?;
+    Ok(Json(policy))
+}
+
+/// A request to set a node's role in all shard groups.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Placed {
+    node: u64,
+    role: Role,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Role {
+    Voter,
+    Learner,
+    /// The node is removed from the shard groups. It remains in the cluster, so it can rejoin the
+    /// groups later.
+    None,
+}
+
+pub(super) async fn place(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<Placed>,
+) -> Result<Json<Changed>, Refusal> {
+    let Json(Placed { node, role }) = body?;
+    let role = match role {
+        Role::Voter => Some(GroupRole::Voter),
+        Role::Learner => Some(GroupRole::Learner),
+        Role::None => None,
+    };
+    let options = context.change_options(&headers)?;
+    let state = context.manager.cluster_state()?;
+    let groups = state
+        .groups
+        .keys()
+        .filter(|&name| state.meta.as_ref() != Some(name));
+    let groups = GroupSelection::Some(groups.cloned().collect());
+    let manager = &context.manager;
+    let placed = manager.place(node, groups, role, &options).await;
+    Ok(Changed::of(&placed?))
+}
+
+/// A request or a response that only names a node.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Named {
+    pub(super) node: u64,
+}
+
+pub(super) async fn forget(
+    State(context): State<Context>,
+    body: Body<Named>,
+) -> Result<Json<Named>, Refusal> {
+    let peer = body?;
+    if !links::forget(context.manager.transport(), peer.node) {
+        let error = format!("node {} is not a peer of this node", peer.node);
+        return Err(Refusal::new(StatusCode::NOT_FOUND, error));
+    }
+    Ok(peer)
+}
+
+pub(super) async fn finish_restore(State(context): State<Context>) -> Json<Named> {
+    let transport = context.manager.transport();
+    links::finish_restore(transport);
+    let node = transport.node_id().get();
+    Json(Named { node })
+}

@@ -1,0 +1,63 @@
+//! The liveness and readiness probes, which expose the manager's health report, and the metrics.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quicraft_manager::health::Reason;
+use serde::Serialize;
+
+use super::context::Context;
+use crate::Refusal;
+
+/// The response to a successful probe.
+#[derive(Serialize)]
+pub(super) struct Passed {
+    status: &'static str,
+    /// The number of groups on this node, other than the meta group.
+    groups: usize,
+    groups_with_leader: usize,
+    /// The problems that do not fail this probe.
+    reasons: Vec<Reason>,
+}
+
+/// Succeeds unless restarting the node may help, or the application is stopping.
+pub(super) async fn live(State(context): State<Context>) -> Result<Json<Passed>, Refusal> {
+    probe(&context, Reason::affects_liveness)
+}
+
+/// Succeeds if the node can serve clients.
+pub(super) async fn ready(State(context): State<Context>) -> Result<Json<Passed>, Refusal> {
+    probe(&context, Reason::affects_readiness)
+}
+
+/// Returns a 503 response that lists the reasons for which `fails` is `true`, if there are any.
+fn probe(context: &Context, fails: fn(&Reason) -> bool) -> Result<Json<Passed>, Refusal> {
+    let refusal = |error: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error);
+    if context.application.is_stopping() {
+        return Err(refusal(Reason::Stopping.to_string()));
+    }
+    let health = context.manager.health();
+    let failed = health.reasons.iter().filter(|reason| fails(reason));
+    let failed: Vec<_> = failed.map(Reason::to_string).collect();
+    if !failed.is_empty() {
+        return Err(refusal(failed.join("; and ")));
+    }
+    let state = context.manager.cluster_state().unwrap_or_default();
+    let mut groups = context.manager.group_names();
+    groups.retain(|name| state.meta.as_ref() != Some(name));
+    let is_led = |name: &&_| health.groups_without_leader.binary_search(name).is_err();
+    Ok(Json(Passed {
+        status: "ok",
+        groups: groups.len(),
+        groups_with_leader: groups.iter().filter(is_led).count(),
+        reasons: health.reasons,
+    }))
+}
+
+/// Returns the metrics of this process in the Prometheus text format.
+pub(super) async fn metrics(State(context): State<Context>) -> Result<String, Refusal> {
+    let none = "metrics are unavailable here, because another recorder was installed first and \
+                receives them, or because quicraft_admin::metrics::start was not called";
+    let text = context.application.metrics();
+    text.ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, none))
+}

@@ -1,0 +1,144 @@
+//! The routes for replication factors, rebalancing, release switches and comparisons.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use quicraft_manager::replication::Rebalancing;
+use quicraft_manager::{GroupName, GroupResult, GroupSelection};
+use serde::{Deserialize, Serialize};
+
+use super::context::{Body, Context, LONG_TIMEOUT, SHORT_TIMEOUT};
+use crate::{Refusal, deadline_of, one_line};
+
+/// A request to set the replication factor of a family of groups.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Factor {
+    family: String,
+    replicas: usize,
+}
+
+pub(super) async fn set_factor(
+    State(Context { manager, .. }): State<Context>,
+    headers: HeaderMap,
+    body: Body<Factor>,
+) -> Result<Json<Rebalancing>, Refusal> {
+    let Json(Factor { family, replicas }) = body?;
+    let state = manager.cluster_state()?;
+    // A factor cannot be removed, so do not record one for a misspelled name.
+    if state.groups.keys().all(|name| name.family() != family) {
+        let error = format!("the cluster has no groups named {family:?}");
+        return Err(Refusal::new(StatusCode::NOT_FOUND, error));
+    }
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
+    manager.set_replication(&family, replicas, deadline).await?;
+    Ok(Json(manager.rebalancing()?))
+}
+
+/// A request to pause or resume rebalancing.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Pause {
+    paused: bool,
+}
+
+pub(super) async fn pause(
+    State(Context { manager, .. }): State<Context>,
+    headers: HeaderMap,
+    body: Body<Pause>,
+) -> Result<Json<Rebalancing>, Refusal> {
+    let (Json(Pause { paused }), deadline) = (body?, deadline_of(&headers, SHORT_TIMEOUT)?);
+    manager.pause_rebalancing(paused, deadline).await?;
+    Ok(Json(manager.rebalancing()?))
+}
+
+/// A request to hold the switch to a new release back, or to make it.
+#[derive(Deserialize)]
+#[serde(tag = "action", rename_all = "lowercase")]
+pub(super) enum Switch {
+    Hold,
+    Activate,
+}
+
+#[derive(Serialize)]
+pub(super) struct Switched {
+    active: u64,
+}
+
+pub(super) async fn release(
+    State(Context { manager, .. }): State<Context>,
+    headers: HeaderMap,
+    body: Body<Switch>,
+) -> Result<Json<Switched>, Refusal> {
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
+    let active = match body?.0 {
+        Switch::Hold => manager.hold_release(deadline).await?,
+        Switch::Activate => manager.activate_release(deadline).await?,
+    };
+    Ok(Json(Switched { active }))
+}
+
+/// The result of comparing the replicas of one group.
+#[derive(Serialize)]
+pub(super) struct Compared {
+    group: GroupName,
+    /// The nodes whose replicas were compared.
+    compared: Vec<u64>,
+    /// The nodes whose replicas differ from the majority, or from each other if there is none.
+    differing: BTreeSet<u64>,
+    /// The nodes that provided no digest, each with the reason.
+    skipped: BTreeMap<u64, String>,
+    /// The reason why the group could not be compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
+}
+
+pub(super) async fn compare(
+    State(Context { manager, .. }): State<Context>,
+    headers: HeaderMap,
+) -> Result<Json<Vec<Compared>>, Refusal> {
+    let deadline = deadline_of(&headers, LONG_TIMEOUT)?;
+    let results = manager
+        .compare_replicas(GroupSelection::All, deadline)
+        .await;
+    let results = results
+        .into_iter()
+        .map(|GroupResult { group, result, .. }| {
+            let found = result.as_ref().ok();
+            Compared {
+                group,
+                compared: found
+                    .iter()
+                    .flat_map(|it| it.digests.keys())
+                    .copied()
+                    .collect(),
+                differing: found.map(|it| it.differing()).unwrap_or_default(),
+                skipped: found.map(|it| it.skipped.clone()).unwrap_or_default(),
+                problem: result.as_ref().err().map(|error| one_line(error)),
+            }
+        });
+    Ok(Json(results.collect()))
+}
+
+/// A request to rebuild a replica, which is also the response.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Replica {
+    group: GroupName,
+    node: u64,
+}
+
+pub(super) async fn rebuild(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<Replica>,
+) -> Result<Json<Replica>, Refusal> {
+    let (replica, options) = (body?, context.change_options(&headers)?);
+    let rebuilt = context
+        .manager
+        .rebuild_replica(&replica.group, replica.node, &options);
+    Box::pin(rebuilt).await?;
+    Ok(replica)
+}

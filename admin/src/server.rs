@@ -1,0 +1,205 @@
+//! Serves a router on a TCP port or a Unix socket, with a bounded number of connections.
+//!
+//! The port is open to anyone. Without limits, its connections could use up the file descriptors
+//! that the log needs.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::serve::Listener;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::TcpListener;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::Refusal;
+
+/// The name of the Unix socket in a node's data directory.
+pub const SOCKET: &str = "admin.sock";
+
+/// The number of connections that a server handles concurrently. Further ones wait in the kernel.
+const CONNECTIONS_MAX: usize = 128;
+
+/// The time within which a client must send its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest life of a connection to the TCP port. No read-only request takes this long.
+const LIFETIME: Duration = Duration::from_secs(60);
+
+/// An error from starting a [`Server`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServeError {
+    /// The TCP port cannot be bound.
+    #[error("cannot bind {address} (TCP); stop the program that uses it, or use another address")]
+    Port {
+        /// The requested address.
+        address: SocketAddr,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The Unix socket cannot be created.
+    #[error("cannot create the socket {}", path.display())]
+    Socket {
+        /// The socket's path.
+        path: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+}
+
+/// A running server. Dropping it closes the server and all of its connections.
+#[derive(Debug)]
+#[must_use = "the server stops when this value is dropped"]
+pub struct Server {
+    task: AbortHandle,
+    address: Option<SocketAddr>,
+    socket: Option<PathBuf>,
+}
+
+impl Server {
+    /// Returns the address of the TCP port, or `None` if the server uses a Unix socket.
+    pub const fn local_addr(&self) -> Option<SocketAddr> {
+        self.address
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.task.abort();
+        // The next start replaces a socket that cannot be removed.
+        drop(self.socket.as_ref().map(std::fs::remove_file));
+    }
+}
+
+pub(crate) async fn on_port(address: SocketAddr, router: Router) -> Result<Server, ServeError> {
+    let listener = TcpListener::bind(address).await;
+    let listener = listener.map_err(|source| ServeError::Port { address, source })?;
+    Ok(Server {
+        address: listener.local_addr().ok(),
+        task: tokio::spawn(serve(listener, router, LIFETIME)).abort_handle(),
+        socket: None,
+    })
+}
+
+pub(crate) async fn on_socket(directory: &Path, router: Router) -> Result<Server, ServeError> {
+    let path = directory.join(SOCKET);
+    match bind_socket(&path).await {
+        Ok(listener) => Ok(Server {
+            // A backup or a membership change may take any time.
+            task: tokio::spawn(serve(listener, router, Duration::MAX)).abort_handle(),
+            address: None,
+            socket: Some(path),
+        }),
+        Err(source) => Err(ServeError::Socket { path, source }),
+    }
+}
+
+#[cfg(unix)]
+async fn bind_socket(path: &Path) -> io::Result<tokio::net::UnixListener> {
+    use std::fs::Permissions;
+    use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+
+    use tokio::fs;
+    use tokio::net::{UnixSocket, UnixStream};
+
+    // A process that was killed has left its socket behind.
+    let existing = fs::symlink_metadata(path).await;
+    if existing.is_ok_and(|it| it.file_type().is_socket())
+        && let Err(error) = UnixStream::connect(path).await
+        && error.kind() == io::ErrorKind::ConnectionRefused
+    {
+        fs::remove_file(path).await?;
+    }
+    let socket = UnixSocket::new_stream()?;
+    socket.bind(path)?;
+    // No client can connect before `listen`, so the default permissions never apply.
+    fs::set_permissions(path, Permissions::from_mode(0o600)).await?;
+    socket.listen(128)
+}
+
+#[cfg(not(unix))]
+fn bind_socket(_: &Path) -> std::future::Ready<io::Result<TcpListener>> {
+    let reason = "this system has no Unix sockets; mount control_router behind your authorisation";
+    std::future::ready(Err(io::Error::new(io::ErrorKind::Unsupported, reason)))
+}
+
+async fn serve(mut listener: impl Listener, router: Router, lifetime: Duration) -> ! {
+    let unknown = "unknown path; use /, /healthz, /readyz, /metrics or /admin/...";
+    let router = router.fallback(async move || Refusal::new(StatusCode::NOT_FOUND, unknown));
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new());
+    http.header_read_timeout(REQUEST_TIMEOUT).keep_alive(false);
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            Some(_) = connections.join_next() => {}
+            (stream, _) = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
+                let service = TowerToHyperService::new(router.clone());
+                let connection = http.serve_connection(TokioIo::new(stream), service);
+                connections.spawn(timeout(lifetime, connection));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_over_the_limit_waits_until_a_silent_one_is_closed() {
+        let server = on_port(([127, 0, 0, 1], 0).into(), Router::new())
+            .await
+            .unwrap();
+        let connect = async || {
+            TcpStream::connect(server.local_addr().unwrap())
+                .await
+                .unwrap()
+        };
+        let request = async || {
+            let (mut stream, mut response) = (connect().await, String::new());
+            stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert!(response.contains("unknown path"), "{response}");
+        };
+        let (started, mut silent) = (Instant::now(), Vec::new());
+        for _ in 1..CONNECTIONS_MAX {
+            silent.push(connect().await);
+        }
+        request().await;
+        assert!(started.elapsed() < REQUEST_TIMEOUT);
+        silent.push(connect().await);
+        tokio::time::pause();
+        request().await;
+        assert!(started.elapsed() >= REQUEST_TIMEOUT);
+    }
+
+    #[cfg(unix)]
+    #[tokio::test]
+    async fn socket_is_private_and_replaces_only_an_abandoned_socket() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(SOCKET);
+        let start = || on_socket(directory.path(), Router::new());
+        drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
+        let server = start().await.unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert!(start().await.is_err(), "the socket is in use");
+        drop(server);
+        assert!(!path.exists());
+        std::fs::write(&path, "data").unwrap();
+        assert!(start().await.is_err(), "another file is not deleted");
+    }
+}

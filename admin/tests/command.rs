@@ -1,0 +1,34 @@
+//! The `quicraft` command without a running node. The tests of the examples use it on clusters.
+
+#![expect(clippy::unwrap_used, reason = "helpers fail the test by panicking")]
+
+use std::process::{Command, Stdio};
+
+/// Runs the command in an empty directory, and returns its error message.
+fn error_of(arguments: &str) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quicraft"));
+    command.args(arguments.split(' ')).stdin(Stdio::null());
+    let command = command.current_dir(&directory).env_remove("QUICRAFT_DATA");
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(output.stdout, b"");
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn errors_name_their_cause_and_leave_no_files() {
+    for (arguments, cause) in [
+        ("status", "--data DIRECTORY"),
+        #[cfg(unix)]
+        ("status --data missing", "missing/admin.sock"),
+        #[cfg(unix)]
+        ("backup --data missing --out file", "missing/admin.sock"),
+        ("verify missing.backup", "missing.backup"),
+        ("verify -", "standard input"),
+    ] {
+        let error = error_of(arguments);
+        assert!(error.contains(cause), "{arguments}: {error}");
+    }
+}

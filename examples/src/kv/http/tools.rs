@@ -1,0 +1,111 @@
+//! Adapts the operator's tools to `kv`, and serves the admin routes that only `kv` has.
+//!
+//! A node started with `--drill-changes` crashes at the point of a membership change that the
+//! `die-at` header names.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use quicraft_admin::{Admin, Application, Refusal, links, one_line};
+use quicraft_manager::ChangeObserver;
+use serde::Serialize;
+
+use super::Shared;
+use super::abort::AbortAt;
+use crate::kv::folder::Layout;
+use crate::kv::host::KvHost;
+use crate::kv::types::RELEASE;
+
+/// The name of the header that tells this node to crash at a given step of a membership change, for
+/// fault-injection tests. See [`AbortAt`] for the syntax of its value.
+const DIE_AT: &str = "die-at";
+
+/// Returns the operator's tools for `host`.
+pub(in crate::kv) fn tools(host: &Arc<KvHost>) -> Admin {
+    let admin = host.admin().clone().with_application(Kv(Arc::clone(host)));
+    admin.with_host_name(&host.config().own().http)
+}
+
+struct Kv(Arc<KvHost>);
+
+impl Application for Kv {
+    fn is_stopping(&self) -> bool {
+        self.0.is_stopping()
+    }
+
+    fn has_http_addresses(&self) -> bool {
+        true
+    }
+
+    fn observer(&self, headers: &HeaderMap) -> Result<Option<Arc<dyn ChangeObserver>>, Refusal> {
+        let bad = |error: String| Refusal::new(StatusCode::BAD_REQUEST, error);
+        let Some(at) = headers.get(DIE_AT) else {
+            return Ok(None);
+        };
+        if !self.0.config().drill_changes {
+            let error =
+                "this node does not accept the die-at header; start it with --drill-changes";
+            return Err(Refusal::new(StatusCode::FORBIDDEN, error));
+        }
+        if cfg!(without_drills) {
+            let error = "this kv cannot inject faults; build it without `--cfg without_drills`";
+            return Err(bad(error.to_owned()));
+        }
+        let at = at.to_str().map_err(|error| bad(error.to_string()))?;
+        Ok(Some(Arc::new(at.parse::<AbortAt>().map_err(bad)?)))
+    }
+}
+
+/// The response to `POST /peers/{peer}/forget`, which contains the ID of the peer.
+#[derive(Serialize)]
+pub(super) struct Forgotten {
+    forgotten: u64,
+}
+
+/// See [`links::forget`].
+pub(super) async fn forget(
+    State(front): Shared,
+    peer: Result<Path<u64>, PathRejection>,
+) -> Result<Json<Forgotten>, Refusal> {
+    let Path(peer) = peer?;
+    if front.network.forget(peer) {
+        return Ok(Json(Forgotten { forgotten: peer }));
+    }
+    let error = format!("node {peer} is not a peer of this node");
+    Err(Refusal::new(StatusCode::NOT_FOUND, error))
+}
+
+pub(super) async fn finish_restore(State(front): Shared) -> StatusCode {
+    links::finish_restore(front.host.manager().transport());
+    StatusCode::NO_CONTENT
+}
+
+/// The response to `/admin/move-logs`, which says where the node's Raft logs are stored.
+#[derive(Serialize)]
+pub(super) struct Logs {
+    logs: &'static str,
+}
+
+/// Requests that this node move its Raft logs from the database into files when it next starts.
+/// Files are faster to write, but release 0 of `kv` (commit `25a1ee9`) cannot read them.
+pub(super) async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
+    let (manager, store) = (front.host.manager(), front.host.store());
+    if store.layout() == Layout::LogsInFiles {
+        return Ok(Json(Logs { logs: "in files" }));
+    }
+    if manager
+        .lowest_release()
+        .is_none_or(|lowest| lowest < RELEASE)
+    {
+        let error = "a node runs an earlier release or has not been seen yet; upgrade and start \
+                     all nodes first, because the move cannot be undone";
+        return Err(Refusal::new(StatusCode::CONFLICT, error));
+    }
+    let noted = store.folder().move_logs_at_next_start();
+    noted.map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, one_line(&error)))?;
+    let logs = "in files when this node starts the next time";
+    Ok(Json(Logs { logs }))
+}

@@ -1,0 +1,173 @@
+//! Connects a node to the operator's tools.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quicraft_admin::{Admin, Application, Server, StoppedApplication, Task, one_line};
+use quicraft_manager::recovery::StoppedNode;
+use quicraft_manager::{ClusterSpec, FactoryError, RaftManager};
+
+use super::shard_sets::check_all_declared;
+use super::{Node, NodeBuilder};
+use crate::shard::Host;
+use crate::{Error, ErrorKind};
+
+/// The settings of the tools.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settings {
+    is_enabled: bool,
+    http: Option<SocketAddr>,
+}
+
+/// The tools of a running node. Dropping this value closes their servers.
+#[derive(Default)]
+pub(super) struct Tools {
+    pub(super) admin: Option<Admin>,
+    servers: Vec<Server>,
+}
+
+impl NodeBuilder {
+    /// Enables the operator's tools. The node then records its metrics and events, and accepts the
+    /// `quicraft` command on a Unix socket in its data directory. Only the user that runs the node,
+    /// and root, can use that socket.
+    ///
+    /// Use [`admin_http`](Self::admin_http) to get probes, metrics and a status page too, or mount
+    /// the router of [`Node::admin`] in your own server.
+    pub const fn admin(mut self) -> Self {
+        self.tools.is_enabled = true;
+        self
+    }
+
+    /// Enables the [operator's tools](Self::admin), and serves `/healthz`, `/readyz`, `/metrics` and
+    /// the status page on the TCP port `address`. The port is read-only, and has no authentication.
+    pub fn admin_http(mut self, address: impl Into<SocketAddr>) -> Self {
+        self.tools.http = Some(address.into());
+        self.admin()
+    }
+
+    /// [Starts](Self::start) the node if `task` is `None`. Otherwise restores, recovers or exports
+    /// the stopped node, prints the result, and **exits the process**.
+    ///
+    /// ```no_run
+    /// use quicraft::admin::Task;
+    ///
+    /// # async fn run(builder: quicraft::NodeBuilder) -> Result<(), quicraft::Error> {
+    /// let (task, own_arguments) = Task::split(std::env::args());
+    /// let node = builder.start_or_run(task).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`NodeBuilder::start`]. A task that fails prints its error, and exits with the code 1.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`NodeBuilder::start`]. If a task is interrupted, run it again.
+    #[expect(clippy::print_stderr, reason = "a task is a command")]
+    pub async fn start_or_run(self, task: Option<Task>) -> Result<Node, Error> {
+        let Some(task) = task else {
+            return self.start().await;
+        };
+        let result = Box::pin(self.run(task)).await;
+        if let Err(error) = &result {
+            eprintln!("{}", one_line(&**error));
+        }
+        std::process::exit(result.is_err().into())
+    }
+
+    async fn run(self, task: Task) -> Result<(), FactoryError> {
+        let checked = self.check().await?;
+        let stopped = Stopped {
+            spec: checked.cluster,
+            cluster_name: checked.credentials.identity().cluster().to_string(),
+            builder: self,
+            host: None,
+        };
+        Ok(task.run(stopped).await?)
+    }
+}
+
+impl Node {
+    /// Returns the operator's tools, or `None` unless they are [enabled](NodeBuilder::admin). Use
+    /// [`Admin::router`] to serve the probes, the metrics and the status page in your own server.
+    pub fn admin(&self) -> Option<&Admin> {
+        self.0.admin.as_ref()
+    }
+}
+
+impl Settings {
+    /// Starts recording metrics. This must happen before the first metric is registered.
+    pub(super) fn prepare(&self) {
+        if self.is_enabled {
+            quicraft_admin::metrics::start();
+        }
+    }
+}
+
+impl Tools {
+    pub(super) async fn start(
+        builder: &NodeBuilder,
+        manager: &RaftManager,
+        host: &Arc<Host>,
+    ) -> Result<Self, Error> {
+        let (settings, mut tools) = (&builder.tools, Self::default());
+        if !settings.is_enabled {
+            return Ok(tools);
+        }
+        let admin = Admin::new(manager.clone()).with_application(Running(Arc::clone(host)));
+        let invalid = |error| Error::new(ErrorKind::Config, error);
+        if cfg!(unix) {
+            let socket = admin.serve_socket(&builder.directory.0).await;
+            tools.servers.push(socket.map_err(invalid)?);
+        }
+        if let Some(address) = settings.http {
+            tools
+                .servers
+                .push(admin.serve_http(address).await.map_err(invalid)?);
+        }
+        tools.admin = Some(admin);
+        Ok(tools)
+    }
+}
+
+struct Running(Arc<Host>);
+
+impl Application for Running {
+    fn check_all_groups(&self) -> Result<(), String> {
+        check_all_declared(&self.0).map_err(|error| error.to_string())
+    }
+}
+
+struct Stopped {
+    builder: NodeBuilder,
+    spec: ClusterSpec,
+    cluster_name: String,
+    host: Option<Arc<Host>>,
+}
+
+impl StoppedApplication for Stopped {
+    fn spec(&self) -> ClusterSpec {
+        self.spec.clone()
+    }
+
+    fn cluster_name(&self) -> String {
+        self.cluster_name.clone()
+    }
+
+    async fn open(&mut self) -> Result<StoppedNode, FactoryError> {
+        let stopped = self.builder.open_stopped().await?;
+        self.host = Some(stopped.host);
+        Ok(stopped.node)
+    }
+
+    async fn close(&mut self) -> Result<(), FactoryError> {
+        let Some(host) = self.host.take() else {
+            return Ok(());
+        };
+        let removed = host.remove_scratch().await;
+        host.storage.close().await?;
+        Ok(removed?)
+    }
+}
