@@ -10,7 +10,7 @@ use quicraft_transport::limits::WAIT_MAX;
 /// permits on every platform.
 const COUNT_MAX: usize = 1_000_000;
 
-/// How a node decides when to send heartbeats and when to replace a leader.
+/// The method by which a node decides when to send heartbeats and when to replace a leader.
 ///
 /// Nodes with different settings work together, so a cluster can change this setting one node at a
 /// time.

@@ -218,7 +218,7 @@ pub enum ClusterError {
     /// keep moving in the background.
     #[error(
         "node {node} still has {remaining} replicas to move{}; call it again, and if the number \
-         does not fall, start or remove the nodes that are down",
+         does not fall, start or remove the nodes that are down or have not finished joining",
         group.as_ref().map_or_else(String::new, |it| format!(", including group {it}"))
     )]
     NotEvacuated {

@@ -48,6 +48,14 @@ pub enum LeaderMove {
     Moved(Transferred),
 }
 
+/// The outcome of balancing the leaders.
+pub(crate) struct Balanced {
+    pub(crate) moves: Vec<GroupResult<LeaderMove>>,
+    /// Whether every voter was able to lead. If not, the leaders may have to move again once the
+    /// other voters have recovered.
+    pub(crate) is_complete: bool,
+}
+
 /// A group's client, and the progress that its leader reported.
 type Observed = (GroupClient, GroupProgress);
 
@@ -107,22 +115,20 @@ impl<'a> Leaders<'a> {
     }
 
     /// Transfers leaderships until every node leads its share of `groups`.
-    pub(crate) async fn balance(
-        &self,
-        groups: Vec<GroupClient>,
-        deadline: Instant,
-    ) -> Vec<GroupResult<LeaderMove>> {
+    pub(crate) async fn balance(&self, groups: Vec<GroupClient>, deadline: Instant) -> Balanced {
         let peers = own_links(self.directory).into_keys();
         let fetching = self.fetch_progress(groups, deadline);
         let (fetched, links) = join(fetching, connectivity(self.directory, peers, deadline)).await;
         let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
         let led: Vec<_> = observed.map(|it| self.plan_input(it, &links)).collect();
-        let plan = plan::balance(&led, &self.unfit_nodes());
+        let unfit = self.unfit_nodes();
+        let is_complete = led.iter().all(|it| it.can_use_every_voter(&unfit));
+        let plan = plan::balance(&led, &unfit);
         let plan = plan.into_iter().map(|step| (step.group.clone(), step));
         let plan: BTreeMap<GroupName, Handover> = plan.collect();
         let ended = AtomicBool::new(false);
         let groups = fetched.into_iter().map(|one| (one.group, one.result));
-        each_group(groups.collect(), BALANCE_CONCURRENCY, |observed| async {
+        let moves = each_group(groups.collect(), BALANCE_CONCURRENCY, |observed| async {
             let (group, progress) = observed?;
             let leader = Some(progress.leader);
             let Some(step) = plan.get(group.name()) else {
@@ -141,7 +147,8 @@ impl<'a> Leaders<'a> {
             }
             moved.map(LeaderMove::Moved)
         })
-        .await
+        .await;
+        Balanced { moves, is_complete }
     }
 
     /// Returns the leader of `group` as known to the local replica, without contacting another

@@ -90,6 +90,7 @@ impl RaftManager {
         self.leaders()
             .balance(self.directory().all(), deadline)
             .await
+            .moves
     }
 
     /// Transfers the leadership of every group that `node` leads to other voters. Returns a result

@@ -1,8 +1,8 @@
 //! Evens out the leaders once the cluster has stopped changing, and checks that the groups match
 //! their records.
 //!
-//! Leaders move only after a change to the cluster or its links. An operator's own transfer
-//! therefore stays in effect for as long as nothing else happens.
+//! Leaders move only after a change to the cluster or its links, and until every voter has had its
+//! share. An operator's own transfer therefore stays in effect for as long as nothing else happens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,15 +54,16 @@ impl Rebalancer {
         }
     }
 
-    /// Balances the leaders of all groups except `meta`. Returns whether they were already even.
+    /// Balances the leaders of all groups except `meta`. Returns whether they were already even,
+    /// over all voters.
     async fn balance(&self, state: &MetaState) -> bool {
         let (directory, deadline) = (&self.cluster.directory, Instant::now() + PAUSE_MAX);
         let mut groups = directory.all();
         groups.retain(|it| state.meta.as_ref() != Some(it.name()));
         groups.retain(|it| !self.cluster.progress.is_unused(state, it.name()));
-        let moves = Leaders::new(directory).balance(groups, deadline).await;
-        let mut results = moves.iter().map(|it| &it.result);
-        results.all(|it| matches!(it, Ok(LeaderMove::Kept { .. })))
+        let balanced = Leaders::new(directory).balance(groups, deadline).await;
+        let mut results = balanced.moves.iter().map(|it| &it.result);
+        balanced.is_complete && results.all(|it| matches!(it, Ok(LeaderMove::Kept { .. })))
     }
 
     /// Corrects the groups whose membership differs from their record. A late request from an

@@ -32,6 +32,17 @@ pub(super) struct LedGroup {
     pub(super) ranks: BTreeMap<u64, Rank>,
 }
 
+impl LedGroup {
+    /// Returns whether no voter is passed over for a reason that may pass, such as lag, slowness or
+    /// a broken link.
+    pub(super) fn can_use_every_voter(&self, unfit: &BTreeSet<u64>) -> bool {
+        let mut voters = self.ranks.iter();
+        voters.all(|(node, rank)| {
+            rank.cuts == 0 && self.candidates.contains(node) && !unfit.contains(node)
+        })
+    }
+}
+
 /// A planned leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Handover {

@@ -15,6 +15,19 @@ fn group(number: usize, leader: u64, candidates: impl IntoIterator<Item = u64>) 
     }
 }
 
+#[test]
+fn voter_that_is_passed_over_only_for_its_zone_needs_no_later_plan() {
+    let mut group = group(0, 1, [1, 2]);
+    group.ranks = BTreeMap::from([(1, Rank::default()), (2, Rank { cuts: 0, zone: 1 })]);
+    assert!(group.can_use_every_voter(&nobody()));
+    assert!(!group.can_use_every_voter(&BTreeSet::from([2])));
+    group.ranks.insert(2, Rank { cuts: 1, zone: 0 });
+    assert!(!group.can_use_every_voter(&nobody()));
+    group.ranks.insert(2, Rank::default());
+    group.candidates.remove(&2);
+    assert!(!group.can_use_every_voter(&nobody()));
+}
+
 fn nobody() -> BTreeSet<u64> {
     BTreeSet::new()
 }

@@ -186,14 +186,17 @@ impl Injector {
             self.announce_address(id);
         }
         let standing = |id: u64| state.nodes.get(&id).map(|entry| entry.standing);
-        let wrong = (1..=self.nodes).find(|id| {
+        let wrong = (1..=self.nodes).filter(|id| {
             let is_member = standing(*id) == Some(NodeStanding::Member);
             is_member != self.members.contains(id)
         });
+        // Replicas do not move in a group until an interrupted addition to it has been repeated.
+        let rebalances = self.cluster.plan().rebalances;
+        let wrong = wrong.min_by_key(|id| rebalances && !self.members.contains(id));
         if let Some(id) = wrong {
             self.change_member(id);
         }
-        if self.cluster.plan().rebalances {
+        if rebalances {
             self.promote_learners(&state);
             return !busy && moved.is_empty() && wrong.is_none() && self.settle_replicas();
         }
