@@ -9,8 +9,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use quicraft_transport::GroupId;
+use tokio::time::Instant;
 
 use super::error::LogStoreError;
 use super::format::{Kind, Record};
@@ -37,6 +39,10 @@ const IDLE_SEGMENTS: usize = 2;
 /// multiples of the segment size, so smaller segments release it.
 const LOW_SPACE_DIVISOR: u64 = 16;
 
+/// The time after the deletion of a group from which a write releases the group's space. Groups
+/// often leave a node one after another, and the remaining entries should be copied only once.
+pub(super) const TRIM_DELAY: Duration = Duration::from_secs(5);
+
 /// The part of the store's state that only the writer thread uses.
 #[derive(Debug)]
 pub(super) struct Ledger {
@@ -49,6 +55,8 @@ pub(super) struct Ledger {
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
+    /// The time of the latest deletion of a group, until its space is being released.
+    deleted_at: Option<Instant>,
     /// The groups that have cached entries that can be evicted. The key is the sequence number of
     /// the append that added the group's oldest cached entry.
     evictable: BTreeMap<u64, Arc<Group>>,
@@ -75,6 +83,7 @@ impl Ledger {
             size: metrics::gauge!("quicraft_log_bytes"),
             options,
             carry: Vec::new(),
+            deleted_at: None,
             evictable: BTreeMap::new(),
         };
         ledger.size.set(ledger.usage.total_bytes() as f64);
@@ -91,6 +100,7 @@ impl Ledger {
     /// Returns whether enough segments are no longer needed to start a new segment early.
     fn has_idle_segments(&self) -> bool {
         self.usage.idle(self.current()) >= IDLE_SEGMENTS
+            || self.usage.has_idle_trimmed(self.current())
             || self.watch.is_low() && self.usage.idle_bytes(self.current()) >= self.segment_bytes()
     }
 
@@ -133,7 +143,12 @@ impl Ledger {
         // No write may follow a purge, for example if writes are refused for lack of space.
         let frees = |record: &Record| matches!(record.kind, Kind::Purge | Kind::Delete);
         let has_freed = work().any(|queued| queued.records.iter().any(frees));
-        if (was_carrying || has_freed) && self.carry.is_empty() {
+        let is_due = |at: &mut Instant| at.elapsed() >= TRIM_DELAY;
+        let trims = self.deleted_at.take_if(is_due).is_some();
+        if trims {
+            self.usage.trim(self.current());
+        }
+        if (was_carrying || has_freed || trims) && self.carry.is_empty() {
             self.choose_carry();
         }
         Ok(())
@@ -177,6 +192,7 @@ impl Ledger {
             let id = queued.group.id;
             lock(&self.shared.groups).remove(&id);
             self.evictable.retain(|_, group| group.id != id);
+            self.deleted_at = Some(Instant::now());
         }
     }
 

@@ -74,7 +74,8 @@
 //!
 //! When the directory exceeds twice the size of all live entries, the entries of idle groups are
 //! copied to the newest segment so that old segments can be deleted. While the disk is low
-//! on space, the store writes smaller segments and tolerates less obsolete data.
+//! on space, the store writes smaller segments and tolerates less obsolete data. After groups have
+//! been deleted, it compacts once until little obsolete data is left.
 //!
 //! # Losses that the store cannot detect
 //!

@@ -13,6 +13,10 @@ use super::places::Place;
 /// With a smaller value, an idle store would copy its entries for little gain.
 const SPARE_SEGMENTS: u64 = 2;
 
+/// After a group has been deleted, obsolete data is tolerated only up to the size of the live
+/// entries divided by this number.
+const TRIMMED_DIVISOR: u64 = 8;
+
 /// The byte counts of one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Bytes {
@@ -25,23 +29,27 @@ struct Bytes {
 
 /// The byte counts of all segments.
 #[derive(Debug, Default)]
-pub(crate) struct Usage(BTreeMap<u32, Bytes>);
+pub(crate) struct Usage {
+    segments: BTreeMap<u32, Bytes>,
+    /// The segments before this one are [trimmed](Self::trim).
+    trim_before: u32,
+}
 
 impl Usage {
     /// Records that `segment` holds `bytes` bytes of records.
     pub(crate) fn written(&mut self, segment: u32, bytes: usize) {
-        self.0.entry(segment).or_default().written = bytes as u64;
+        self.segments.entry(segment).or_default().written = bytes as u64;
     }
 
     /// Records a live entry at `place`.
     pub(crate) fn add(&mut self, place: Place) {
-        self.0.entry(place.segment).or_default().live += u64::from(place.size);
+        self.segments.entry(place.segment).or_default().live += u64::from(place.size);
     }
 
     /// Records that the entries at `places` were removed or moved.
     pub(crate) fn remove(&mut self, places: impl IntoIterator<Item = Place>) {
         for place in places {
-            if let Some(bytes) = self.0.get_mut(&place.segment) {
+            if let Some(bytes) = self.segments.get_mut(&place.segment) {
                 bytes.live = bytes.live.saturating_sub(u64::from(place.size));
             }
         }
@@ -49,30 +57,45 @@ impl Usage {
 
     /// Returns the size in bytes of the records in all segments.
     pub(crate) fn total_bytes(&self) -> u64 {
-        self.0.values().map(|bytes| bytes.written).sum()
+        self.segments.values().map(|bytes| bytes.written).sum()
     }
 
     /// Returns the number of the oldest segment that is still needed. The segment `current`, which
     /// is being written, is always needed.
     pub(crate) fn oldest(&self, current: u32) -> u32 {
-        let needed = self.0.range(..current).find(|(_, bytes)| bytes.live > 0);
+        let needed = self
+            .segments
+            .range(..current)
+            .find(|(_, bytes)| bytes.live > 0);
         needed.map_or(current, |(&segment, _)| segment)
     }
 
     /// Returns the number of segments that still exist but can be deleted.
     pub(crate) fn idle(&self, current: u32) -> usize {
-        self.0.range(..self.oldest(current)).count()
+        self.segments.range(..self.oldest(current)).count()
     }
 
     /// Returns the size in bytes of the segments that still exist but can be deleted.
     pub(crate) fn idle_bytes(&self, current: u32) -> u64 {
-        let idle = self.0.range(..self.oldest(current));
+        let idle = self.segments.range(..self.oldest(current));
         idle.map(|(_, bytes)| bytes.written).sum()
+    }
+
+    /// Tolerates little obsolete data in the segments before `current`. Later segments keep the
+    /// usual tolerance, so each call copies an entry at most once.
+    pub(crate) const fn trim(&mut self, current: u32) {
+        self.trim_before = current;
+    }
+
+    /// Returns whether a trimmed segment still exists but can be deleted.
+    pub(crate) fn has_idle_trimmed(&self, current: u32) -> bool {
+        let end = self.oldest(current).min(self.trim_before);
+        self.segments.range(..end).next().is_some()
     }
 
     /// Forgets the segments before `oldest`, which have been deleted.
     pub(crate) fn forget_before(&mut self, oldest: u32) {
-        self.0 = self.0.split_off(&oldest);
+        self.segments = self.segments.split_off(&oldest);
     }
 
     /// Returns the number of the oldest needed segment if it should be compacted. Compaction copies
@@ -80,12 +103,17 @@ impl Usage {
     /// segments after it can be deleted.
     ///
     /// Compaction is due once the total size of the segments exceeds twice the size of the live
-    /// entries plus [`SPARE_SEGMENTS`] segments.
+    /// entries plus [`SPARE_SEGMENTS`] segments. It is due earlier for a
+    /// [trimmed](Self::trim) segment.
     pub(crate) fn to_carry(&self, current: u32, segment_bytes: u64) -> Option<u32> {
         let oldest = self.oldest(current);
-        let sum = |part: fn(&Bytes) -> u64| self.0.range(oldest..).map(|(_, it)| part(it)).sum();
+        let sum =
+            |part: fn(&Bytes) -> u64| self.segments.range(oldest..).map(|(_, it)| part(it)).sum();
         let (written, live): (u64, u64) = (sum(|it| it.written), sum(|it| it.live));
-        let most = 2 * live + SPARE_SEGMENTS * segment_bytes;
+        let most = match oldest < self.trim_before {
+            true => live + live / TRIMMED_DIVISOR,
+            false => 2 * live + SPARE_SEGMENTS * segment_bytes,
+        };
         (oldest < current && written > most).then_some(oldest)
     }
 }
@@ -118,7 +146,7 @@ mod tests {
         usage.remove([place(4, 50)]);
         assert_eq!((usage.oldest(4), usage.idle(4)), (4, 3));
         usage.forget_before(4);
-        assert_eq!(usage.0.len(), 1);
+        assert_eq!(usage.segments.len(), 1);
     }
 
     #[test]
