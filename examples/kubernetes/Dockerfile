@@ -2,10 +2,10 @@
 FROM rust:1-trixie AS build
 COPY . /src
 RUN RUSTFLAGS='--cfg without_drills' cargo install --locked --root /out --path /src/examples --bin kv
+RUN cargo install --locked --root /out --path /src/admin
 
 FROM debian:trixie-slim
-# The preStop hook uses curl to drain the node. It is also useful for admin requests.
-RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf /var/lib/apt/lists/*
-COPY --from=build /out/bin/kv /usr/local/bin/kv
+# The preStop hook uses the `quicraft` command to drain the node.
+COPY --from=build /out/bin/kv /out/bin/quicraft /usr/local/bin/
 USER 10001:10001
 ENTRYPOINT ["kv"]

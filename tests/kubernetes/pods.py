@@ -43,7 +43,7 @@ class Pod:
         run("chown", USER, volume)
         script = block(manifest, "- |")
         self._start = script.replace(" /data ", f" {volume} ").replace('"/tls/', f'"{directory}/tls/')
-        self._stop = block(manifest, "- >-", joined=True)
+        self._stop = block(manifest, "- >-", joined=True).replace(" /data ", f" {volume} ")
         self._environment = {"PATH": f"{programs}:{os.environ['PATH']}", "HOSTNAME": self.name}
 
     def _inside(self, script, user=USER):

@@ -17,3 +17,5 @@ mod process;
 mod programs;
 mod store;
 mod support;
+#[cfg(unix)]
+mod tools;

@@ -52,18 +52,24 @@ impl Drop for Running {
     }
 }
 
-/// Returns a value for `PATH` that includes `kv` and `quicraft-certs`. Builds `quicraft-certs` if
-/// it is missing, as when only this crate is tested.
+/// Returns the path of a program in the build directory.
+#[cfg(unix)]
+pub(crate) fn program(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_BIN_EXE_kv")).with_file_name(name)
+}
+
+/// Returns a value for `PATH` that includes the workspace's programs. Builds those of other crates
+/// if they are missing, as when only this crate is tested.
 #[cfg(unix)]
 pub(crate) fn search_path() -> std::ffi::OsString {
-    let programs = Path::new(env!("CARGO_BIN_EXE_kv")).parent().unwrap();
-    if !programs.join("quicraft-certs").exists() {
+    let others = ["quicraft-certs", "quicraft", "examples/notes"];
+    if !others.iter().all(|name| program(name).exists()) {
         let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["build", "-p", "quicraft-certs", "--bin", "quicraft-certs"]);
+        cargo.args("build --bin quicraft-certs --bin quicraft --example notes".split(' '));
         assert!(cargo.current_dir(top("")).status().unwrap().success());
     }
     let system = std::env::var_os("PATH").unwrap();
-    let path = [programs.to_owned()].into_iter();
+    let path = [program(""), program("examples")].into_iter();
     std::env::join_paths(path.chain(std::env::split_paths(&system))).unwrap()
 }
 

@@ -7,7 +7,7 @@ use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_transport::{Incarnation, Roster, RosterEntry, Transport, TransportHandle};
 use tempfile::TempDir;
 
-use crate::support::{CLUSTER, wait_until_unlocked};
+use crate::support::CLUSTER;
 
 /// One transport per node, numbered from 1, each with all the others in its roster.
 pub(super) struct Wires {
@@ -99,7 +99,6 @@ fn start(
     let credentials = issued.credentials(authority).unwrap();
     let directory = incarnations.path().join(node.to_string());
     std::fs::create_dir_all(&directory).unwrap();
-    wait_until_unlocked(&directory.join("incarnation.lock"));
     Transport::builder(CredentialStore::new(credentials))
         .incarnation(Incarnation::persisted(&directory).unwrap())
         .bind(address)

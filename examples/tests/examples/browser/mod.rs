@@ -2,6 +2,8 @@
 
 mod driver;
 
+#[cfg(unix)]
+use quicraft::testing::TestCluster;
 use quicraft_drills::layout::{Layout, Tuning};
 use serde_json::Value;
 
@@ -155,4 +157,38 @@ async fn the_page_shows_and_changes_the_cluster() {
     page.0.end().await;
     cluster.linked().await;
     cluster.stop().await;
+}
+
+/// The names of clusters, zones and groups cannot contain markup. A name from an application's user
+/// can, and reaches the page in the message of a panic.
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_of_a_node_is_read_only_and_shows_markup_as_text() {
+    use crate::tools::{Names, names, serve};
+
+    const NAME: &str = "<img src=x onerror=\"document.title='hacked'\"><b>Ann & Bo</b></li>";
+    let Some(browser) = Browser::start().await else {
+        return;
+    };
+    let (page, cluster) = (Page(browser), TestCluster::start(1, names).await.unwrap());
+    let server = serve(cluster.node(1)).await;
+    let url = format!("http://{}/", server.local_addr().unwrap());
+    page.0.open(&url).await;
+    let lacks_shards = |shown: &Value| !says(&shown["groups"], &["names/2"]);
+    page.until("the shards on the page", lacks_shards).await;
+
+    let shards = cluster.node(1).shards::<Names>("names").unwrap();
+    let proposed = shards.for_key(NAME).propose(NAME.to_owned()).await;
+    assert!(proposed.is_err());
+    wait_for("the name on the page", async || {
+        let text = page.0.run("return document.body.innerText").await;
+        let is_shown = text.as_str().unwrap().contains(NAME);
+        is_shown.then_some(()).ok_or_else(|| text.to_string())
+    })
+    .await;
+    let elements = "return document.querySelectorAll('img, b, main button:enabled').length";
+    assert_eq!(page.0.run(elements).await, 0);
+    assert_ne!(page.0.run("return document.title").await, "hacked");
+    page.has_no_faults("header").await;
+    page.0.end().await;
 }

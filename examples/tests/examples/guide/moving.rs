@@ -25,7 +25,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::http::{AppRaft, HttpNetwork, routes};
 use super::stages::app::{Command, Machine, Types};
-use crate::support::wait_until_unlocked;
 
 pub(crate) const GROUP: GroupId = GroupId::new(1);
 const NODES: std::ops::RangeInclusive<u64> = 1..=3;
@@ -79,7 +78,6 @@ pub(crate) fn transport(homes: &BTreeMap<u64, Home>, id: u64, timing: RaftTiming
         let entry = RosterEntry::new(peer, vec![there.quicraft.into()]);
         roster.insert(entry).unwrap();
     }
-    wait_until_unlocked(&home.folder.path().join("incarnation.lock"));
     Transport::builder(Arc::clone(&home.credentials))
         .bind(home.quicraft)
         .incarnation(Incarnation::persisted(home.folder.path()).unwrap())

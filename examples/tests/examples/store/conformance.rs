@@ -12,7 +12,7 @@ use tokio::runtime;
 
 use super::{append_durably, apply, entry, open_folder, store_on};
 
-/// Where the store keeps its data. This is one type, so that the suite is compiled once.
+/// The location of the store's data. This is one type, so that the suite is compiled once.
 #[derive(Debug)]
 enum Medium {
     Disk(Layout),

@@ -1,0 +1,205 @@
+//! The operator's tools on a cluster of `Node`s. The runbook's test covers the commands that change
+//! the cluster's members, and those for backups and recovery.
+
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::process::{Output, Stdio};
+
+use quicraft::testing::TestCluster;
+use quicraft::{Node, NodeBuilder, StateMachine};
+use reqwest::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use crate::support::{program, search_path, wait_for};
+
+/// Metrics from each crate that a node consists of.
+const METRICS: [&str; 5] = [
+    "quicraft_links",
+    "quicraft_apply_seconds",
+    "quicraft_log_bytes",
+    "quicraft_ready",
+    "quicraft_state_bytes",
+];
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Names(Vec<String>);
+
+impl StateMachine for Names {
+    type Command = String;
+    type Response = ();
+
+    fn apply(&mut self, name: String) {
+        assert!(!name.contains('<'), "the name {name} is invalid");
+        self.0.push(name);
+    }
+}
+
+pub(crate) fn names(node: NodeBuilder) -> NodeBuilder {
+    node.shards::<Names>("names", 3).admin()
+}
+
+/// Serves the read-only routes of `node` on a port of its own.
+pub(crate) async fn serve(node: &Node) -> quicraft::admin::Server {
+    let any_port = ([127, 0, 0, 1], 0).into();
+    node.admin().unwrap().serve_http(any_port).await.unwrap()
+}
+
+/// Prepares the `quicraft` command for node 1, with nothing to read on standard input.
+fn quicraft(cluster: &TestCluster, arguments: &str) -> Command {
+    let mut command = Command::new("quicraft");
+    command.args(arguments.split(' ')).stdin(Stdio::null());
+    command.env("PATH", search_path());
+    command.env("QUICRAFT_DATA", cluster.directory(1));
+    command
+}
+
+async fn prints(cluster: &TestCluster, arguments: &str) -> String {
+    let output = quicraft(cluster, arguments).output().await.unwrap();
+    assert!(output.status.success(), "{arguments}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+async fn prints_json(cluster: &TestCluster, arguments: &str) -> Value {
+    serde_json::from_str(&prints(cluster, &format!("{arguments} --json")).await).unwrap()
+}
+
+#[track_caller]
+fn assert_fails(output: &Output, text: &str) {
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.code() == Some(1) && error.contains(text),
+        "{output:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_shows_and_changes_the_cluster() {
+    let cluster = TestCluster::start(3, names).await.unwrap();
+    let status = prints(&cluster, "status").await;
+    assert!(status.contains("4 of 4 groups have a leader"), "{status}");
+    for (id, zone) in [(1, "a"), (2, "b"), (3, "c")] {
+        prints(&cluster, &format!("zones set {id} {zone}")).await;
+    }
+    assert_eq!(prints_json(&cluster, "members").await[2]["zone"], "c");
+    assert_eq!(prints(&cluster, "zones").await.lines().count(), 4);
+    assert_eq!(
+        prints(&cluster, "compare").await.matches("equal").count(),
+        3
+    );
+
+    prints(&cluster, "rebalance pause").await;
+    prints(&cluster, "drain 2").await;
+    let groups = prints_json(&cluster, "groups").await;
+    let mut leaders = groups.as_array().unwrap().iter();
+    assert!(leaders.all(|it| it["leader"] != 2), "{groups}");
+
+    prints(&cluster, "upgrade hold").await;
+    assert_eq!(prints_json(&cluster, "upgrade").await["held"], true);
+    prints(&cluster, "upgrade activate --yes").await;
+    assert_eq!(prints_json(&cluster, "upgrade").await["held"], false);
+
+    prints(&cluster, "replicas names 1 --yes").await;
+    let paused = quicraft(&cluster, "rebalance wait").output().await.unwrap();
+    assert_fails(&paused, "6 planned. Rebalancing is paused");
+    prints(&cluster, "rebalance resume").await;
+    prints(&cluster, "rebalance wait").await;
+    let shards = cluster.node(1).shards::<Names>("names").unwrap();
+    assert!(shards.iter().all(|it| it.replicas().len() == 1));
+    assert!(prints(&cluster, "events").await.contains("names/"));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unauthorised_or_unconfirmed_caller_changes_nothing() {
+    let cluster = TestCluster::start(2, names).await.unwrap();
+    let server = serve(cluster.node(1)).await;
+    let address = server.local_addr().unwrap();
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let status = async |method, path: &str| {
+        let request = client.request(method, format!("http://{address}{path}"));
+        let response = request.json(&json!({ "node": 2 })).send().await;
+        response.unwrap().status()
+    };
+    wait_for("readiness", async || {
+        match status(Method::GET, "/readyz").await {
+            StatusCode::OK => Ok(()),
+            other => Err(other.to_string()),
+        }
+    })
+    .await;
+    for path in ["/", "/healthz", "/metrics", "/admin/overview"] {
+        assert_eq!(status(Method::GET, path).await, StatusCode::OK, "{path}");
+    }
+    let changes = "nodes replace address zone zone-policy place forget finish-restore transfer \
+                   balance drain replicas rebalancing release compare rebuild";
+    let changes = changes.split(' ').map(|route| (Method::POST, route));
+    for (method, route) in changes.chain([(Method::DELETE, "nodes/2"), (Method::GET, "backup")]) {
+        let refused = status(method, &format!("/admin/{route}")).await;
+        assert_eq!(refused, StatusCode::FORBIDDEN, "{route}");
+    }
+    let over_http = format!("remove 2 --yes --url {address}");
+    let refused = quicraft(&cluster, &over_http).output().await.unwrap();
+    assert_fails(&refused, "read-only");
+
+    for destructive in [
+        "remove 2",
+        "replace 2 3 127.0.0.1:1",
+        "replicas names 1",
+        "rebuild names/0 2",
+        "upgrade activate",
+        "forget 2",
+        "finish-restore",
+    ] {
+        let refused = quicraft(&cluster, destructive).output().await.unwrap();
+        assert_fails(&refused, "not confirmed");
+    }
+
+    let directory = cluster.directory(1);
+    let socket = directory.join(quicraft::admin::SOCKET).metadata().unwrap();
+    assert_eq!(socket.mode() & 0o777, 0o600);
+    if socket.uid() == 0 {
+        // Only the socket's own permissions stand between the other user and the node.
+        let copy = directory.with_file_name("quicraft");
+        std::fs::copy(program("quicraft"), &copy).unwrap();
+        for path in [directory.parent().unwrap(), &directory] {
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        let mut nobody = Command::new("setpriv");
+        nobody.args(["--reuid=65534", "--regid=65534", "--clear-groups"]);
+        let nobody = nobody.arg(copy).args(["remove", "2", "--yes", "--data"]);
+        let refused = nobody.arg(&directory).output().await.unwrap();
+        assert_fails(&refused, "Permission denied");
+    }
+    let members = prints_json(&cluster, "members").await;
+    assert_eq!(members[1]["standing"], "member", "{members}");
+    assert_eq!(members[1]["replicas"], 3, "{members}");
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_serves_its_metrics_on_the_configured_port() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    let configure = move |node| names(node).admin_http(address);
+    let refused = TestCluster::start(1, configure).await.unwrap_err();
+    assert!(refused.to_string().contains(&address.to_string()));
+    drop(taken);
+
+    let cluster = TestCluster::start(1, configure).await.unwrap();
+    let shard = cluster
+        .node(1)
+        .shards::<Names>("names")
+        .unwrap()
+        .for_key("a");
+    shard.propose("a".to_owned()).await.unwrap();
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    wait_for("the metrics", async || {
+        let response = client.get(format!("http://{address}/metrics")).send().await;
+        let text = response.unwrap().text().await.unwrap();
+        let has_all = METRICS.iter().all(|name| text.contains(name));
+        has_all.then_some(()).ok_or(text)
+    })
+    .await;
+    cluster.shutdown().await.unwrap();
+}

@@ -1,0 +1,50 @@
+//! The program in the repository's README, with the operator's tools. See `docs/tools.md`.
+
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "it is a command-line program"
+)]
+
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use quicraft::{Node, StateMachine};
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Counters(BTreeMap<String, u64>);
+
+impl StateMachine for Counters {
+    type Command = String;
+    type Response = u64;
+
+    fn apply(&mut self, name: String) -> u64 {
+        let count = self.0.entry(name).or_default();
+        *count += 1;
+        *count
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let (task, mut args) = quicraft::admin::Task::split(std::env::args().skip(1));
+    let id = args.next().ok_or("usage: hello ID ADDRESS...")?;
+    let node = Node::builder(format!("data-{id}"))
+        .credentials(format!("node-{id}"))
+        .members((1..).zip(args))
+        .shards::<Counters>("counters", 16)
+        .admin_http(([127, 0, 0, 1], 8000 + id.parse::<u16>()?))
+        .start_or_run(task)
+        .await?;
+
+    let counters = node.shards::<Counters>("counters")?;
+    for name in std::io::stdin().lines() {
+        let name = name?;
+        match counters.for_key(&name).propose(name.clone()).await {
+            Ok(count) => println!("{name} = {count}"),
+            Err(error) => eprintln!("{error:#}"),
+        }
+    }
+    Ok(node.shutdown().await?)
+}
