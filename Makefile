@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots scale wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -82,8 +82,7 @@ release: ## Package the crates, run the failover demo from them, and list the re
 ROUNDS ?= 20
 
 pods: ## Test examples/kubernetes with simulated pods (needs Linux namespaces and root).
-	cargo build --release --locked -p quicraft-certs
-	cargo build --release --locked -p quicraft-examples --bin kv
+	cargo build --release --locked --bin quicraft-certs --bin quicraft --bin kv
 	tests/kubernetes/run target/release $(ROUNDS)
 
 fire: ## Kill and stop a node, fill and break its disk, and drop its packets, under load.
@@ -100,6 +99,10 @@ bench: ## Run the benchmarks, and write their figures into docs/performance.md a
 
 plots: ## Rewrite the figures in the documentation from the last results of `make bench`.
 	$(BENCH) plot target/bench
+
+scale: ## Grow a cluster from 3 to 9 processes under load, shrink it, and check the costs.
+	cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes
+	tests/scale/run target/release
 
 # CASES selects cases, as in `make wan CASES="'values-*' zone"`.
 # `tests/wan/run --help` lists the cases and the other options.
