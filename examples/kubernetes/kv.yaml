@@ -125,8 +125,8 @@ spec:
                   - sh
                   - -c
                   - >-
-                    quicraft --data /data --timeout 10 drain $((${HOSTNAME##*-} + 1))
-                    && sleep 3
+                    quicraft --data /data --timeout 10 drain $((${HOSTNAME##*-} + 1));
+                    sleep 3
           resources:
             requests:
               cpu: 500m
