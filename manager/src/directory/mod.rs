@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use quicraft_transport::GroupId;
 
 pub(crate) use self::progress::{Phase, Progress};
-use crate::forward::{GroupClient, Members, reaches};
+use crate::forward::{GroupClient, Members, TimedOut, reaches};
 use crate::local_groups::LocalGroups;
 use crate::{GroupName, MetaState, OperationError};
 
@@ -23,9 +23,19 @@ pub(crate) trait ClusterSlot: Send + Sync {
 pub(crate) struct Directory {
     pub(crate) local: Arc<LocalGroups>,
     pub(crate) slot: Weak<dyn ClusterSlot>,
+    timed_out: TimedOut,
 }
 
 impl Directory {
+    pub(crate) fn new(local: Arc<LocalGroups>, slot: Weak<dyn ClusterSlot>) -> Self {
+        let timed_out = TimedOut::default();
+        Self {
+            local,
+            slot,
+            timed_out,
+        }
+    }
+
     /// Returns this node's state in the cluster, if there is a cluster.
     pub(crate) fn cluster(&self) -> Option<Arc<Progress>> {
         self.slot.upgrade()?.progress()
@@ -73,11 +83,8 @@ impl Directory {
             let cluster = slot.upgrade().and_then(|slot| slot.progress());
             cluster.is_some_and(|cluster| cluster.is_removed())
         };
-        GroupClient::new(
-            origin,
-            Arc::new(Members::new(members, hosted, removed)),
-            false,
-        )
+        let guide = Members::new(members, hosted, removed, self.timed_out.clone());
+        GroupClient::new(origin, Arc::new(guide), false)
     }
 
     /// Returns a client for the named group. The client finds the leader through the local replica

@@ -287,6 +287,9 @@ impl GroupClient {
                 Err(error) => error,
             };
             route.missed(node, &error);
+            if Instant::now() >= question.deadline {
+                guide.note_timeout(node);
+            }
             let text = format!("{}: {error}", origin.node_at(node));
             // An attempt that the deadline has cut short must not hide the reason for the retries.
             last = match last.filter(|_| was_refused && Instant::now() >= question.deadline) {

@@ -24,6 +24,8 @@ pub(crate) trait Guide: Send + Sync {
     fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()>;
     /// Records whether a node served a request as the leader.
     fn note(&self, _node: u64, _served: bool) {}
+    /// Records that a request's deadline has passed while it waited for a node.
+    fn note_timeout(&self, _node: u64) {}
     /// Returns whether this node knows that it was removed from its cluster. Peers do not respond
     /// to a removed node.
     fn is_removed(&self) -> bool {
@@ -38,6 +40,12 @@ pub(crate) trait Guide: Send + Sync {
     ) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 }
 
+/// The nodes on which a request has timed out, the most recent last. All of a node's [`Members`]
+/// share this list, and try those nodes last, because a former leader whose disk hangs holds every
+/// request until its deadline.
+#[derive(Clone, Default)]
+pub(crate) struct TimedOut(Arc<Mutex<Vec<u64>>>);
+
 /// Routing information for a group that this node does not necessarily host, based on a list of the
 /// group's members. The node that last served a request is assumed to be the leader.
 pub(crate) struct Members {
@@ -49,6 +57,7 @@ pub(crate) struct Members {
     removed: Box<dyn Fn() -> bool + Send + Sync>,
     /// The node that last served a request. Cleared when that node fails to serve a later request.
     served: Mutex<Option<u64>>,
+    timed_out: TimedOut,
 }
 
 impl Members {
@@ -56,12 +65,14 @@ impl Members {
         named: impl Fn() -> Vec<u64> + Send + Sync + 'static,
         hosted: impl Fn() -> Option<GroupClient> + Send + Sync + 'static,
         removed: impl Fn() -> bool + Send + Sync + 'static,
+        timed_out: TimedOut,
     ) -> Self {
         Self {
             named: Box::new(named),
             hosted: Box::new(hosted),
             removed: Box::new(removed),
             served: Mutex::default(),
+            timed_out,
         }
     }
 }
@@ -72,7 +83,10 @@ impl Guide for Members {
     }
 
     fn others(&self) -> Vec<u64> {
-        (self.named)()
+        let mut members = (self.named)();
+        let timed_out = lock(&self.timed_out.0);
+        members.sort_by_key(|member| timed_out.iter().position(|it| it == member));
+        members
     }
 
     fn another_than(&self, _leader: Option<u64>) -> BoxFuture<'_, ()> {
@@ -87,6 +101,12 @@ impl Guide for Members {
         } else if *last == Some(node) {
             *last = None;
         }
+    }
+
+    fn note_timeout(&self, node: u64) {
+        let mut timed_out = lock(&self.timed_out.0);
+        timed_out.retain(|&it| it != node);
+        timed_out.push(node);
     }
 
     fn is_removed(&self) -> bool {
@@ -116,7 +136,7 @@ mod tests {
 
     #[test]
     fn last_serving_node_is_the_leader_until_it_fails_to_serve() {
-        let guide = Members::new(|| vec![1, 4, 2], || None, || false);
+        let guide = Members::new(|| vec![1, 4, 2], || None, || false, TimedOut::default());
         assert_eq!((guide.leader(), guide.others()), (None, vec![1, 4, 2]));
         guide.note(2, true);
         assert_eq!(guide.leader(), Some(2));
@@ -124,5 +144,15 @@ mod tests {
         assert_eq!(guide.leader(), Some(2));
         guide.note(2, false);
         assert_eq!(guide.leader(), None);
+    }
+
+    #[test]
+    fn member_on_which_a_request_has_timed_out_is_tried_last() {
+        let shared = TimedOut::default();
+        let guide = || Members::new(|| vec![1, 4, 2], || None, || false, shared.clone());
+        for (node, order) in [(1, [4, 2, 1]), (4, [2, 1, 4]), (1, [2, 4, 1])] {
+            guide().note_timeout(node);
+            assert_eq!(guide().others(), order);
+        }
     }
 }

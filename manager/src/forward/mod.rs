@@ -25,7 +25,7 @@ pub use remote_group::RemoteGroup;
 pub use request::{Proposed, RequestOptions};
 
 pub(crate) use command::{Checked, answer_bytes_max, fits_log};
-pub(crate) use guide::{Guide, Members};
+pub(crate) use guide::{Guide, Members, TimedOut};
 pub(crate) use member_error::MemberError;
 pub(crate) use origin::{Concerns, Origin, link_problem, reaches};
 pub(crate) use request::{ProposeHere, Written};

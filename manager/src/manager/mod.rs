@@ -102,7 +102,7 @@ impl RaftManager {
         let shared = Arc::new_cyclic(|shared: &Weak<Shared>| {
             let (local, slot) = (Arc::clone(&local), Weak::<Shared>::clone(shared));
             let (transport, ask_timeout) = (local.transport.clone(), local.config.ask_timeout);
-            let directory = Directory { local, slot };
+            let directory = Directory::new(local, slot);
             let nodes = {
                 let directory = directory.clone();
                 move || directory.admitted()
