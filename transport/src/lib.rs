@@ -119,6 +119,8 @@ mod address;
 #[doc(hidden)]
 pub mod admission;
 #[doc(hidden)]
+pub mod batch;
+#[doc(hidden)]
 pub mod chance;
 pub mod close;
 mod config;

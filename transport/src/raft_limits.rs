@@ -111,56 +111,45 @@ pub const APPEND_STALL_ROUND_TRIPS: u32 = 4;
 /// error that openraft shows to an operator is at most 5 s old.
 pub const APPEND_HOLD_LIMIT: Duration = Duration::from_secs(5);
 
-/// The response time within which a peer must acknowledge log entries, at least once, to count as
-/// fast.
+/// The longest time for which a leader holds back a commit update (a request without entries), so
+/// that the commit index can be sent with the next entries. It counts from the last request.
 ///
-/// If a request only updates the commit index and the peer is fast, the request is delayed briefly
-/// so that it can be combined with new entries (see [`APPEND_COMMIT_WINDOW`]). Requests to slower
-/// peers are never delayed by a timer. 2 ms covers a round trip within a data centre plus a flush.
-pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
+/// A commit update costs almost as much as an append. The follower chooses the delay, and allows
+/// one only under load (see [`APPEND_LOAD_REQUESTS`]). 100 ms covers the time between two writes to
+/// a group, even if the load is spread over hundreds of groups.
+pub const APPEND_COMMIT_DELAY_MAX: Duration = Duration::from_millis(100);
 
-/// How long a request that only updates the commit index is delayed, so that it can be combined
-/// with new log entries. The delay applies only to fast peers (see [`APPEND_QUICK_MAX`]).
-///
-/// 1 ms is the resolution of the timer. If no new entries are written, the follower learns of the
-/// commit this much later.
+/// The delay of commit updates that a follower allows if it cannot tell whether its application
+/// waits for them. 1 ms is the resolution of the timer.
 pub const APPEND_COMMIT_WINDOW: Duration = Duration::from_millis(1);
 
-/// How many times the sender yields to other tasks before it sends a request that only updates the
-/// commit index. Yielding gives clients a chance to write new entries, which are then sent in the
-/// same request.
-///
-/// Four yields are enough to apply the committed entry, notify the client, accept the client's next
-/// write, and pass the new entry to the network. On an idle node, the yields take no time. On a
-/// busy node, these steps take longer than [`APPEND_COMMIT_WINDOW`], so without the yields many
-/// requests would carry no entries.
+/// The number of append requests with entries that a node must receive within
+/// [`APPEND_COMMIT_DELAY_MAX`] to count as being under load. Below 200 requests a second, commit
+/// updates need only a few percent of a core.
+pub const APPEND_LOAD_REQUESTS: usize = 20;
+
+/// The response time within which a peer counted as fast in release `8b4b7db`.
+#[deprecated(note = "the follower now chooses the delay of its commit updates")]
+pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
+
+/// The number of yields before a commit update in release `8b4b7db`.
+#[deprecated(note = "append requests are now batched across groups")]
 pub const APPEND_COMMIT_YIELDS_MAX: usize = 4;
 
-/// If an append request has at least this many entries, the sender assumes that many clients are
-/// writing concurrently. It then waits longer before it sends the next request, so that more writes
-/// fit into that request.
-///
-/// With a threshold below 32 and many groups, the waiting would cost more than it saves in
-/// requests.
+/// The number of entries from which release `8b4b7db` waited for more writes after a request.
+#[deprecated(note = "append requests are now batched across groups")]
 pub const APPEND_CROWD_ENTRIES: usize = 32;
 
-/// How many times the sender yields to other tasks after it has sent a request with at least
-/// [`APPEND_CROWD_ENTRIES`] entries.
-///
-/// Sixteen yields give the clients whose writes have just completed enough time to submit their
-/// next writes. Those writes are then sent in one request.
+/// The number of yields with which release `8b4b7db` waited for more writes.
+#[deprecated(note = "append requests are now batched across groups")]
 pub const APPEND_CROWD_YIELDS_MAX: usize = 16;
 
-/// Maximum time that the sender spends yielding to other tasks to collect more writes for the next
-/// append request. If the application has long-running tasks, a request is delayed by at most this
-/// time plus one yield.
+/// The longest time for which release `8b4b7db` waited for more writes.
+#[deprecated(note = "append requests are now batched across groups")]
 pub const APPEND_CROWD_WINDOW: Duration = Duration::from_millis(1);
 
-/// If an append request has at least this many entries, the sender fetches the next request
-/// immediately instead of waiting for more writes.
-///
-/// openraft has probably truncated such a request to `max_payload_entries` (300 by default), so
-/// more entries are already waiting.
+/// The number of entries from which release `8b4b7db` no longer waited for more writes.
+#[deprecated(note = "append requests are now batched across groups")]
 pub const APPEND_FULL_ENTRIES: usize = 256;
 
 /// The number of append frames that a follower merged into one request in release `b5741c3`.

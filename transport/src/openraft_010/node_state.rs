@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::append::OwnLogs;
+use super::dispatcher::AppendLoad;
 use super::heartbeat::Heartbeats;
 use crate::TransportHandle;
 use crate::link::LocalNode;
@@ -13,6 +14,8 @@ pub(crate) struct NodeState {
     pub(super) heartbeats: Arc<Heartbeats>,
     /// The logs of the groups that this transport serves.
     pub(super) own_logs: Arc<OwnLogs>,
+    /// The rate at which all groups receive appends.
+    pub(super) load: Arc<AppendLoad>,
 }
 
 impl NodeState {
@@ -21,6 +24,7 @@ impl NodeState {
         Self {
             heartbeats: Heartbeats::start(local),
             own_logs: Arc::default(),
+            load: Arc::default(),
         }
     }
 

@@ -1,11 +1,12 @@
-//! A wrapper around quinn's runtime. It makes quinn's tasks yield once after an append message is
-//! written, and it [batches](super::send_batch) the datagrams that those tasks send.
+//! A wrapper around quinn's runtime. After an append message is written, it makes quinn's tasks wait
+//! for the [messages of the other groups](crate::batch). It also [combines](super::send_batch) the
+//! datagrams that those tasks send.
 //!
 //! Every stream write wakes the task that sends the connection's packets, and tokio runs the most
 //! recently woken task next. Suppose that sixty groups are each about to send an append request or
-//! response. Without the yield, each message would need its own packet, its own system call and its
-//! own wakeup on the receiver. Small calls do not trigger the yield, because the send queue already
-//! batches them and the yield would slow them down by about 10%.
+//! response. Without the wait, each message would need its own packet, its own system call and its
+//! own wakeup on the receiver. Small calls do not trigger the wait, because the send queue already
+//! batches them and the wait would slow them down by about 10%.
 
 use std::future::Future;
 use std::io;
@@ -13,19 +14,18 @@ use std::net::UdpSocket;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 
 use super::send_batch::SendBatching;
+use crate::batch::{self, Collect};
 
 /// A task spawned by quinn.
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A quinn runtime that lets append messages from several groups share a packet. If an append
-/// message was written since a quinn task last ran, the task yields once so that other groups can
-/// write theirs too.
+/// A quinn runtime that lets append messages from several groups share a packet.
 #[derive(Debug)]
 pub(crate) struct JoiningRuntime {
     inner: Arc<dyn Runtime>,
@@ -50,7 +50,7 @@ impl Runtime for JoiningRuntime {
             task,
             appended,
             seen: 0,
-            waited: false,
+            collecting: None,
             batching: SendBatching::default(),
         }));
     }
@@ -64,16 +64,13 @@ impl Runtime for JoiningRuntime {
     }
 }
 
-/// A wrapper that makes a quinn task yield once after an append message is written. Other groups
-/// then have time to write messages that can share the same packet.
+/// A quinn task that first collects a batch if an append message was written since it last ran.
 struct Joined {
     task: Task,
     appended: Arc<AtomicU64>,
     /// The value of the append write counter (`appended`) when the task last ran.
     seen: u64,
-    /// Whether the task has just yielded. It never yields twice in a row, so continuous appends
-    /// cannot starve it.
-    waited: bool,
+    collecting: Option<Collect>,
     batching: SendBatching,
 }
 
@@ -82,14 +79,11 @@ impl Future for Joined {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let appended = self.appended.load(Ordering::Relaxed);
-        if !self.waited && appended != self.seen {
-            self.waited = true;
-            // A task that is woken while it is running goes to the back of the run queue.
-            context.waker().wake_by_ref();
-            return Poll::Pending;
+        if appended != self.seen {
+            let collecting = self.collecting.get_or_insert_with(batch::collect);
+            ready!(Pin::new(collecting).poll(context));
+            (self.collecting, self.seen) = (None, appended);
         }
-        self.waited = false;
-        self.seen = appended;
         let Self { task, batching, .. } = &mut *self;
         batching.poll(context, |context| task.as_mut().poll(context))
     }
@@ -107,7 +101,7 @@ mod tests {
 
     /// When several tasks write appends at the same time, the quinn task runs only once for all of
     /// them. The test uses a single worker, on which tokio runs the most recently woken task next.
-    /// Without the yield, the quinn task would run right after the first writer.
+    /// Without the wait, the quinn task would run right after the first writer.
     #[test]
     fn task_runs_once_for_concurrent_appends() {
         const WRITERS: u64 = 10;
@@ -144,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn task_yields_once_and_only_after_an_append() {
+    fn task_waits_only_after_an_append() {
         let (appended, works) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let counted = Arc::clone(&works);
         let task = std::future::poll_fn(move |_| {
@@ -155,7 +149,7 @@ mod tests {
             task: Box::pin(task),
             appended: Arc::clone(&appended),
             seen: 0,
-            waited: false,
+            collecting: None,
             batching: SendBatching::default(),
         };
         let mut works_after = |appends: u64| {

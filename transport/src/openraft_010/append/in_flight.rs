@@ -1,4 +1,4 @@
-//! Tracks the append frames that are waiting for a response, and how quickly the peer responds.
+//! Tracks the append frames that are waiting for a response.
 //!
 //! A response must not confirm a read that began after the request was sent. openraft can break
 //! this rule, because it matches responses to requests by log ID alone. Suppose that a frame with
@@ -7,20 +7,19 @@
 //! time.
 //!
 //! In that case, only the response to the commit update is passed to openraft. This holds however
-//! soon the update followed, so the safety of a read depends on no timeout. [`super::own_log`]
+//! soon the update followed, so the safety of a read depends on no timeout. [`super::pacing`]
 //! avoids the commit updates that would delay a commit.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::LogIdOf;
-use tokio::time::Instant;
 
 use crate::link::lock;
 use crate::openraft_010::wire::AppendFrame;
-use crate::raft_limits::APPEND_QUICK_MAX;
 
 /// Describes an append frame that has been sent. When the response arrives, it is validated against
 /// the log range recorded here.
@@ -30,7 +29,6 @@ pub(super) struct SentFrame<C: RaftTypeConfig> {
     /// Whether this is the last of the frames into which an openraft request was split. Only the
     /// acknowledgement of the last frame is passed to openraft.
     pub(super) closes: bool,
-    sent_at: Instant,
     /// Whether openraft has created a commit update (a request without entries) that ends at the
     /// same log ID since this frame was sent. openraft would attribute this frame's response to that
     /// update, and wrongly confirm every read that began before the update. The response must
@@ -52,15 +50,15 @@ pub(super) struct InFlight<C: RaftTypeConfig>(Mutex<Frames<C>>);
 
 struct Frames<C: RaftTypeConfig> {
     frames: VecDeque<SentFrame<C>>,
-    /// Whether a frame with entries has ever been acknowledged within [`APPEND_QUICK_MAX`].
-    quick: bool,
+    /// The delay of commit updates that the peer allowed in its latest response.
+    commit_delay: Duration,
 }
 
 impl<C: RaftTypeConfig> InFlight<C> {
     pub(super) const fn new() -> Self {
         Self(Mutex::new(Frames {
             frames: VecDeque::new(),
-            quick: false,
+            commit_delay: Duration::ZERO,
         }))
     }
 
@@ -84,7 +82,6 @@ impl<C: RaftTypeConfig> InFlight<C> {
             prev: frame.prev.clone(),
             last: frame.last.clone(),
             closes: frame.closes,
-            sent_at: Instant::now(),
             is_superseded: false,
         };
         self.lock().frames.push_back(sent);
@@ -97,10 +94,12 @@ impl<C: RaftTypeConfig> InFlight<C> {
 
     /// Removes and returns the oldest frame, whose response has just arrived.
     pub(super) fn pop(&self) -> Option<SentFrame<C>> {
-        let mut this = self.lock();
-        let sent = this.frames.pop_front()?;
-        this.quick |= sent.has_entries() && sent.sent_at.elapsed() <= APPEND_QUICK_MAX;
-        Some(sent)
+        self.lock().frames.pop_front()
+    }
+
+    /// Records the delay of commit updates that a response has allowed.
+    pub(super) fn set_commit_delay(&self, delay: Duration) {
+        self.lock().commit_delay = delay;
     }
 
     /// Returns the log index of the first entry in the oldest frame that is waiting for a response.
@@ -109,6 +108,11 @@ impl<C: RaftTypeConfig> InFlight<C> {
         let this = self.lock();
         let sent = this.frames.front().filter(|sent| sent.has_entries())?;
         Some(sent.prev.as_ref().map_or(0, |prev| prev.index() + 1))
+    }
+
+    /// Returns the delay of commit updates that the peer currently allows.
+    pub(super) fn commit_delay(&self) -> Duration {
+        self.lock().commit_delay
     }
 
     /// Returns the log index of the last entry in the newest frame that is waiting for a response.
@@ -121,12 +125,6 @@ impl<C: RaftTypeConfig> InFlight<C> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.lock().frames.is_empty()
-    }
-
-    /// Returns whether the peer has ever acknowledged entries within [`APPEND_QUICK_MAX`]. Such a
-    /// peer is nearby and has a fast disk, so any slow response from it is due to load.
-    pub(super) fn is_quick(&self) -> bool {
-        self.lock().quick
     }
 
     fn lock(&self) -> MutexGuard<'_, Frames<C>> {

@@ -13,10 +13,10 @@
 //! openraft's backoff delay happens inside the request stream. If `stream_append` failed before
 //! reading a request, openraft would retry it in a busy loop.
 
-mod gathering;
 mod in_flight;
 mod outage;
 mod own_log;
+mod pacing;
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
@@ -24,19 +24,21 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
-use futures_util::{FutureExt as _, Stream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::LogIdOf;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use tokio::time::timeout;
 
-use self::gathering::{Gathering, Next};
 use self::in_flight::InFlight;
+use self::pacing::Pacing;
 use super::compat::AppendOutcome;
 use super::errors::{is_outage, rpc_error};
 use super::wire::{AppendReply, AppendSplitter};
 use crate::CallError;
+use crate::limits::SESSION_IDLE;
 use crate::link::{AppendStreamReceiver, AppendStreamSender};
 use crate::raft_common::client::{Ends, refused_entry};
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
@@ -104,10 +106,8 @@ pub(crate) struct AppendContext<I> {
 /// Sends the requests from `input` over an append stream, and returns a stream of the
 /// acknowledgements in request order.
 ///
-/// If several acknowledgements arrive together, only the last is yielded. A request that only
-/// updates the commit index may be combined with a later request that has entries (see
-/// [`Gathering`]), and one acknowledgement then covers both. The returned stream ends after the
-/// first rejection or error.
+/// If several acknowledgements arrive together, only the last is yielded. The returned stream ends
+/// after the first rejection or error.
 ///
 /// An error is reported only after a request has been read from `input`. openraft implements its
 /// backoff by delaying the next item of `input`, so failing any earlier would skip the backoff and
@@ -116,7 +116,7 @@ pub(crate) struct AppendContext<I> {
 /// After the peer has been reported as unreachable, the next request waits until the peer is
 /// reachable again (see [`Outage`]). No further requests are read during that wait.
 ///
-/// `log` is the leader's log. Without it, a commit can take two round trips (see [`OwnLog`]).
+/// `log` is the leader's log. Without it, a commit can take two round trips (see [`pacing`]).
 ///
 /// # Cancel safety
 ///
@@ -159,9 +159,9 @@ where
 
 /// Splits each request into frames and sends them. Drops the sender when `input` ends.
 async fn write<C, In, Tx>(
-    input: In,
+    mut input: In,
     mut sender: Tx,
-    mut log: Option<OwnLog<C>>,
+    log: Option<OwnLog<C>>,
     in_flight: Arc<InFlight<C>>,
     context: Arc<AppendContext<C::NodeId>>,
 ) -> Result<(), CallFailure>
@@ -171,16 +171,20 @@ where
     Tx: FrameSender,
 {
     let (route, outage) = (context.ends.route, &context.outage);
-    let mut requests = Gathering::new(input, Arc::clone(&in_flight));
+    let mut pacing = log.map(Pacing::new);
     loop {
-        let request = match requests.next().await {
-            Next::Request(request) => request,
-            Next::Idle => {
+        let request = match timeout(SESSION_IDLE, input.next()).await {
+            Ok(Some(request)) => request,
+            Ok(None) => return Ok(()),
+            Err(_) => {
                 sender.release_idle();
                 continue;
             }
-            Next::End => return Ok(()),
         };
+        in_flight.note_made(&request);
+        if let Some(pacing) = &mut pacing {
+            pacing.record(&request);
+        }
         if !outage.hold().await {
             return Err(RaftCallError::StillAway(route, APPEND_HOLD_LIMIT).into());
         }
@@ -209,18 +213,11 @@ where
             (context.on_unsendable)(entry);
             return Err(route.unsendable(entry.clone()).into());
         }
-        let Some(log) = &mut log else { continue };
-        if log.has_purged(first_index) {
+        let Some(pacing) = &mut pacing else { continue };
+        if pacing.log.has_purged(first_index) {
             return Ok(());
         }
-        if let Some(index) = in_flight.last_entry() {
-            // A commit update would now supersede the frame that was just sent.
-            tokio::select! {
-                biased;
-                () = until(|| in_flight.is_empty()) => {}
-                () = log.moved_past(index) => {}
-            }
-        }
+        pacing.wait(&in_flight).await;
     }
 }
 
@@ -378,8 +375,10 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         if frame.has_entries() {
             self.context.outage.set_stalled(false);
         }
-        let judged = AppendReply::<C>::decode(&bytes)
-            .and_then(|reply| reply.judge(frame.prev.as_ref(), frame.last.as_ref()));
+        let judged = AppendReply::<C>::decode(&bytes).and_then(|reply| {
+            self.in_flight.set_commit_delay(reply.commit_delay());
+            reply.judge(frame.prev.as_ref(), frame.last.as_ref())
+        });
         match judged {
             Ok(Ok(log_id)) if log_id != frame.last => self.last(Ok(log_id)),
             Ok(Ok(_)) if frame.closes && frame.is_superseded => None,

@@ -1,31 +1,42 @@
-//! Lets an append stream follow the leader's own log, so that it asks openraft for another request
-//! only when that request cannot delay a commit.
-//!
-//! openraft creates a commit update (a request without entries) if it is asked for a request while
-//! only the commit index has changed. The response to the frame before that update must then be
-//! withheld (see [`super::in_flight`]), so the frame's entries would take up to two round trips to
-//! commit. While uncommitted entries are the last thing in flight, the stream therefore waits for
-//! more entries, or for their commit, before it asks.
-//!
-//! The stream also ends when it has fallen behind the start of the log (see [`OwnLog::has_purged`]).
-//! A stream that cannot follow the log is slower, but just as safe.
+//! Lets an append stream follow the leader's own log, so that it knows
+//! [when to ask openraft for a request](super::pacing), and whether it has fallen behind the start
+//! of the log.
 
 use std::any::Any;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftDataMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use tokio::sync::watch;
 
 use crate::GroupId;
 use crate::link::lock;
 
 type Metrics<C> = WatchReceiverOf<C, RaftDataMetrics<C>>;
 
+/// The indexes of a log's last entry and of its last committed entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LogEnd {
+    pub(super) last: Option<u64>,
+    pub(super) committed: Option<u64>,
+}
+
+/// A request to announce the commits of all entries up to `index` within the time `within`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Expedited {
+    pub(super) index: Option<u64>,
+    pub(super) within: Duration,
+}
+
 /// Follows the start, the end and the commit index of one local Raft's log.
-pub(crate) struct OwnLog<C: RaftTypeConfig>(pub(super) Metrics<C>);
+pub(crate) struct OwnLog<C: RaftTypeConfig> {
+    metrics: Metrics<C>,
+    expedited: watch::Receiver<Expedited>,
+}
 
 impl<C: RaftTypeConfig> OwnLog<C> {
     /// Returns whether the entry at `index` has been purged.
@@ -34,21 +45,30 @@ impl<C: RaftTypeConfig> OwnLog<C> {
     /// openraft switches to a snapshot without stopping the stream. That stream would then send empty
     /// requests for as long as the follower accepts them, instead of the entries after the snapshot.
     pub(super) fn has_purged(&self, index: u64) -> bool {
-        self.0.borrow_watched().purged.index() >= Some(index)
+        self.metrics.borrow_watched().purged.index() >= Some(index)
     }
 
-    /// Waits until the entry at `index` is committed or followed by another entry, or until the Raft
-    /// has stopped.
+    pub(super) fn end(&self) -> LogEnd {
+        let metrics = self.metrics.borrow_watched();
+        LogEnd {
+            last: metrics.last_log.index(),
+            committed: metrics.local_committed.index(),
+        }
+    }
+
+    pub(super) fn expedited(&self) -> Expedited {
+        *self.expedited.borrow()
+    }
+
+    /// Waits until any of these values may have changed. Returns `false` if the Raft has stopped or
+    /// is no longer served.
     ///
     /// This method is cancel safe.
-    pub(super) async fn moved_past(&mut self, index: u64) {
-        let has_moved = |metrics: &RaftDataMetrics<C>| {
-            metrics.last_log.index() > Some(index) || metrics.local_committed.index() >= Some(index)
-        };
-        while !has_moved(&self.0.borrow_watched()) {
-            if self.0.changed().await.is_err() {
-                return;
-            }
+    pub(super) async fn changed(&mut self) -> bool {
+        tokio::select! {
+            biased;
+            changed = self.metrics.changed() => changed.is_ok(),
+            changed = self.expedited.changed() => changed.is_ok(),
         }
     }
 }
@@ -71,6 +91,7 @@ impl OwnLogs {
             logs: Arc::clone(self),
             group,
             metrics: Box::new(metrics),
+            expedited: watch::Sender::default(),
         });
         lock(&self.0).insert(group, Arc::downgrade(&listing));
         listing
@@ -79,7 +100,10 @@ impl OwnLogs {
     /// Returns the log of `group`, or `None` if the group is not served with this type config.
     pub(crate) fn get<C: RaftTypeConfig>(&self, group: GroupId) -> Option<OwnLog<C>> {
         let listing = lock(&self.0).get(&group)?.upgrade()?;
-        listing.metrics.downcast_ref().cloned().map(OwnLog)
+        Some(OwnLog {
+            metrics: listing.metrics::<C>()?.clone(),
+            expedited: listing.expedited.subscribe(),
+        })
     }
 }
 
@@ -90,6 +114,23 @@ pub(crate) struct Listing {
     group: GroupId,
     /// The type is erased, because the groups of a transport can have different type configs.
     metrics: Box<dyn Any + Send + Sync>,
+    expedited: watch::Sender<Expedited>,
+}
+
+impl Listing {
+    fn metrics<C: RaftTypeConfig>(&self) -> Option<&Metrics<C>> {
+        self.metrics.downcast_ref()
+    }
+
+    /// Makes the append streams announce the commit of every entry that is now in the log within
+    /// the time `within`.
+    pub(crate) fn expedite<C: RaftTypeConfig>(&self, within: Duration) {
+        let metrics = self.metrics::<C>();
+        let index = metrics.and_then(|it| it.borrow_watched().last_log.index());
+        let new = Expedited { index, within };
+        self.expedited
+            .send_if_modified(|expedited| std::mem::replace(expedited, new) != new);
+    }
 }
 
 impl Drop for Listing {
@@ -104,38 +145,16 @@ impl Drop for Listing {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
-    use openraft::async_runtime::watch::WatchSender as _;
     use openraft::type_config::TypeConfigExt as _;
 
     use super::*;
-    use crate::openraft_010::testing::{GROUP, TestConfig, log_id};
-
-    fn metrics(last: u64, committed: u64) -> RaftDataMetrics<TestConfig> {
-        RaftDataMetrics {
-            last_log: Some(log_id(3, 1, last)),
-            local_committed: Some(log_id(3, 1, committed)),
-            ..RaftDataMetrics::default()
-        }
-    }
-
-    #[test]
-    fn log_moves_past_an_entry_when_it_is_committed_or_followed() {
-        let (sender, receiver) = TestConfig::watch_channel(metrics(5, 3));
-        let mut log = OwnLog::<TestConfig>(receiver);
-        for (last, committed, has_moved) in [(5, 4, false), (5, 5, true), (6, 4, true)] {
-            sender.send(metrics(last, committed)).unwrap();
-            assert_eq!(log.moved_past(5).now_or_never().is_some(), has_moved);
-        }
-        assert!(log.moved_past(6).now_or_never().is_none());
-        drop(sender);
-        assert!(log.moved_past(6).now_or_never().is_some());
-    }
+    use crate::openraft_010::testing::{GROUP, TestConfig};
 
     #[test]
     fn reopened_group_stays_listed_when_its_old_service_ends() {
         let logs = Arc::new(OwnLogs::default());
-        let list = || logs.list::<TestConfig>(GROUP, TestConfig::watch_channel(metrics(0, 0)).1);
+        let metrics = || TestConfig::watch_channel(RaftDataMetrics::default()).1;
+        let list = || logs.list::<TestConfig>(GROUP, metrics());
         let (old, new) = (list(), list());
         drop(old);
         assert!(logs.get::<TestConfig>(GROUP).is_some());

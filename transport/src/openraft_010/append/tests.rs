@@ -215,7 +215,9 @@ async fn stream_ends_once_it_is_behind_the_start_of_the_log() {
         purged: Some(log_id(3, 1, 5)),
         ..RaftDataMetrics::default()
     });
-    let mut played = Played::with_log(64, WIDE, Some(OwnLog(metrics)));
+    let logs = Arc::new(OwnLogs::default());
+    let _listing = logs.list::<TestConfig>(GROUP, metrics);
+    let mut played = Played::with_log(64, WIDE, logs.get(GROUP));
     for last in [5, 4] {
         played.ask(request(last + 1, last + 1, 1)).await;
         assert!(played.poll().await.is_none());

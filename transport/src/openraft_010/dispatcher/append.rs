@@ -5,6 +5,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use openraft::RaftTypeConfig;
@@ -12,14 +13,16 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::LogIdOf;
 use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
 
 use super::{RaftService, stopped};
 use crate::limits::SESSION_REQUESTS_MAX;
-use crate::openraft_010::compat::{AppendOutcome, outcome_of};
+use crate::openraft_010::compat::outcome_of;
 use crate::openraft_010::wire::{AppendReply, decode_append, end_of};
 use crate::raft_common::dispatcher::internal;
 use crate::raft_common::line::form_of;
 use crate::raft_common::snapshot::SnapshotIo;
+use crate::raft_limits::APPEND_COMMIT_WINDOW;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext};
 use crate::{Refusal, RefusalCode};
 
@@ -69,7 +72,7 @@ where
             let service = Arc::clone(&service);
             // When a task has used up its budget, tokio defers its futures and resumes them in a
             // different order, so the requests would reach openraft out of order.
-            unconstrained(async move { service.append(request?).await })
+            unconstrained(async move { service.append(request?, version).await })
         });
         let replies = replies.buffered(SESSION_REQUESTS_MAX);
         Box::pin(stream::unfold(
@@ -77,12 +80,12 @@ where
             move |state| async move {
                 let (mut replies, matched) = state?;
                 let reply = replies.next().await?;
-                let reply = reply.and_then(|outcome| {
-                    check_order(AppendReply::<C>::new(outcome, version), matched.as_ref())
-                });
+                let reply = reply.and_then(|reply| check_order(reply, matched.as_ref()));
                 // The session ends after the first unsuccessful response.
                 let next = match &reply {
-                    Ok(AppendReply::Matched(matched)) => Some((replies, matched.clone())),
+                    Ok(AppendReply::Matched(end) | AppendReply::MatchedWithDelay(end, _)) => {
+                        Some((replies, end.clone()))
+                    }
                     _ => None,
                 };
                 Some((
@@ -109,15 +112,26 @@ where
         Ok(request)
     }
 
-    /// Passes a request to openraft and returns the result.
-    async fn append(&self, request: AppendEntriesRequest<C>) -> Result<AppendOutcome<C>, Refusal> {
+    /// Passes a request to openraft, and returns the response for a leader on protocol `version`.
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<C>,
+        version: u16,
+    ) -> Result<AppendReply<C>, Refusal> {
         let (prev, end) = (request.prev_log_id.clone(), end_of(&request));
+        let is_under_load = self.load.record(prev != end, Instant::now());
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
-        match outcome_of::<C>(response, prev, end.clone()) {
-            // openraft accepts all entries or none, and the next request starts at this one's end.
-            Ok(matched) if matched < end => Err(internal("only part of an append was accepted")),
-            outcome => Ok(outcome),
+        let outcome = outcome_of::<C>(response, prev, end.clone());
+        // openraft accepts all entries or none, and the next request starts at this one's end.
+        if outcome.as_ref().is_ok_and(|matched| *matched < end) {
+            return Err(internal("only part of an append was accepted"));
         }
+        let delay = match &self.guard {
+            _ if !is_under_load => Duration::ZERO,
+            Some(guard) => guard.commit_delay(),
+            None => APPEND_COMMIT_WINDOW,
+        };
+        Ok(AppendReply::new(outcome, version).allowing(delay, version))
     }
 }
 

@@ -1,9 +1,12 @@
 //! Lets an application block Raft messages that its node must not respond to yet.
 
+use std::time::Duration;
+
 use openraft::RaftTypeConfig;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use crate::Refusal;
+use crate::raft_limits::APPEND_COMMIT_WINDOW;
 
 /// A filter that checks incoming Raft messages before they reach openraft.
 ///
@@ -47,5 +50,16 @@ pub trait RaftGuard<C: RaftTypeConfig>: Send + Sync {
     fn is_leader_working(&self, vote: &VoteOf<C>) -> Option<bool> {
         let _ = vote;
         None
+    }
+
+    /// Returns how much later this follower may learn of a commit, so that the commit index can be
+    /// sent with the next entries. Return zero while anything on this node waits for a commit.
+    ///
+    /// This is called for each append while the node is under load. The result is rounded down to
+    /// milliseconds, and limited to
+    /// [`APPEND_COMMIT_DELAY_MAX`](crate::openraft_010::limits::APPEND_COMMIT_DELAY_MAX). Defaults
+    /// to 1 ms.
+    fn commit_delay(&self) -> Duration {
+        APPEND_COMMIT_WINDOW
     }
 }

@@ -11,10 +11,12 @@ mod alpha;
 mod append;
 mod guard;
 mod lease;
+mod load;
 mod voting;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -44,6 +46,7 @@ use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Ser
 use crate::{AlreadyRegistered, GroupId, Refusal, RefusalCode, Registration, TransportHandle};
 
 pub use guard::RaftGuard;
+pub(super) use load::AppendLoad;
 
 /// Registers `raft` to handle incoming RPCs for `group` on this transport.
 ///
@@ -112,6 +115,7 @@ where
     guard: Option<Arc<dyn RaftGuard<C>>>,
     /// Lets the group's outgoing append streams follow the log of `raft`.
     listing: Option<Arc<Listing>>,
+    load: Arc<AppendLoad>,
 }
 
 impl<C, SM, S> RaftService<C, SM, S>
@@ -145,12 +149,10 @@ where
         ids: NodeIds<C::NodeId>,
     ) -> Self {
         let dispatcher = Dispatcher::new(handle, group, raft.node_id(), snapshots, ids);
+        let node = NodeState::of(handle);
         Self {
-            listing: Some(
-                NodeState::of(handle)
-                    .own_logs
-                    .list::<C>(group, raft.data_metrics()),
-            ),
+            listing: Some(node.own_logs.list::<C>(group, raft.data_metrics())),
+            load: Arc::clone(&node.load),
             ..Self::with_parts(raft, dispatcher, &spawn_on(handle))
         }
     }
@@ -166,6 +168,7 @@ where
             dispatcher: Arc::new(dispatcher),
             guard: None,
             listing: None,
+            load: Arc::default(),
         }
     }
 
@@ -173,6 +176,15 @@ where
     pub fn guarded(mut self, guard: Arc<dyn RaftGuard<C>>) -> Self {
         self.guard = Some(guard);
         self
+    }
+
+    /// Makes this leader announce the commit of every entry that is now in its log within the time
+    /// `within`, even to followers that have [allowed a longer delay](RaftGuard::commit_delay). Call
+    /// this when a follower starts a linearizable read.
+    pub fn expedite_commits(&self, within: Duration) {
+        if let Some(listing) = &self.listing {
+            listing.expedite::<C>(within);
+        }
     }
 
     async fn answer(self, context: CallContext, body: Bytes) -> Result<Bytes, Refusal> {
@@ -366,6 +378,7 @@ where
             dispatcher: Arc::clone(&self.dispatcher),
             guard: self.guard.clone(),
             listing: self.listing.clone(),
+            load: Arc::clone(&self.load),
         }
     }
 }

@@ -27,6 +27,7 @@ use crate::openraft_010::wire::{
 };
 use crate::raft_common::snapshot::MemorySnapshots;
 use crate::raft_common::wire::SnapshotOfferReply;
+use crate::raft_limits::{APPEND_COMMIT_DELAY_MAX, APPEND_COMMIT_WINDOW, APPEND_LOAD_REQUESTS};
 
 type TestService = RaftService<TestConfig, Machine, MemorySnapshots>;
 
@@ -369,9 +370,27 @@ async fn frames_that_arrive_together_are_acknowledged_only_if_accepted() {
     let replies: Vec<_> = replies.iter().map(matched).collect();
     assert_eq!(replies, [conflict(log_id(3, 1, 4), Vec::new())]);
 
+    // The follower would otherwise count as being under load.
+    tokio::time::advance(2 * APPEND_COMMIT_DELAY_MAX).await;
     let replies = follower.append_stream(1, run_of_frames(0, 17)).await;
     let each = (0..17).map(|index| AppendReply::Matched(Some(log_id(3, 1, index))));
     assert!(replies.iter().map(matched).eq(each));
+}
+
+/// Protocol rule R8: a follower lets its commit updates wait only while it is under load.
+#[tokio::test(start_paused = true)]
+async fn follower_allows_a_commit_delay_only_under_load() {
+    let follower = Follower::start().await;
+    let delays = async |from, frames| {
+        let replies = follower.append_stream(1, run_of_frames(from, frames)).await;
+        Vec::from_iter(replies.iter().map(|reply| matched(reply).commit_delay()))
+    };
+    let mut expected = vec![Duration::ZERO; APPEND_LOAD_REQUESTS - 1];
+    expected.push(APPEND_COMMIT_WINDOW);
+    assert_eq!(delays(0, APPEND_LOAD_REQUESTS).await, expected);
+    tokio::time::advance(2 * APPEND_COMMIT_DELAY_MAX).await;
+    let next = APPEND_LOAD_REQUESTS as u64;
+    assert_eq!(delays(next, 1).await, [Duration::ZERO]);
 }
 
 /// Protocol rule R8: an append stream ends after the follower has responded with a conflict or a

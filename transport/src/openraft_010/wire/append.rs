@@ -7,6 +7,8 @@
 //! With this layout, each entry is encoded only once, and its size is known before it is assigned
 //! to a frame. The codec also never has to process more than one entry at a time.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use openraft::RaftTypeConfig;
 use openraft::entry::RaftEntry;
@@ -14,7 +16,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use super::entry::{decode_entry, encode_entry};
-use super::{HINTS_AND_TRANSFER_VOTES_SINCE, check_membership};
+use super::{COMMIT_DELAYS_SINCE, HINTS_AND_TRANSFER_VOTES_SINCE, check_membership};
 use crate::openraft_010::compat::{AppendOutcome, conflict, higher_vote, split_hint};
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::host_value::ValueForm;
@@ -24,6 +26,13 @@ use crate::raft_common::wire::{
     encode_tagged, encode_with_length, split_tag,
 };
 use crate::raft_limits::{APPEND_ENTRIES_MAX, CONFLICT_HINT_IDS_MAX};
+
+/// The space that a new frame reserves for its header and for each entry, in bytes. Frames of small
+/// entries then need no reallocation.
+const RESERVED_BYTES: usize = 256;
+
+/// The number of entries for which a new frame reserves space at most.
+const RESERVED_ENTRIES_MAX: usize = 32;
 
 /// An encoded append frame and the log range that it covers.
 #[derive(Debug)]
@@ -90,7 +99,8 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
         if self.done {
             return Ok(None);
         }
-        let mut body = BytesMut::with_capacity(256);
+        let entries = self.entries.len().min(RESERVED_ENTRIES_MAX);
+        let mut body = BytesMut::with_capacity(RESERVED_BYTES * (1 + entries));
         encode_with_length(&self.head, &mut body)?;
         let limit = self.limits.entry_bytes_behind(body.len());
         let (prev, mut count) = (self.head.prev_log_id.clone(), 0);
@@ -167,6 +177,9 @@ pub(crate) enum AppendReply<C: RaftTypeConfig> {
     /// far. If the ID is lower than the last log ID in the frame, the follower accepted only part
     /// of the frame, and the append stream ends.
     Matched(Option<LogIdOf<C>>),
+    /// Like `Matched`, but also lets the leader delay its commit updates by up to this many
+    /// milliseconds.
+    MatchedWithDelay(Option<LogIdOf<C>>, u8),
     /// The follower's log does not contain this log ID, which is the `prev_log_id` of the frame.
     /// The append stream ends after this response.
     Conflict(LogIdOf<C>),
@@ -182,6 +195,7 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     const CONFLICT: u8 = 2;
     const HIGHER_VOTE: u8 = 3;
     const HINTED_CONFLICT: u8 = 4;
+    const MATCHED_WITH_DELAY: u8 = 5;
 
     /// Converts openraft's result for an append into the response that is sent to the leader. A
     /// conflict hint is included only if the leader's protocol `version` supports hints.
@@ -198,10 +212,33 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         }
     }
 
+    /// Makes a successful response allow commit updates to be late by `delay`, if the leader's
+    /// protocol `version` can express that.
+    pub(crate) fn allowing(self, delay: Duration, version: u16) -> Self {
+        let millis = u8::try_from(delay.as_millis()).unwrap_or(u8::MAX);
+        match self {
+            Self::Matched(log_id) if millis > 0 && version >= COMMIT_DELAYS_SINCE => {
+                Self::MatchedWithDelay(log_id, millis)
+            }
+            other => other,
+        }
+    }
+
+    /// Returns the time by which the follower allows commit updates to be late.
+    pub(crate) fn commit_delay(&self) -> Duration {
+        match self {
+            Self::MatchedWithDelay(_, millis) => Duration::from_millis((*millis).into()),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Encodes this response.
     pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         match self {
             Self::Matched(log_id) => encode_tagged(Self::MATCHED, log_id),
+            Self::MatchedWithDelay(log_id, millis) => {
+                encode_tagged(Self::MATCHED_WITH_DELAY, &(log_id, millis))
+            }
             Self::Conflict(log_id) => encode_tagged(Self::CONFLICT, log_id),
             Self::HintedConflict(log_id, hint) => {
                 encode_tagged(Self::HINTED_CONFLICT, &(log_id, hint))
@@ -214,6 +251,10 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         match split_tag(bytes)? {
             (Self::MATCHED, rest) => Ok(Self::Matched(decode(rest)?)),
+            (Self::MATCHED_WITH_DELAY, rest) => {
+                let (log_id, millis) = decode(rest)?;
+                Ok(Self::MatchedWithDelay(log_id, millis))
+            }
             (Self::CONFLICT, rest) => Ok(Self::Conflict(decode(rest)?)),
             (Self::HINTED_CONFLICT, rest) => {
                 let (log_id, hint) = decode(rest)?;
@@ -236,8 +277,12 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         last: Option<&LogIdOf<C>>,
     ) -> Result<AppendOutcome<C>, WireError> {
         match self {
-            Self::Matched(log_id) if (prev..=last).contains(&log_id.as_ref()) => Ok(Ok(log_id)),
-            Self::Matched(_) => Err(WireError::Implausible(
+            Self::Matched(log_id) | Self::MatchedWithDelay(log_id, _)
+                if (prev..=last).contains(&log_id.as_ref()) =>
+            {
+                Ok(Ok(log_id))
+            }
+            Self::Matched(_) | Self::MatchedWithDelay(..) => Err(WireError::Implausible(
                 "an acknowledgement of unsent entries",
             )),
             Self::Conflict(log_id) if Some(&log_id) == prev => Ok(Err(conflict::<C>(log_id, None))),

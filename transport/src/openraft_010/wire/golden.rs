@@ -113,12 +113,29 @@ fn append_replies() {
             "0402010901010104",
         ),
         (AppendReply::HigherVote(leader_vote(4, 2)), "03040201"),
+        (
+            AppendReply::MatchedWithDelay(Some(log_id(3, 1, 5)), 100),
+            "050103010564",
+        ),
     ];
     for (reply, golden) in cases {
         let bytes = reply.encode().unwrap();
         assert_eq!(hex(&bytes), golden);
         assert_eq!(AppendReply::decode(&bytes).unwrap(), reply);
     }
+}
+
+/// Protocol rule R8: a response allows a commit delay only since protocol version 6.
+#[test]
+fn commit_delay_is_sent_only_to_leaders_that_support_it() {
+    let allowed = |millis, version| {
+        let delay = std::time::Duration::from_millis(millis);
+        AppendReply::<TestConfig>::Matched(None).allowing(delay, version)
+    };
+    assert_eq!(allowed(100, 5), AppendReply::Matched(None));
+    assert_eq!(allowed(0, 6), AppendReply::Matched(None));
+    assert_eq!(allowed(100, 6), AppendReply::MatchedWithDelay(None, 100));
+    assert_eq!(allowed(256, 6), AppendReply::MatchedWithDelay(None, 255));
 }
 
 /// Protocol rule R8: a conflict response includes a hint only if the follower runs openraft 0.10.2

@@ -46,6 +46,9 @@ use crate::raft_common::wire::{WireError, check_voters};
 /// The first protocol version that has conflict hints and [`method::TRANSFER_VOTE`].
 const HINTS_AND_TRANSFER_VOTES_SINCE: u16 = 5;
 
+/// The first protocol version in which a follower can let its commit updates be delayed.
+const COMMIT_DELAYS_SINCE: u16 = 6;
+
 /// The method numbers that identify the kind of a Raft message. The number is sent in the header of
 /// each call, append stream and snapshot transfer.
 pub(crate) mod method {

@@ -15,7 +15,6 @@ use futures_util::{FutureExt, StreamExt, stream};
 use quinn::SendStream;
 use tokio::time::Instant;
 
-use crate::Refusal;
 use crate::close::StreamCode;
 use crate::frame::{Frame, FrameError, FrameHeader, FrameKind, Lane};
 use crate::limits::SESSION_REQUESTS_MAX;
@@ -26,6 +25,7 @@ use crate::link::lanes::answer::{answer_frame, context, fitting, panicked, unkno
 use crate::link::lanes::answer::{report_unreadable, stop_code};
 use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
 use crate::service::{AppendStreamReplies, AppendStreamRequests};
+use crate::{Refusal, batch};
 
 /// An incoming append stream that its service has accepted. The tuple holds:
 ///
@@ -176,6 +176,7 @@ impl Incoming {
             return None;
         }
         self.expected.id += 1;
+        batch::note_work();
         self.link.counters().served(Lane::Append);
         Some(frame.body)
     }
@@ -203,6 +204,7 @@ async fn write(link: &Connection, send: &mut SendStream, mut frames: Vec<Frame>)
     }
     let appended = &link.peer.local.appended;
     appended.fetch_add(1, Ordering::Relaxed);
+    batch::note_work();
     let written = link.write(send, Lane::Append, &frames).await;
     written.is_ok() && large.is_none()
 }

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::GroupId;
 use crate::error::{CallError, LinkEnd};
 use crate::frame::{FrameKind, Lane};
 use crate::limits::{APPEND_STREAMS_MAX, SESSION_BYTES_MAX, SESSION_REQUESTS_MAX};
@@ -35,6 +34,7 @@ use crate::link::io::stream::{FrameReader, Step, WriteStream};
 use crate::link::lanes::answer::answer_in;
 use crate::link::peer_state::Peer;
 use crate::link::request::Request;
+use crate::{GroupId, batch};
 
 /// The state shared by the sending and receiving halves of an append stream.
 #[derive(Clone, Debug)]
@@ -224,6 +224,7 @@ impl AppendStreamSender {
         }
         let (link, send) = (&open.link, &mut open.send);
         link.peer.local.appended.fetch_add(1, Ordering::Relaxed);
+        batch::note_work();
         send.whole = false;
         let written = link.write(&mut send.stream, Lane::Append, &frame);
         let written = self.session.wait(written).await?;
@@ -390,6 +391,7 @@ impl AppendStreamReceiver {
         };
         if answer.is_ok() {
             note_movement();
+            batch::note_work();
         }
         self.current = None;
         Some(answer.map_err(|failure| {

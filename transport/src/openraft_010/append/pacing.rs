@@ -1,0 +1,243 @@
+//! Decides when an append stream asks openraft for its next request.
+//!
+//! openraft creates a commit update (a request without entries) if it is asked while only the commit
+//! index has changed. There are two reasons not to ask at such a moment:
+//!
+//! - The response to the frame before a commit update must be withheld (see [`super::in_flight`]).
+//!   If that frame's entries are uncommitted, they would take up to two round trips to commit.
+//! - A commit update costs almost as much as a request with entries. A follower under load can let
+//!   the commit index wait for the next entries.
+//!
+//! New entries never wait. A stream that cannot follow the leader's log is slower, but just as safe.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use openraft::entry::RaftEntry as _;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::in_flight::InFlight;
+use super::own_log::{Expedited, LogEnd, OwnLog};
+use super::until;
+use crate::openraft_010::wire::end_of;
+use crate::raft_limits::APPEND_COMMIT_DELAY_MAX;
+
+/// The leader's log as the follower will know it once it has received the last request.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sent {
+    end: LogEnd,
+    /// The index of the last membership entry that was sent. Its commit is never delayed.
+    membership: Option<u64>,
+}
+
+/// The request that openraft would create if it were asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    Entries,
+    /// A commit update, which may wait this long if the follower allows it.
+    Commit(Duration),
+    /// No request yet.
+    Nothing,
+    /// No request yet, or one that would delay the commit of the entries in flight.
+    Harmful,
+}
+
+impl Sent {
+    /// Compares the last request with the leader's `log`. `unanswered` is the index of the last entry
+    /// that was sent, until it is acknowledged.
+    fn next(&self, log: LogEnd, expedited: Expedited, unanswered: Option<u64>) -> Next {
+        if log.last > self.end.last {
+            Next::Entries
+        } else if unanswered > log.committed {
+            Next::Harmful
+        } else if log.committed <= self.end.committed {
+            Next::Nothing
+        } else if self.membership > self.end.committed {
+            Next::Commit(Duration::ZERO)
+        } else if expedited.index > self.end.committed {
+            Next::Commit(expedited.within)
+        } else {
+            Next::Commit(APPEND_COMMIT_DELAY_MAX)
+        }
+    }
+}
+
+/// Paces one append stream.
+pub(super) struct Pacing<C: RaftTypeConfig> {
+    pub(super) log: OwnLog<C>,
+    sent: Sent,
+    /// Ends the wait. It is reused, because postponing a timer is much cheaper than creating one.
+    timer: Pin<Box<Sleep>>,
+}
+
+impl<C: RaftTypeConfig> Pacing<C> {
+    pub(super) fn new(log: OwnLog<C>) -> Self {
+        Self {
+            log,
+            sent: Sent::default(),
+            timer: Box::pin(sleep(APPEND_COMMIT_DELAY_MAX)),
+        }
+    }
+
+    /// Records a request that is about to be sent.
+    pub(super) fn record(&mut self, request: &AppendEntriesRequest<C>) {
+        let mut entries = request.entries.iter().rev();
+        let membership = entries.find(|entry| entry.get_membership().is_some());
+        self.sent = Sent {
+            end: LogEnd {
+                last: end_of(request).index(),
+                committed: request.leader_commit.index(),
+            },
+            membership: membership.map(|it| it.index()).max(self.sent.membership),
+        };
+    }
+
+    /// Waits until openraft should be asked for the request after the recorded one.
+    ///
+    /// Only the entries in flight can extend the wait beyond [`APPEND_COMMIT_DELAY_MAX`]. openraft
+    /// has to be asked by then even if there is nothing to send, because it may want to end the
+    /// stream.
+    pub(super) async fn wait(&mut self, in_flight: &InFlight<C>) {
+        if self.sent.end.committed >= self.sent.end.last {
+            return;
+        }
+        let responses = || (in_flight.last_entry(), in_flight.commit_delay());
+        let mut deadline = Instant::now() + APPEND_COMMIT_DELAY_MAX;
+        loop {
+            let (unanswered, delay) = responses();
+            let (log, expedited) = (self.log.end(), self.log.expedited());
+            let next = self.sent.next(log, expedited, unanswered);
+            match next {
+                Next::Entries => return,
+                Next::Commit(limit) if limit.min(delay).is_zero() => return,
+                Next::Commit(limit) => deadline = deadline.min(Instant::now() + limit.min(delay)),
+                Next::Nothing | Next::Harmful => {}
+            }
+            if self.timer.deadline() != deadline {
+                self.timer.as_mut().reset(deadline);
+            }
+            tokio::select! {
+                biased;
+                is_running = self.log.changed() => if !is_running { return },
+                () = until(|| responses() != (unanswered, delay)) => {}
+                () = &mut self.timer, if next != Next::Harmful => return,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use openraft::async_runtime::watch::WatchSender as _;
+    use openraft::metrics::RaftDataMetrics;
+    use openraft::type_config::TypeConfigExt as _;
+    use openraft::{Entry, EntryPayload, Membership};
+
+    use super::super::OwnLogs;
+    use super::*;
+    use crate::openraft_010::testing::{GROUP, TestConfig, entry, leader_vote, log_id};
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn commit_update_never_follows_uncommitted_entries_in_flight() {
+        let end = |last, committed| LogEnd {
+            last: Some(last),
+            committed: Some(committed),
+        };
+        let sent = Sent {
+            end: end(5, 3),
+            membership: None,
+        };
+        let longest = APPEND_COMMIT_DELAY_MAX;
+        for (log, index, unanswered, expected) in [
+            (end(5, 3), Some(5), None, Next::Nothing),
+            (end(5, 4), Some(5), Some(5), Next::Harmful),
+            (end(6, 4), None, Some(5), Next::Entries),
+            (end(5, 4), Some(3), None, Next::Commit(longest)),
+            (end(5, 5), None, Some(5), Next::Commit(longest)),
+            (end(5, 5), Some(4), Some(5), Next::Commit(MS)),
+        ] {
+            let expedited = Expedited { index, within: MS };
+            assert_eq!(sent.next(log, expedited, unanswered), expected, "{log:?}");
+        }
+    }
+
+    /// An event that happens while a commit update is held back.
+    #[derive(Clone, Copy, Debug)]
+    enum Event {
+        Nothing,
+        Entry,
+        Reader,
+        /// A response that no longer allows a delay.
+        Response,
+    }
+
+    /// Sends the entry `sent` at index 5, and commits it after 2 ms. The follower allows `delay`,
+    /// and `event` happens after 10 ms. Returns the time until the stream asks for a request.
+    async fn waited(sent: <TestConfig as RaftTypeConfig>::Entry, delay: u32, event: Event) -> u128 {
+        let metrics = |last, committed| RaftDataMetrics::<TestConfig> {
+            last_log: Some(log_id(3, 1, last)),
+            local_committed: Some(log_id(3, 1, committed)),
+            ..RaftDataMetrics::default()
+        };
+        let (log, receiver) = TestConfig::watch_channel(metrics(5, 4));
+        let (logs, in_flight) = (Arc::new(OwnLogs::default()), InFlight::new());
+        let listing = logs.list::<TestConfig>(GROUP, receiver);
+        let mut pacing = Pacing::<TestConfig>::new(logs.get(GROUP).unwrap());
+        pacing.record(&AppendEntriesRequest {
+            vote: leader_vote(3, 1),
+            prev_log_id: Some(log_id(3, 1, 4)),
+            entries: vec![sent],
+            leader_commit: Some(log_id(3, 1, 4)),
+        });
+        in_flight.set_commit_delay(delay * MS);
+        let leader = async {
+            sleep(2 * MS).await;
+            log.send(metrics(5, 5)).unwrap();
+            sleep(8 * MS).await;
+            match event {
+                Event::Nothing => {}
+                Event::Entry => log.send(metrics(6, 5)).unwrap(),
+                Event::Reader => listing.expedite::<TestConfig>(MS),
+                Event::Response => in_flight.set_commit_delay(Duration::ZERO),
+            }
+            std::future::pending::<()>().await;
+        };
+        let start = Instant::now();
+        tokio::select! {
+            biased;
+            () = leader => unreachable!(),
+            () = pacing.wait(&in_flight) => start.elapsed().as_millis(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_waits_as_long_as_the_follower_allows_unless_it_is_needed() {
+        for (delay, event, expected) in [
+            (0, Event::Nothing, 2),
+            (1, Event::Nothing, 3),
+            (255, Event::Nothing, APPEND_COMMIT_DELAY_MAX.as_millis()),
+            (100, Event::Entry, 10),
+            (100, Event::Reader, 11),
+            (100, Event::Response, 10),
+        ] {
+            let waited = waited(entry(3, 1, 5, "x"), delay, event).await;
+            assert_eq!(waited, expected, "{delay} ms, {event:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_of_a_membership_is_never_delayed() {
+        let membership = Membership::new_with_defaults(vec![[1, 2].into()], []);
+        let change = Entry {
+            log_id: log_id(3, 1, 5),
+            payload: EntryPayload::Membership(membership),
+        };
+        assert_eq!(waited(change, 100, Event::Nothing).await, 2);
+    }
+}
