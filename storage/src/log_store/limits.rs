@@ -1,6 +1,8 @@
 //! The limits of the log store. Each constant documents its unit, its rationale, and what happens
 //! when it is reached.
 
+use std::time::Duration;
+
 use quicraft_transport::openraft_010::limits::CODEC_INPUT_BYTES_MAX;
 
 /// The maximum size of an encoded log entry: 16 MiB. Appending a larger entry fails. The same limit
@@ -21,6 +23,10 @@ pub const BATCH_BYTES: usize = 8 << 20;
 
 /// The maximum number of operations that one write takes from the queue.
 pub const BATCH_OPERATIONS: usize = QUEUE_OPERATIONS;
+
+/// The longest time for which a committed log ID waits for a write that it can share: 100 ms.
+/// Nothing waits for this record, and a node that loses it learns the ID again from its leader.
+pub const COMMIT_RECORD_DELAY: Duration = Duration::from_millis(100);
 
 /// The size above which an append is split into parts, so that it fits in the queue: 4 MiB.
 pub const APPEND_BYTES: usize = 4 << 20;

@@ -88,6 +88,7 @@
 //!   30 seconds by default.
 
 mod codec;
+mod completions;
 mod error;
 mod format;
 mod index;
@@ -107,6 +108,7 @@ pub mod simulation;
 mod storage;
 mod store;
 mod stored;
+mod wakeup;
 mod watermark;
 mod writer;
 

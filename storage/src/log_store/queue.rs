@@ -12,6 +12,7 @@ type Callback = Box<dyn FnOnce(Result<(), LogStoreError>) + Send>;
 
 /// The completion callback of a write. If this value is dropped before the write completes, the
 /// callback is called with `LogStoreError::Closed`.
+#[derive(Default)]
 pub(super) struct Done(Option<Callback>);
 
 impl Done {

@@ -5,9 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use super::limits::BATCH_OPERATIONS;
-use super::queue::{Message, Queued};
-use super::writer::Writer;
+use super::queue::Queued;
+use super::writer::{Batch, Writer};
 use super::{LogStore, LogStoreError, LogStoreOptions};
 pub use crate::disk::{Disk, DiskFile};
 
@@ -18,14 +17,14 @@ pub fn open(
 ) -> Result<(LogStore, ManualWriter), LogStoreError> {
     options.check()?;
     let (store, writer) = LogStore::recover(disk, options, None)?;
-    let batch = Vec::new();
+    let batch = Batch::default();
     Ok((store, ManualWriter { writer, batch }))
 }
 
 /// Does the work of the writer thread, one batch at a time. Dropping it fails all queued writes.
 pub struct ManualWriter {
     writer: Writer,
-    batch: Vec<Queued>,
+    batch: Batch,
 }
 
 impl fmt::Debug for ManualWriter {
@@ -35,22 +34,15 @@ impl fmt::Debug for ManualWriter {
 }
 
 impl ManualWriter {
-    /// Moves the queued operations into the next batch, and returns whether writing the batch needs
-    /// a sync. Returns `None` once all handles to the store have been dropped.
+    /// Waits until the writer thread would take the next batch, and returns whether writing the
+    /// batch needs a sync. Returns `None` once the store has been closed or dropped.
     pub fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Option<bool>> {
-        let is_carrying = self.writer.ledger.is_carrying();
-        let (receiver, mut messages) = (&mut self.writer.receiver, Vec::new());
-        if !(is_carrying && receiver.is_empty())
-            && ready!(receiver.poll_recv_many(cx, &mut messages, BATCH_OPERATIONS)) == 0
-        {
+        self.batch = ready!(self.writer.poll_batch(cx));
+        if self.batch.is_last && self.batch.work.is_empty() {
             return Poll::Ready(None);
         }
-        for message in messages {
-            if let Message::Work(queued) = message {
-                self.batch.push(queued);
-            }
-        }
-        let needs_sync = is_carrying || self.batch.iter().any(Queued::is_durable);
+        let is_durable = self.batch.work.iter().any(Queued::is_durable);
+        let needs_sync = is_durable || self.writer.ledger.is_carrying();
         Poll::Ready(Some(needs_sync))
     }
 
@@ -59,9 +51,10 @@ impl ManualWriter {
         self.writer.write(std::mem::take(&mut self.batch))
     }
 
-    /// Writes the batch and closes the log, as a graceful shutdown does.
+    /// Writes everything that is queued and closes the log, as a graceful shutdown does.
     pub fn finish(mut self) -> Result<(), LogStoreError> {
         self.write()?;
+        self.writer.write_queued()?;
         self.writer.ledger.finish()
     }
 }

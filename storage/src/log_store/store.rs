@@ -2,14 +2,14 @@
 //! each group.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
-use quicraft_transport::GroupId;
 use quicraft_transport::folder_lock::FolderLock;
+use quicraft_transport::{GroupId, batch};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::error::LogStoreError;
@@ -21,6 +21,7 @@ use super::options::LogStoreOptions;
 use super::queue::{Done, Message, Queued, entry_bytes};
 use super::shared::{Group, Lent, Shared, lock};
 use super::storage::GroupLog;
+use super::wakeup::{Wakeup, When};
 use super::writer::Writer;
 use crate::DiskWatch;
 use crate::disk::{Disk, create_directory};
@@ -51,6 +52,9 @@ pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
     pub(super) disk: DiskWatch,
     sender: mpsc::Sender<Message>,
+    wakeup: Arc<Wakeup>,
+    /// See [`Writer::is_busy`].
+    is_busy: Arc<AtomicBool>,
     budget: Arc<Semaphore>,
     appends: AtomicU64,
     writer: Mutex<Option<JoinHandle<()>>>,
@@ -95,15 +99,14 @@ impl LogStore {
         let shared = Arc::clone(&ledger.shared);
         let disk = ledger.watch.clone();
         let (sender, receiver) = mpsc::channel(QUEUE_OPERATIONS);
-        let writer = Writer {
-            ledger,
-            receiver,
-            _lock: locked,
-        };
+        let (wakeup, woken) = Wakeup::new();
+        let writer = Writer::new(ledger, receiver, woken, locked);
         let inner = Arc::new(Inner {
             shared,
             disk,
             sender,
+            wakeup,
+            is_busy: Arc::clone(&writer.is_busy),
             budget: Arc::new(Semaphore::new(QUEUE_BYTES)),
             appends: AtomicU64::new(0),
             writer: Mutex::new(None),
@@ -195,6 +198,7 @@ impl LogStore {
     pub async fn close(&self) -> Result<(), LogStoreError> {
         // If the send fails, the store is already closed.
         drop(self.inner.sender.send(Message::Stop).await);
+        self.inner.wakeup.wake(When::Now);
         let writer = lock(&self.inner.writer).take();
         if let Some(writer) = writer {
             // The writer does not panic, and stores its error in `failure`.
@@ -233,6 +237,7 @@ impl Inner {
             state.tail.apply(record, append, &self.shared.held);
         }
         drop(state);
+        let when = self.urgency(&records);
         place.send(Message::Work(Queued {
             group: Arc::clone(group),
             records,
@@ -240,7 +245,20 @@ impl Inner {
             done,
             _permit: Some(permit),
         }));
+        batch::note_work();
+        self.wakeup.wake(when);
         Ok(())
+    }
+
+    /// Returns when the writer must take `records` from the queue.
+    fn urgency(&self, records: &[Record]) -> When {
+        match records {
+            // A caller that waits for room in the queue could not wake the writer.
+            _ if self.sender.capacity() < QUEUE_OPERATIONS / 2 => When::Now,
+            [record] if record.kind == Kind::Committed => When::Later,
+            _ if self.is_busy.load(Ordering::Relaxed) => When::WithBatch,
+            _ => When::Now,
+        }
     }
 
     /// Queues a record and waits until it is durable. If a `lent` guard is given, the group stays

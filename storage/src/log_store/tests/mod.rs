@@ -5,3 +5,4 @@ mod damage;
 mod model;
 mod together;
 mod typed;
+mod wakeups;
