@@ -233,7 +233,8 @@ impl<'a> Leaders<'a> {
             None => GroupRefusal::LastVoter { node: leader },
             Some(node) => GroupRefusal::Lagging {
                 node,
-                entries: lag(progress, node),
+                // A voter that lacks no entries was passed over because it does not respond.
+                entries: lag(progress, node).filter(|&entries| entries > 0),
             },
         };
         OperationError::Refused {
