@@ -39,7 +39,7 @@ impl Admin {
         self
     }
 
-    /// Sets the host name under which browsers reach the status page. Defaults to the name in the
+    /// Sets the host name that browsers use for the status page. Defaults to the name in the
     /// node's member address. IP addresses and `localhost` always work, and any other name is
     /// refused, as a defence against [DNS rebinding](crate::origin).
     #[must_use]

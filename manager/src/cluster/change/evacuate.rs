@@ -38,7 +38,7 @@ impl Change<'_> {
             return Ok(());
         }
         match self.allowed(&MetaCommand::Leave { node }).await {
-            // Being the last voter is no obstacle if another node can take the group over.
+            // The last voter may leave if another node can take the group over.
             Err(ClusterError::Refused(MetaRefusal::LastVoter { group, .. }))
                 if state.replication_factor(&group).is_some()
                     && !substitutes(&state, node).is_empty() => {}
