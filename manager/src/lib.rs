@@ -180,7 +180,7 @@ pub use error::{
 pub use forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
 pub use group::{
     ActionOutcome, FollowerSample, Group, GroupAction, GroupOperations, GroupSample, GroupSpec,
-    GroupStatus, Queries,
+    GroupStatus, PromptCommits, Queries,
 };
 pub use group_name::{GroupName, InvalidGroupName};
 pub use leaders::LeaderMove;

@@ -8,6 +8,7 @@ use quicraft_transport::{GroupId, Registration, TransportHandle};
 use crate::compare::Findings;
 use crate::config::{PROBES, Timing};
 use crate::forward::{Concerns, GroupClient, Origin};
+use crate::group::{Cycles, Services};
 use crate::group_table::GroupTable;
 use crate::lock::lock;
 use crate::timing::Probes;
@@ -22,6 +23,7 @@ pub(crate) struct LocalGroups {
     pub(crate) watcher: Watcher,
     pub(crate) concerns: Concerns,
     pub(crate) findings: Arc<Findings>,
+    cycles: Arc<Cycles>,
     /// The probes of adaptive timing, which peers can reach until the manager shuts down.
     probes: Mutex<Option<(Arc<Probes>, Registration)>>,
 }
@@ -41,6 +43,7 @@ impl LocalGroups {
             probes: Mutex::new(probes.transpose()?),
             watcher: Watcher::new(&transport),
             findings: Arc::new(Findings::load(transport.clone())),
+            cycles: Arc::new(Cycles::new(transport.runtime().clone())),
             transport,
             config: Arc::new(config),
             table: GroupTable::default(),
@@ -57,6 +60,15 @@ impl LocalGroups {
     pub(crate) fn origin(&self, name: GroupName, id: GroupId) -> Origin {
         let (handle, config) = (self.transport.clone(), Arc::clone(&self.config));
         Origin::new(name, id, handle, config, self.concerns.clone())
+    }
+
+    /// Returns the services for a group that is starting.
+    pub(crate) fn services(&self) -> Services<'_> {
+        Services {
+            probes: self.probes(),
+            findings: &self.findings,
+            cycles: Arc::clone(&self.cycles),
+        }
     }
 
     /// Returns the probes, if timing is adaptive.

@@ -30,6 +30,7 @@ pub(super) fn in_cluster(
         left: left_earlier(cluster, inventory, name, id),
         managed: *name == cluster.meta_name || inventory.stores(id.get()),
         taken_over: cluster.spec.takes_over(name, id.get()),
+        is_meta: *name == cluster.meta_name,
     }
 }
 

@@ -5,6 +5,9 @@ use bytes::Bytes;
 use openraft::raft::linearizable_read::ReadLogId;
 use openraft::type_config::alias::LogIdOf;
 use openraft::{RaftTypeConfig, ReadPolicy};
+use quicraft_transport::NodeId;
+use quicraft_transport::link::{CallLane, Request};
+use quicraft_transport::openraft_010::limits::APPEND_COMMIT_DELAY_MAX;
 use tokio::time::Instant;
 
 use super::client::{AskHere, Question};
@@ -158,5 +161,21 @@ impl GroupClient {
             body: &|_| Ok(Bytes::copy_from_slice(&[byte])),
         };
         self.ask(&question, |_| true).await
+    }
+
+    /// Makes `leader` send the commits that it is holding back, as it does for a lease read. If the
+    /// request is lost, the commits still arrive after their usual delay.
+    pub(crate) fn expedite_commits(&self, leader: u64) {
+        let handle = &self.origin.handle;
+        let leader = match NodeId::new(leader) {
+            Ok(leader) if leader != handle.node_id() => leader,
+            _ => return,
+        };
+        let body = Bytes::copy_from_slice(&[policy_byte(&ReadPolicy::LeaseRead)]);
+        let request = Request::new(self.origin.id, method::READ_POINT, body);
+        let peer = handle.peer(leader);
+        let deadline = Instant::now() + APPEND_COMMIT_DELAY_MAX;
+        let call = async move { drop(peer.call(CallLane::Call, request, deadline).await) };
+        drop(handle.runtime().spawn(call));
     }
 }

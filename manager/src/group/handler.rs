@@ -21,7 +21,7 @@ use super::change::MembershipChanger;
 use super::leader::LeaderState;
 use super::reads::Reader;
 use super::transfer::Transfer;
-use super::writes::Writer;
+use super::writes::{Cycles, Writer};
 use super::{LocalRaft, Queries, errors, leases};
 use crate::change::GroupRefusal;
 use crate::clock::Stamping;
@@ -53,10 +53,11 @@ where
         keep_nodes: bool,
         stamping: Option<Stamping<C::D>>,
         queries: Option<Queries>,
+        cycles: Arc<Cycles>,
     ) -> Arc<Self> {
         Arc::new(Self {
             raft: Arc::clone(raft),
-            writer: Arc::new(Writer::new(Arc::clone(raft), stamping)),
+            writer: Arc::new(Writer::new(Arc::clone(raft), cycles, stamping)),
             reader: Reader::new(Arc::clone(raft)),
             membership: MembershipChanger {
                 raft: Arc::clone(raft),
@@ -189,7 +190,7 @@ fn or_refusal<T>(result: Result<T, MemberError>) -> Answer<Result<T, GroupRefusa
     }
 }
 
-fn policy_of(body: &[u8]) -> Result<ReadPolicy, Refusal> {
+pub(super) fn policy_of(body: &[u8]) -> Result<ReadPolicy, Refusal> {
     match body {
         [0] => Ok(ReadPolicy::ReadIndex),
         [1] => Ok(ReadPolicy::LeaseRead),

@@ -21,6 +21,7 @@ use quicraft_transport::openraft_010::compat::{MembershipTypes, StandardMembersh
 use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
 
+use super::commits::CommitWaiters;
 use super::returning::Restrictions;
 use super::timers::Timers;
 use crate::compare::Participant;
@@ -41,6 +42,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) restrictions: Arc<Restrictions<C>>,
     pub(super) timers: Timers,
     pub(super) participant: Participant,
+    pub(super) commit_waiters: CommitWaiters,
     /// The errors of the state machines on this group's disk, if the application has named it.
     pub(super) snapshot_errors: Option<SnapshotErrors>,
 }
@@ -322,5 +324,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, S
     fn is_leader_working(&self, vote: &VoteOf<C>) -> Option<bool> {
         let leader = self.ids.number(vote.leader_id().node_id());
         Some(self.is_leader_alive(vote)? && !self.timers.adaptive()?.is_slow(leader))
+    }
+
+    fn commit_delay(&self) -> Duration {
+        self.commit_waiters.allow_delay()
     }
 }

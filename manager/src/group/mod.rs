@@ -13,6 +13,7 @@
 mod action;
 mod bootstrap;
 mod change;
+mod commits;
 mod errors;
 mod handler;
 mod leader;
@@ -50,6 +51,7 @@ use quicraft_transport::openraft_010::{NodeIds, RaftFactory, SnapshotIo};
 use quicraft_transport::{GroupId, Registration};
 use tokio::time::{Instant, timeout_at};
 
+use self::commits::CommitWaiters;
 use self::errors::with_timing_hint;
 use self::handler::RequestHandler;
 use self::machine_tracker::MachineTracker;
@@ -65,12 +67,14 @@ use crate::timing::Probes;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
 
 pub use action::{ActionOutcome, GroupAction};
+pub use commits::PromptCommits;
 pub use operations::GroupOperations;
 pub use queries::Queries;
 pub use sample::{FollowerSample, GroupSample, GroupStatus};
 
 pub(crate) use local_raft::LocalRaft;
 pub(crate) use returning::{Left, Restrictions, Returned};
+pub(crate) use writes::Cycles;
 
 /// The settings and storage needed to start a group.
 #[derive(Debug)]
@@ -135,6 +139,14 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
     }
 }
 
+/// The services that all groups on a node share.
+pub(crate) struct Services<'a> {
+    /// The probes, if timing is adaptive.
+    pub(crate) probes: Option<Arc<Probes>>,
+    pub(crate) findings: &'a Arc<Findings>,
+    pub(crate) cycles: Arc<Cycles>,
+}
+
 /// The facts from the cluster that affect how a group starts on this node.
 pub(crate) struct InCluster {
     /// Whether this node was previously a member of the group.
@@ -144,6 +156,8 @@ pub(crate) struct InCluster {
     pub(crate) managed: bool,
     /// Whether the group existed before the cluster.
     pub(crate) taken_over: bool,
+    /// Whether the group holds the cluster state.
+    pub(crate) is_meta: bool,
 }
 
 impl InCluster {
@@ -152,6 +166,7 @@ impl InCluster {
         left: Left::Never,
         managed: false,
         taken_over: false,
+        is_meta: false,
     };
 }
 
@@ -227,8 +242,7 @@ where
     /// up](crate::cluster::Cluster::bring_back).
     pub(crate) async fn start<L, S>(
         origin: Origin,
-        probes: Option<Arc<Probes>>,
-        findings: &Arc<Findings>,
+        services: Services<'_>,
         mut spec: GroupSpec<L, SM, S>,
         ids: NodeIds<C::NodeId>,
         in_cluster: InCluster,
@@ -262,8 +276,8 @@ where
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
         let mut settings = raft_settings(&spec.raft, &origin, campaigns);
         let entries_wanted = purging::keep_more(&mut settings, origin.config.catch_up_entries_max);
-        let timers = Timers::new(id, probes, &mut settings);
-        let participant = Participant::new(&origin, spec.digests, findings);
+        let timers = Timers::new(id, services.probes, &mut settings);
+        let participant = Participant::new(&origin, spec.digests, services.findings);
         let machine = MachineTracker::default();
         let log = machine.wrap(spec.log);
         let built = Raft::build(me, Arc::new(settings), factory, log, spec.machine).await;
@@ -279,17 +293,17 @@ where
             restrictions,
             timers,
             participant,
+            commit_waiters: CommitWaiters::new(in_cluster.is_meta),
             snapshot_errors: disk.map(|disk| disk.snapshot_errors().clone()),
         });
         machine.attach(&raft);
         let open_snapshot = snapshot::opener(spec.snapshots.clone());
-        let handler = RequestHandler::new(&raft, in_cluster.taken_over, stamping, spec.queries);
+        let (keep_nodes, cycles) = (in_cluster.taken_over, services.cycles);
+        let handler = RequestHandler::new(&raft, keep_nodes, stamping, spec.queries, cycles);
         let service = GroupService::new(&raft, Arc::clone(&handler), spec.snapshots);
         let registration = handle.register(id, Arc::new(service)).map_err(|source| {
-            StartGroupError::Registered {
-                group: origin.name.clone(),
-                source,
-            }
+            let group = origin.name.clone();
+            StartGroupError::Registered { group, source }
         })?;
         let purger = LogPurger {
             raft: Arc::downgrade(&raft),
@@ -319,8 +333,9 @@ where
     /// The command is encoded and decoded first, and is refused if the result differs. Every state
     /// machine, including the leader's, receives the decoded copy.
     ///
-    /// Proposals that arrive while two batches are in flight are collected into the next batch.
-    /// They wait for at most 1 ms, or 25 ms if the round trip to every voter is at most 1 ms.
+    /// A busy leader submits the proposals of all its groups together. If the round trip to every
+    /// voter is at most 1 ms, a proposal can wait for that for up to three times as long as the
+    /// group's last batch took, and at most 38 ms. Other proposals, and lone ones, do not wait.
     ///
     /// The bytes that this node has in flight to the group are limited to what the group commits
     /// promptly. A proposal beyond that limit waits for up to a third of its timeout, and then
@@ -400,6 +415,21 @@ where
             }
             Err(WaitError::ShuttingDown) => Err(self.read_error(raft.stop_reason())),
         }
+    }
+
+    /// Makes this replica learn of every commit immediately, until the returned guard is dropped.
+    /// Hold the guard while you wait for the local state machine to change. [`Group::read`] does not
+    /// need it.
+    ///
+    /// Without a guard, a follower on a node that receives 200 or more appends a second may learn of
+    /// a commit up to 100 ms late, because its leader sends the commit index with the next entries.
+    pub fn prompt_commits(&self) -> PromptCommits {
+        let GroupInner { client, raft, .. } = &*self.inner;
+        let (guard, may_be_delayed) = raft.commit_waiters.add();
+        if may_be_delayed && let Some(leader) = raft.named_leader() {
+            client.expedite_commits(leader);
+        }
+        guard
     }
 
     /// Checks that this replica has not been shut down. Call this after [`Group::read`] and after

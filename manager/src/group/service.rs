@@ -6,13 +6,15 @@
 //! one step.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::storage::RaftStateMachine;
-use openraft::{Raft, RaftTypeConfig};
+use openraft::{Raft, RaftTypeConfig, ReadPolicy};
 use quicraft_transport::link::SnapshotStreamBody;
+use quicraft_transport::openraft_010::limits::APPEND_COMMIT_WINDOW;
 use quicraft_transport::openraft_010::{RaftService, SnapshotIo};
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
@@ -21,7 +23,7 @@ use quicraft_transport::{Refusal, RefusalCode};
 use tokio::sync::Semaphore;
 
 use super::LocalRaft;
-use super::handler::RequestHandler;
+use super::handler::{RequestHandler, policy_of};
 use crate::ClusterNode;
 use crate::forward::method;
 
@@ -29,6 +31,8 @@ use crate::forward::method;
 pub(super) struct GroupService<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     handler: Arc<RequestHandler<C, SM>>,
     protocol: Box<dyn Service>,
+    /// Calls [`RaftService::expedite_commits`].
+    expedite_commits: Box<dyn Fn(Duration) + Send + Sync>,
     /// Limits the number of in-flight requests from peers. The local application has a separate
     /// limit, so that neither side can starve the other.
     requests: Arc<Semaphore>,
@@ -49,7 +53,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupService<C, SM> {
         let protocol = RaftService::with_ids(&origin.handle, origin.id, openraft, snapshots, ids)
             .guarded(Arc::clone(raft) as _);
         Self {
-            protocol: Box::new(protocol),
+            protocol: Box::new(protocol.clone()),
+            expedite_commits: Box::new(move |within| protocol.expedite_commits(within)),
             requests: Arc::new(Semaphore::new(origin.config.requests_max)),
             handler,
         }
@@ -69,6 +74,9 @@ where
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         if context.method < method::PROPOSE {
             return self.protocol.call(context, body);
+        }
+        if context.method == method::READ_POINT {
+            (self.expedite_commits)(commit_delay_for_read(&body));
         }
         let admitted = Arc::clone(&self.requests).try_acquire_owned();
         let handler = Arc::clone(&self.handler);
@@ -97,5 +105,16 @@ where
         body: SnapshotStreamBody,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         self.protocol.snapshot_stream(context, head, body)
+    }
+}
+
+/// Returns how long a commit update may wait after a peer has asked for a read point with `request`.
+///
+/// The heartbeat that confirms a read also carries the commit index, unless the peer lags behind. A
+/// short wait then often saves the update. A lease read needs no heartbeat.
+fn commit_delay_for_read(request: &[u8]) -> Duration {
+    match policy_of(request) {
+        Ok(ReadPolicy::LeaseRead) => Duration::ZERO,
+        Ok(ReadPolicy::ReadIndex) | Err(_) => APPEND_COMMIT_WINDOW,
     }
 }

@@ -299,8 +299,7 @@ impl RaftManager {
             .map(|it| it.in_cluster(&spec.name, spec.id));
         let in_cluster = in_cluster.unwrap_or(InCluster::NO);
         let origin = local.origin(spec.name.clone(), spec.id);
-        let (probes, findings) = (local.probes(), &local.findings);
-        let group = Group::start(origin, probes, findings, spec, ids, in_cluster, stamping).await?;
+        let group = Group::start(origin, local.services(), spec, ids, in_cluster, stamping).await?;
         let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
         let watched = Arc::downgrade(&operations);
         if let Err(stopping) = reservation.fill((operations, group.inner.client.clone())) {

@@ -84,6 +84,12 @@ impl Client {
         &self.scope.family.slots[self.number as usize]
     }
 
+    /// Returns the size limit of an encoded command or query, in bytes.
+    pub(super) fn entry_bytes_max(&self) -> usize {
+        let transport = self.scope.node.manager().transport();
+        transport.config().entry_bytes_max
+    }
+
     pub(super) fn active_release(&self) -> u64 {
         let node = &self.scope.node;
         node.host().active_release.get(node.manager())
@@ -274,11 +280,13 @@ impl Client {
             loop {
                 let replica = self.wait_for(Some(deadline), || self.readable()).await?;
                 let mut applies = replica.group.raft().watch_apply_progress();
+                let mut prompt_commits = None;
                 loop {
                     let reached = applies.get().index().unwrap_or(0);
                     if reached >= index {
                         return Ok(replica);
                     }
+                    prompt_commits.get_or_insert_with(|| replica.group.prompt_commits());
                     tokio::select! {
                         biased;
                         () = self.slot().replaced(&replica) => break,

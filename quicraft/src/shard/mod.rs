@@ -241,14 +241,7 @@ impl<S: StreamingStateMachine> Shard<S> {
     }
 
     fn encode(&self, command: &S::Command, request: Option<Request>) -> Result<Outgoing, Error> {
-        let limit = self
-            .client
-            .scope
-            .node
-            .manager()
-            .transport()
-            .config()
-            .entry_bytes_max;
+        let limit = self.client.entry_bytes_max();
         let shard = || self.name().clone();
         let size = match entry::encode_command(command, limit.saturating_sub(HEADERS_BYTES_MAX)) {
             Ok(value) if value.len() <= limit => {

@@ -123,13 +123,7 @@ impl<S: Queryable> Shard<S> {
                 result => return result,
             }
         };
-        let limit = client
-            .scope
-            .node
-            .manager()
-            .transport()
-            .config()
-            .entry_bytes_max;
+        let limit = client.entry_bytes_max();
         let query = encode_command(&query, limit).map_err(|it| client.refusal(it.in_full()))?;
         if query.len() > limit {
             let size = query.len();

@@ -40,14 +40,15 @@ impl<S: StreamingStateMachine> Shard<S> {
             .await
     }
 
-    /// Calls `read` with this node's copy of the state, without contacting any other node. Returns
+    /// Calls `read` with this node's copy of the state, without asking any other node for it. Returns
     /// the result, and the log index that the copy has reached.
     ///
     /// The copy may be outdated, and may not have been
     /// [upgraded](crate::StateMachine::upgrade) to the active release yet. The call first waits
     /// until the copy has reached `min_index`. Pass 0 to accept any copy, the index of an earlier
     /// read to never go back, or an [acknowledged index](Self::acknowledged_index) to see a write.
-    /// An index is valid on every node, but only for the same shard.
+    /// An index is valid on every node, but only for the same shard. Under load, a follower's copy
+    /// can be 100 ms behind while no caller waits for it.
     ///
     /// ```
     /// use quicraft::{Error, Shard, StateMachine};

@@ -104,7 +104,7 @@ impl Supervisor {
             commit_markers(group, me, &published.release, active),
             timers.run(),
             self.adopt_proposals(me),
-            self.waiters.run(group.raft(), &self.machine),
+            self.waiters.run(group, &self.machine),
         )
         .await;
     }

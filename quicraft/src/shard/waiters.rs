@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft::Raft;
+use quicraft_manager::Group;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
@@ -91,13 +91,15 @@ impl Waiters {
     }
 
     /// Runs the checks after each change to the state, until the replica has stopped.
-    pub(super) async fn run(&self, raft: &Raft<Types, ShardMachine>, machine: &ShardMachine) {
-        let (mut applies, mut not_before) = (raft.watch_apply_progress(), Instant::now());
-        let mut checked = None;
+    pub(super) async fn run(&self, group: &Group<Types, ShardMachine>, machine: &ShardMachine) {
+        let (mut applies, mut not_before) = (group.raft().watch_apply_progress(), Instant::now());
+        let (mut checked, mut prompt_commits) = (None, None);
         loop {
             while self.checks().by_number.is_empty() {
+                drop(prompt_commits.take());
                 self.added.notified().await;
             }
+            prompt_commits.get_or_insert_with(|| group.prompt_commits());
             while applies.get() == checked {
                 if applies.changed().await.is_err() {
                     return;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use quicraft::transport::openraft_010::limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
 use quicraft::{Error, ErrorKind, Node};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::{Counters, PATIENCE, assert_error, cluster, increment, leader, purge_logs, shard};
 
@@ -72,6 +73,42 @@ async fn waiters_survive_a_failover_a_snapshot_and_a_rebuild() {
         ErrorKind::Stopped,
         "shut down",
     );
+}
+
+/// Under load, a follower that nothing waits on would learn of the last commit 100 ms late.
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_and_local_reads_on_a_follower_do_not_wait_for_a_delayed_commit() {
+    const WRITES: u64 = 2 * APPEND_LOAD_REQUESTS as u64;
+    let cluster = cluster(3).await;
+    let leader = cluster.node(leader(cluster.node(1), "a").await);
+    let follower = cluster.node(leader.id() % 3 + 1);
+    let (mut count, mut lags) = (0, [Vec::new(), Vec::new()]);
+    for round in 0..10 {
+        let waiter = match round % 2 {
+            0 => Some(wait_for(follower, count + WRITES, 1).await),
+            _ => None,
+        };
+        for _ in 0..WRITES {
+            count = increment(leader, "a").await;
+        }
+        let (written, index) = (Instant::now(), shard(leader, "a").acknowledged_index());
+        match waiter {
+            Some(waiter) => assert_found(waiter, count).await,
+            None => {
+                shard(follower, "a")
+                    .read_local(index, |_| ())
+                    .await
+                    .unwrap()
+                    .0
+            }
+        }
+        lags[round % 2].push(written.elapsed());
+    }
+    for mut lags in lags {
+        lags.sort();
+        assert!(lags[2] < APPEND_COMMIT_DELAY_MAX / 2, "{lags:?}");
+    }
+    cluster.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,8 @@
-//! Concurrent proposals are batched. They share appends and round trips instead of waiting for each
-//! other.
+//! Concurrent proposals are batched, within a group and across groups. They share appends and round
+//! trips, and a slow group does not hold up the others.
 
+use quicraft_transport::Lane;
+use quicraft_transport::openraft_010::limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -62,24 +64,156 @@ async fn spread(leader: &Hosted, clients: usize) -> Duration {
     *ends.iter().max().unwrap() - *ends.iter().min().unwrap()
 }
 
-/// With two batches in flight, a third waits for one of them, up to a limit, if the voters are
-/// close. It barely waits if they are distant.
 #[tokio::test(start_paused = true)]
-async fn third_batch_waits_only_where_voters_are_near() {
-    for (round_trip, flush, expected) in [(0, 10, 10), (0, 100, 25), (10, 100, 1)] {
-        let (_cluster, leader) = with_disks(round_trip * MS, flush * MS).await;
-        let waited = spread(&leader, 3).await;
-        assert!(waited.abs_diff(expected * MS) <= 2 * MS, "{waited:?}");
+async fn burst_is_not_split() {
+    let (_cluster, leader) = with_disks(Duration::ZERO, 10 * MS).await;
+    for _ in 0..2 {
+        assert_eq!(spread(&leader, 16).await, Duration::ZERO);
     }
 }
 
-/// The first two proposals of a burst are sent alone, because the others are not yet known. The
-/// next burst forms a single batch.
 #[tokio::test(start_paused = true)]
-async fn repeated_burst_is_not_split() {
-    let (_cluster, leader) = with_disks(Duration::ZERO, 10 * MS).await;
-    assert!(spread(&leader, 16).await >= 10 * MS);
-    assert_eq!(spread(&leader, 16).await, Duration::ZERO);
+async fn proposals_are_applied_in_the_order_in_which_they_were_made() {
+    let (_cluster, leader) = with_disks(Duration::ZERO, MS).await;
+    let bodies = Vec::from_iter((0..300).map(|number| number.to_string()));
+    let proposing = bodies.iter().map(|it| leader.submit(it.clone(), once()));
+    let proposing = tokio::task::coop::unconstrained(join_all(proposing));
+    assert!(proposing.await.iter().all(Result::is_ok));
+    assert_eq!(leader.bodies()[1..], bodies);
+}
+
+/// The time that a flush takes in [`with_groups`].
+const FLUSH: Duration = Duration::from_millis(10);
+
+/// Starts three groups that node 1 leads, and writes to each. Returns the leader's replicas.
+async fn with_groups(round_trip: Duration) -> (ManagedCluster, [Hosted; 3]) {
+    let cluster = ManagedCluster::started(ManagedSpec::without_groups(3, round_trip));
+    for shard in 0..3 {
+        cluster.bootstrap(shard, &[1, 2, 3]).await;
+        if cluster.leader_of(shard) != Some(1) {
+            cluster.transfer(1, &orders(shard), 1).await;
+        }
+        spread(&cluster.replica_of(1, shard), 1).await;
+        set_flush_delay(&cluster, shard, FLUSH);
+        spread(&cluster.replica_of(1, shard), 1).await;
+    }
+    let leaders = [0, 1, 2].map(|shard| cluster.replica_of(1, shard));
+    (cluster, leaders)
+}
+
+fn set_flush_delay(cluster: &ManagedCluster, shard: u32, delay: Duration) {
+    (1..=3).for_each(|node| cluster.replica_of(node, shard).log.set_flush_delay(delay));
+}
+
+/// Makes `clients` proposals to each of `busy`, and one to `late` after the time `delay`. Returns
+/// the latency of that last proposal in milliseconds.
+async fn latency_after(busy: &[Hosted], clients: usize, late: &Hosted, delay: Duration) -> u128 {
+    let early = join_all(busy.iter().map(|group| spread(group, clients)));
+    let late = async {
+        sleep(delay).await;
+        timed(spread(late, 1)).await.1
+    };
+    join!(early, late).1.as_millis()
+}
+
+/// A proposal that is made 2 ms into a cycle waits for the rest of it, and for a pause of 5 ms.
+#[tokio::test(start_paused = true)]
+async fn proposal_waits_for_the_next_cycle_only_if_the_node_is_busy_and_the_voters_are_near() {
+    for (round_trip, clients, expected) in [(0, 8, 8 + 5 + 10), (0, 1, 10), (4, 8, 4 + 10)] {
+        let (_cluster, [busy @ .., late]) = with_groups(round_trip * MS).await;
+        let latency = latency_after(&busy, clients, &late, 2 * MS).await;
+        assert_eq!(latency, expected, "{round_trip} ms, {clients} clients");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_group_does_not_extend_a_cycle() {
+    let (cluster, [busy @ .., late]) = with_groups(Duration::ZERO).await;
+    set_flush_delay(&cluster, 0, SECOND);
+    assert_eq!(latency_after(&busy, 8, &late, 2 * MS).await, 8 + 5 + 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cycle_of_slow_groups_is_awaited_for_at_most_twice_the_usual_latency() {
+    for (delay, expected) in [(2, 18 + 10), (20, 10)] {
+        let (cluster, [slow @ .., late]) = with_groups(Duration::ZERO).await;
+        (0..2).for_each(|shard| set_flush_delay(&cluster, shard, SECOND));
+        assert_eq!(latency_after(&slow, 8, &late, delay * MS).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn further_proposals_to_a_stuck_group_delay_no_other_group() {
+    let (cluster, [stuck, _, late]) = with_groups(Duration::ZERO).await;
+    set_flush_delay(&cluster, 0, SECOND);
+    let further = async {
+        sleep(100 * MS).await;
+        latency_after(std::slice::from_ref(&stuck), 8, &late, 2 * MS).await
+    };
+    assert_eq!(join!(spread(&stuck, 8), further).1, 10);
+}
+
+/// Starts a group, and writes to it until its followers are under load and hold a commit back.
+/// Returns the leader's replica, and the ID of a follower.
+async fn under_load() -> (ManagedCluster, Hosted, u64) {
+    let (cluster, leader) = with_disks(Duration::ZERO, MS).await;
+    for _ in 0..2 * APPEND_LOAD_REQUESTS {
+        spread(&leader, 1).await;
+    }
+    let [_, follower, _] = cluster.roles().await;
+    (cluster, leader, follower)
+}
+
+/// Returns the time until `follower` has applied all commands that `leader` has applied.
+async fn lag(leader: &Hosted, follower: &Hosted) -> Duration {
+    let commands = leader.machine.applied().len();
+    timed(follower.machine.wait_for(commands)).await.1
+}
+
+#[tokio::test(start_paused = true)]
+async fn commit_index_is_sent_with_the_next_entries_under_load() {
+    let (cluster, leader, follower) = under_load().await;
+    let link = || cluster.node(follower).link(leader.status().leader.unwrap());
+    let served = |lanes: Vec<quicraft_transport::link::LaneStatus>| {
+        let append = lanes.into_iter().find(|it| it.lane == Lane::Append);
+        append.unwrap().served
+    };
+    let before = served(link().lanes);
+    for _ in 0..10 {
+        sleep(2 * MS).await;
+        spread(&leader, 1).await;
+    }
+    assert_eq!(served(link().lanes) - before, 10);
+    let lag = lag(&leader, &cluster.replica(follower)).await;
+    assert!((MS..=APPEND_COMMIT_DELAY_MAX).contains(&lag), "{lag:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_on_a_follower_does_not_wait_for_a_delayed_commit() {
+    for policy in [ReadPolicy::ReadIndex, ReadPolicy::LeaseRead] {
+        let (cluster, leader, follower) = under_load().await;
+        let follower = cluster.replica(follower);
+        // The first lease read needs a heartbeat, which would carry the commit index.
+        for _ in 0..2 {
+            spread(&leader, 1).await;
+            let (read, took) = timed(follower.read(policy.clone(), soon())).await;
+            assert_eq!((read.is_ok(), took), (true, Duration::ZERO), "{policy:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_learns_of_commits_immediately_while_it_holds_the_guard() {
+    let (cluster, leader, follower) = under_load().await;
+    let follower = cluster.replica(follower);
+    let guard = follower.prompt_commits();
+    for _ in 0..3 {
+        assert_eq!(lag(&leader, &follower).await, Duration::ZERO);
+        spread(&leader, 1).await;
+    }
+    drop(guard);
+    spread(&leader, 1).await;
+    assert!(lag(&leader, &follower).await > Duration::ZERO);
 }
 
 /// A proposal times out at its own deadline, whether it is still queued or already in a batch.

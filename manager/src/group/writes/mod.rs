@@ -1,67 +1,67 @@
-//! Batches proposals for the group's Raft. Proposals that arrive while others are in flight are
-//! submitted together, so that they share one append and one round trip.
+//! Batches proposals for the group's Raft. The fixed cost of an append equals that of dozens of
+//! entries, so each group queues its proposals, and the node submits the queues of all groups
+//! together (see [`cycle`]). A proposal on a quiet node goes straight to the Raft.
 //!
-//! Clients that receive their responses together tend to send their next requests together, and
-//! batching tries to keep those requests in one batch. This matters because the fixed cost of an
-//! append equals that of dozens of entries, and clients that are split across two batches once tend
-//! to stay split.
-//!
-//! A batched proposal touches little memory that other threads write to. The batch checks
-//! leadership once for all of its proposals, and uses one timer for all of their deadlines.
+//! A proposal touches little memory that other threads write to. A batch checks leadership once for
+//! all of its proposals, and uses one timer for all of their deadlines.
 
 mod callers;
+mod cycle;
+mod patience;
 mod queue;
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _};
 use openraft::errors::RaftError;
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftTypeConfig};
-use quicraft_transport::NodeId;
 use quicraft_transport::openraft_010::compat::CallWithDefault as _;
+use quicraft_transport::{NodeId, batch};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use self::callers::Callers;
-use self::queue::{Admitted, Permit, WriteQueue};
+use self::cycle::{Batches, Member};
+use self::patience::{PATIENCE_MAX, Patience, is_near};
+use self::queue::WriteQueue;
 use super::{LocalRaft, errors};
 use crate::clock::{ClusterClock, Stamping};
 use crate::forward::{MemberError, Written};
+use crate::lock::lock;
 
-/// The maximum time that a proposal waits for an earlier batch to finish. The limit is short so
-/// that, with distant followers, a proposal does not wait for a whole extra round trip.
-const WAIT_MAX: Duration = Duration::from_millis(1);
+pub(crate) use self::cycle::Cycles;
 
-/// The maximum time that a proposal waits for an earlier batch to finish when all voters are
-/// nearby.
-///
-/// With nearby voters, batches spend their time on CPUs and disks, so submitting a third batch
-/// early would only make it wait elsewhere. The limit keeps proposals from waiting indefinitely
-/// when the group commits nothing.
-const NEAR_WAIT_MAX: Duration = Duration::from_millis(25);
-
-/// A voter counts as nearby if its minimum round-trip time is at most this value. Waiting for an
-/// extra round trip to such a voter costs no more than [`WAIT_MAX`].
-const NEAR: Duration = WAIT_MAX;
-
-/// An upper bound on the time until the next batch is submitted, allowing for late timers.
-const NEXT_BATCH_WITHIN: Duration = NEAR_WAIT_MAX.saturating_mul(2);
+/// An upper bound on the time until a queued proposal is submitted, allowing for the pause between
+/// two cycles and for late timers.
+const SUBMITTED_WITHIN: Duration = PATIENCE_MAX.saturating_mul(2);
 
 /// Submits the proposals of the application and of peers to the local Raft.
 pub(super) struct Writer<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     raft: Arc<LocalRaft<C, SM>>,
-    queue: WriteQueue<C::D, Written<C>>,
+    cycles: Arc<Cycles>,
+    queue: Mutex<WriteQueue<C::D, Written<C>>>,
+    patience: Mutex<Patience>,
+    /// Whether this node was the leader for the last batch, and that batch had several proposals.
+    is_busy: AtomicBool,
     stamping: Option<Stamping<C::D>>,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
-    pub(super) fn new(raft: Arc<LocalRaft<C, SM>>, stamping: Option<Stamping<C::D>>) -> Self {
-        let queue = WriteQueue::new();
+    pub(super) fn new(
+        raft: Arc<LocalRaft<C, SM>>,
+        cycles: Arc<Cycles>,
+        stamping: Option<Stamping<C::D>>,
+    ) -> Self {
         Self {
             raft,
-            queue,
+            cycles,
+            queue: Mutex::new(WriteQueue::new()),
+            patience: Mutex::default(),
+            is_busy: AtomicBool::new(false),
             stamping,
         }
     }
@@ -69,7 +69,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     /// Returns whether this node is probably the leader. Under load, this only checks that the node
     /// was the leader when the previous batch was submitted.
     pub(super) fn seems_to_lead(&self) -> bool {
-        self.queue.is_busy() || self.raft.named_leader() == Some(self.raft.origin.me())
+        self.is_busy.load(Ordering::Relaxed)
+            || self.raft.named_leader() == Some(self.raft.origin.me())
     }
 
     /// Proposes a command to the local Raft, and returns by `deadline` at the latest. `bytes` is
@@ -104,15 +105,21 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             };
             command = stamper.stamp(command, now);
         }
-        let queued = match self.queue.admit(command, bytes, deadline) {
-            Admitted::Queued(queued) => queued,
-            Admitted::Alone(command, _permit) => return self.write_alone(command, deadline).await,
-        };
-        if queued.is_unserved {
-            let runtime = self.raft.origin.handle.runtime();
-            drop(runtime.spawn(Arc::clone(self).serve_queue()));
+        // While the group is busy, only a batch checks that this node is still the leader.
+        let is_quiet = !self.is_busy.load(Ordering::Relaxed) && lock(&self.queue).is_drained();
+        if is_quiet && let Some(_permit) = self.cycles.admit_lone() {
+            return self.write_alone(command, deadline).await;
         }
-        let response = if queued.is_in_next_batch && left > NEXT_BATCH_WITHIN {
+        let queued = lock(&self.queue).push(command, bytes, deadline);
+        batch::note_work();
+        if queued.is_first {
+            self.schedule();
+        }
+        if queued.is_full {
+            self.cycles.hurry();
+        }
+        // Once the proposal is submitted, its batch enforces the deadline.
+        let response = if left > SUBMITTED_WITHIN {
             queued.response.await
         } else {
             let response = timeout_at(deadline, queued.response).await;
@@ -149,46 +156,26 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         if self.raft.is_left_to_others() {
             return Err(MemberError::NotLeader(None));
         }
+        let started = Instant::now();
         let written = timeout_at(deadline, self.raft.client_write(command)).await;
         let written = written.map_err(|_| MemberError::late())?;
         let written = written.map_err(|error| errors::of_write(&self.raft, error))?;
+        lock(&self.patience).end_lone(started.elapsed());
         Ok((written.log_id, written.data))
     }
 
-    /// Submits queued proposals in batches until the queue is empty.
-    async fn serve_queue(self: Arc<Self>) {
-        loop {
-            // If no permit becomes available in time, the batch is submitted without one.
-            let mut permit = self.queue.permit_within(WAIT_MAX).await;
-            if permit.is_none() && self.are_voters_near() {
-                permit = self.queue.permit_within(NEAR_WAIT_MAX - WAIT_MAX).await;
-            }
-            self.queue.gather().await;
-            let Some((commands, callers)) = self.queue.take() else {
-                return;
-            };
-            let leader = self.raft.live_leader();
-            let leads = leader == Some(self.raft.origin.me());
-            self.queue.set_busy(leads && commands.len() > 1);
-            if !leads {
-                callers.fail(&MemberError::NotLeader(leader));
-                continue;
-            }
-            let mut written = Box::pin(Arc::clone(&self).write_batch(commands, callers, permit));
-            // Poll the write once here, so that batches reach the Raft in order.
-            if written.as_mut().now_or_never().is_none() {
-                drop(self.raft.origin.handle.runtime().spawn(written));
-            }
+    /// Arranges for the queue to be drained.
+    fn schedule(self: &Arc<Self>) {
+        let patience = lock(&self.patience).get(Instant::now(), || self.are_voters_near());
+        match patience {
+            Some(patience) => self.cycles.join(Arc::downgrade(self) as _, patience),
+            None => self.cycles.bypass(Arc::clone(self) as _),
         }
     }
 
     /// Writes a batch and sends each caller the outcome of its command.
-    async fn write_batch(
-        self: Arc<Self>,
-        commands: Vec<C::D>,
-        callers: Callers<Written<C>>,
-        _permit: Option<Permit>,
-    ) {
+    async fn write_batch(self: Arc<Self>, commands: Vec<C::D>, callers: Callers<Written<C>>) {
+        let started = Instant::now();
         let results = Raft::client_write_many.call_with_default(&self.raft.raft, commands);
         let results = results.try_flatten_stream();
         let responses = results.map_ok(|result| match result {
@@ -198,6 +185,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         // An error means that the Raft has stopped. Callers detect that when their response
         // channels are dropped.
         callers.respond(pin!(responses)).await;
+        lock(&self.patience).end_batch(started.elapsed());
     }
 
     /// Returns whether every voter has a short round-trip time to this node. Voters that are not
@@ -210,23 +198,30 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     }
 }
 
-/// Returns whether a voter with the given minimum and current round-trip times counts as nearby.
-/// The current time is checked too, because the minimum does not grow when the network route
-/// becomes longer.
-fn is_near(min_rtt: Option<Duration>, rtt: Option<Duration>) -> bool {
-    min_rtt.is_none_or(|min| min <= NEAR) && rtt.is_none_or(|now| now <= NEAR_WAIT_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn voter_is_near_only_within_both_rtt_limits() {
-        let past = Duration::from_nanos(1);
-        assert!(is_near(None, None));
-        assert!(is_near(Some(NEAR), Some(NEAR_WAIT_MAX)));
-        assert!(!is_near(Some(NEAR + past), Some(NEAR + past)));
-        assert!(!is_near(Some(NEAR), Some(NEAR_WAIT_MAX + past)));
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
+    fn submit(self: Arc<Self>, batches: &mut Batches) -> usize {
+        let mut prompt = 0;
+        loop {
+            let Some((commands, callers)) = lock(&self.queue).take() else {
+                return prompt;
+            };
+            let leader = self.raft.live_leader();
+            let leads = leader == Some(self.raft.origin.me());
+            let is_busy = leads && commands.len() > 1;
+            self.is_busy.store(is_busy, Ordering::Relaxed);
+            if !leads {
+                callers.fail(&MemberError::NotLeader(leader));
+                continue;
+            }
+            if lock(&self.patience).begin_batch() {
+                prompt += commands.len();
+            }
+            let mut written = Box::pin(Arc::clone(&self).write_batch(commands, callers));
+            // Poll the write once here, so that batches reach the Raft in order. A cycle with many
+            // groups would otherwise use up the task's budget.
+            if unconstrained(written.as_mut()).now_or_never().is_none() {
+                batches.push(written);
+            }
+        }
     }
 }

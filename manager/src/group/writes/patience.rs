@@ -1,0 +1,92 @@
+//! Decides whether a group takes part in the node's [cycles](super::cycle), and for how long it waits
+//! for the batches of other groups.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The longest time for which a group lets an earlier cycle run.
+pub(super) const PATIENCE_MAX: Duration = Duration::from_millis(25);
+
+/// A voter counts as nearby if its minimum round-trip time is at most this value. A batch for
+/// nearby voters spends its time on CPUs and disks, so submitting the next one early would only make
+/// it wait elsewhere. With distant voters, waiting would cost part of an extra round trip.
+const NEAR: Duration = Duration::from_millis(1);
+
+/// The interval at which the voters' round-trip times are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The recent history of one group's batches.
+#[derive(Debug, Default)]
+pub(super) struct Patience {
+    in_flight: usize,
+    /// The time that the most recently completed batch took.
+    latency: Duration,
+    /// Whether the voters are near, and the time until which that result is used.
+    nearness: Option<(bool, Instant)>,
+}
+
+impl Patience {
+    /// Returns how long the group lets an earlier cycle run, or `None` if the group takes no part in
+    /// cycles.
+    ///
+    /// A cycle that takes much longer than the group's own batches consists of slow groups, and is
+    /// not worth waiting for.
+    pub(super) fn get(
+        &mut self,
+        now: Instant,
+        are_voters_near: impl FnOnce() -> bool,
+    ) -> Option<Duration> {
+        self.nearness.take_if(|(_, until)| *until <= now);
+        let check = || (are_voters_near(), now + CHECK_INTERVAL);
+        let (is_near, _) = self.nearness.get_or_insert_with(check);
+        is_near.then(|| PATIENCE_MAX.min(2 * self.latency))
+    }
+
+    /// Records the start of a batch, and returns whether it is expected to complete promptly. It is
+    /// not while an earlier batch is in flight, because the group may be stuck.
+    pub(super) const fn begin_batch(&mut self) -> bool {
+        self.in_flight += 1;
+        self.in_flight == 1
+    }
+
+    /// Records the end of a batch that took the time `latency`.
+    pub(super) const fn end_batch(&mut self, latency: Duration) {
+        self.in_flight -= 1;
+        self.latency = latency;
+    }
+
+    /// Records that a proposal outside any batch took the time `latency`.
+    pub(super) const fn end_lone(&mut self, latency: Duration) {
+        self.latency = latency;
+    }
+}
+
+/// Returns whether a voter with the given minimum and current round-trip times counts as nearby.
+/// The current time is checked too, because the minimum does not grow when the network route
+/// becomes longer.
+pub(super) fn is_near(min_rtt: Option<Duration>, rtt: Option<Duration>) -> bool {
+    min_rtt.is_none_or(|min| min <= NEAR) && rtt.is_none_or(|now| now <= PATIENCE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn voter_is_near_only_within_both_rtt_limits() {
+        let past = Duration::from_nanos(1);
+        assert!(is_near(None, None));
+        assert!(is_near(Some(NEAR), Some(PATIENCE_MAX)));
+        assert!(!is_near(Some(NEAR + past), Some(NEAR + past)));
+        assert!(!is_near(Some(NEAR), Some(PATIENCE_MAX + past)));
+    }
+
+    #[test]
+    fn group_leaves_the_cycles_at_the_next_check_once_its_voters_are_distant() {
+        let (mut patience, now) = (Patience::default(), Instant::now());
+        assert_eq!(patience.get(now, || true), Some(Duration::ZERO));
+        assert!(patience.get(now + CHECK_INTERVAL / 2, || false).is_some());
+        assert_eq!(patience.get(now + CHECK_INTERVAL, || false), None);
+    }
+}
