@@ -13,8 +13,7 @@ use super::memtable::MemTables;
 use super::schema::{CLUSTER, DATA, data_key, encode};
 use crate::kv::types::{Applied, Command, Entry, StoredMembership};
 
-/// Applies the committed log entries of all groups to the in-memory tables. It runs on the writer
-/// thread.
+/// Applies the committed log entries of all groups to the in-memory tables.
 pub(super) struct Applier {
     db: Arc<Database>,
     memtables: Arc<MemTables>,
@@ -32,7 +31,31 @@ impl Applier {
         }
     }
 
-    /// Applies `entries` to the group's state machine.
+    /// Applies `entries` like [`Self::apply`], but on any thread and without blocking. Returns
+    /// `None` and changes nothing if that would need the database, or if the buffered rows have to
+    /// be written first.
+    pub(super) fn apply_in_memory(
+        &mut self,
+        group: &Arc<Group>,
+        entries: &[Entry],
+        is_awaited: bool,
+    ) -> Option<Result<Vec<Applied>, StoreError>> {
+        let memtables = Arc::clone(&self.memtables);
+        let (_pinned, generation) = (memtables.pin(), group.state().generation);
+        let is_buffered = |key| {
+            memtables
+                .get(&data_key(group.id, generation, key))
+                .is_some()
+        };
+        let is_in_memory = entries.iter().all(|entry| match &entry.payload {
+            EntryPayload::Normal(Command::Put { key, .. }) => !is_awaited || is_buffered(key),
+            EntryPayload::Normal(Command::Delete { key }) => is_buffered(key),
+            _ => true,
+        });
+        (is_in_memory && !memtables.is_full()).then(|| self.apply(group, entries, is_awaited))
+    }
+
+    /// Applies `entries` to the group's state machine. This may read the database.
     ///
     /// If `is_awaited` is `true`, a client is waiting, and one response is returned for each entry.
     /// Otherwise, as on a follower, no responses are returned. This saves the database reads that

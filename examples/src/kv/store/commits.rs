@@ -255,13 +255,17 @@ mod tests {
     use super::*;
     use crate::kv::types::{Applied, Command, Entry, TypeConfig};
 
-    fn commits(folder: DataFolder, writes_behind: bool) -> Commits {
+    fn database() -> Arc<Database> {
         let db = Database::builder()
             .create_with_backend(InMemoryBackend::new())
             .unwrap();
         create_tables(&db).unwrap();
-        let (memtables, failure) = (Arc::new(MemTables::new(0)), Arc::new(Failure::new()));
-        let (db, folder) = (Arc::new(db), Arc::new(folder));
+        Arc::new(db)
+    }
+
+    fn commits(folder: DataFolder, writes_behind: bool) -> Commits {
+        let (memtables, failure) = (Arc::new(MemTables::new(1 << 20)), Arc::new(Failure::new()));
+        let (db, folder) = (database(), Arc::new(folder));
         Commits::new(db, memtables, writes_behind, failure, folder)
     }
 
@@ -309,7 +313,8 @@ mod tests {
     }
 
     /// The response to a command must be the same whether the key's previous value is in memory, is
-    /// being written in the background, or is in the database.
+    /// being written in the background, or is in the database. A group's own task applies a command
+    /// only if the database is not needed.
     #[test]
     fn responses_do_not_depend_on_where_the_rows_are_stored() {
         let parent = tempfile::tempdir().unwrap();
@@ -317,6 +322,7 @@ mod tests {
         let mut commits = commits(folder, true);
         let group = Arc::new(Group::load(&commits.db, 1, None).unwrap().0);
         let (mut held, mut seed) = (BTreeSet::new(), 4_711);
+        let (empty, mut applied_on_task) = (database(), 0);
         for index in 1..=3_000 {
             let key = format!("key-{}", dice(&mut seed, 12));
             let (command, existed) = match dice(&mut seed, 3) {
@@ -330,7 +336,13 @@ mod tests {
             // Simulate leadership changes: entries applied with no waiting client still affect
             // later responses.
             let is_awaited = index <= 2_000 || dice(&mut seed, 2) == 0;
-            let answers = commits.applier.apply(&group, &[entry], is_awaited);
+            let (entries, tables) = ([entry], Arc::clone(&commits.memtables));
+            // This applier would not find any stored key.
+            let mut on_task = Applier::new(Arc::clone(&empty), tables);
+            let answers = on_task.apply_in_memory(&group, &entries, is_awaited);
+            applied_on_task += u32::from(answers.is_some());
+            let on_writer = || commits.applier.apply(&group, &entries, is_awaited);
+            let answers = answers.unwrap_or_else(on_writer);
             let expected = is_awaited.then(|| Applied::new(existed));
             assert_eq!(answers.unwrap(), expected.as_slice(), "entry {index}");
             match dice(&mut seed, 10) {
@@ -340,6 +352,7 @@ mod tests {
                 _ => {}
             }
         }
+        assert!((500..2_500).contains(&applied_on_task), "{applied_on_task}");
         commits.finish();
         let data = commits.db.begin_read().unwrap().open_table(DATA).unwrap();
         assert_eq!(data.len().unwrap(), held.len() as u64);

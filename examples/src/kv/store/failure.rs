@@ -28,6 +28,10 @@ impl Failure {
         }
     }
 
+    pub(super) fn has_happened(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
     /// Waits for the first failure. Never completes if the store does not fail.
     pub(super) async fn first(&self) -> StoreError {
         let mut failures = self.0.subscribe();

@@ -136,6 +136,12 @@ impl Inner {
         drop(self.sender.try_send(Message::Work(queued)));
     }
 
+    /// Returns whether applied rows may stay in memory until the writer thread stores them later.
+    /// They may not if the logs are in the database, or if the store has failed or was closed.
+    pub(super) fn buffers_applied_rows(&self) -> bool {
+        self.logs.is_some() && !self.sender.is_closed() && !self.failure.has_happened()
+    }
+
     /// Looks up `key` among the applied changes that are not in the database yet.
     ///
     /// Returns `Some(None)` if the key was deleted. Returns `None` if the key is not in memory, in

@@ -42,6 +42,10 @@ pub const APPLY_BYTES: usize = 1024 * 1024;
 /// at a time. See also [`APPLY_BYTES`].
 pub const APPLY_ENTRIES: usize = 512;
 
+/// The maximum size in bytes of the entries that a group applies on its own task. Copying and
+/// hashing more than that would keep other tasks waiting, so it is left to the writer thread.
+pub const APPLY_INLINE_BYTES: usize = 64 * 1024;
+
 /// The maximum size of each group's cache of durable log entries, in bytes. At the limit, the
 /// oldest entries are evicted.
 ///

@@ -1,5 +1,5 @@
-//! Implements openraft's state machine for one group. Entries are applied on the store's writer
-//! thread, and snapshots are stored as files.
+//! Implements openraft's state machine for one group. Entries are applied on the group's own task
+//! if that cannot block, and otherwise on the store's writer thread. Snapshots are stored as files.
 
 use std::io;
 use std::sync::Arc;
@@ -10,16 +10,19 @@ use openraft::storage::{
 };
 use openraft::{EntryPayload, OptionalSend};
 
+use super::apply::Applier;
 use super::builder::GroupSnapshotBuilder;
 use super::descriptors::with_descriptors;
 use super::error::StoreError;
 use super::group::Group;
 use super::inner::{Inner, blocking};
-use super::limits::{APPLY_BYTES, APPLY_ENTRIES, META_BYTES};
+use super::limits::{APPLY_BYTES, APPLY_ENTRIES, APPLY_INLINE_BYTES, META_BYTES};
 use super::operation::Operation;
 use super::snapshot_check::DamageFlag;
 use crate::kv::lock::lock;
-use crate::kv::types::{Command, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::kv::types::{
+    Applied, Command, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig,
+};
 
 /// The state machine of one group.
 #[derive(Debug)]
@@ -61,6 +64,29 @@ impl GroupMachine {
         applied.map_err(|error| self.store.fatal(error))
     }
 
+    /// Applies `entries`, whose total size is `bytes`. See [`Applier::apply`] for the result.
+    async fn apply_entries(
+        &self,
+        entries: Vec<Entry>,
+        bytes: usize,
+        is_awaited: bool,
+    ) -> Result<Vec<Applied>, StoreError> {
+        let store = &self.store;
+        if bytes <= APPLY_INLINE_BYTES && store.buffers_applied_rows() {
+            let mut applier = Applier::new(Arc::clone(&store.db), Arc::clone(&store.memtables));
+            if let Some(answers) = applier.apply_in_memory(&self.group, &entries, is_awaited) {
+                return answers;
+            }
+        }
+        let apply = |done| Operation::Apply {
+            entries,
+            is_awaited,
+            answers: Vec::new(),
+            done,
+        };
+        store.call(&self.group, bytes, apply).await
+    }
+
     /// Applies one batch of entries and sends the responses to any waiting clients.
     async fn apply_piece(&self, piece: &mut Piece) -> Result<(), StoreError> {
         let entries = std::mem::take(&mut piece.entries);
@@ -72,15 +98,7 @@ impl GroupMachine {
         // waiting for it would hang.
         self.group.growth.applied(entries.len(), piece.bytes);
         let is_awaited = piece.responders.iter().any(Option::is_some);
-        let answers = self
-            .store
-            .call(&self.group, piece.bytes, |done| Operation::Apply {
-                entries,
-                is_awaited,
-                answers: Vec::new(),
-                done,
-            })
-            .await?;
+        let answers = self.apply_entries(entries, piece.bytes, is_awaited).await?;
         // A starting node reads the cluster state before it replays the log, so the stored state
         // must always be current.
         if std::mem::take(&mut piece.is_of_cluster) {

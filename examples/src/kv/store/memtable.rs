@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::{Bytes, BytesMut};
 
@@ -151,8 +151,8 @@ impl Tables {
     }
 }
 
-/// The applied rows of all groups that are not in the database yet. Only the writer thread modifies
-/// these rows.
+/// The applied rows of all groups that are not in the database yet. Only the writer thread freezes
+/// and discards tables.
 #[derive(Debug)]
 pub(super) struct MemTables {
     tables: Mutex<Tables>,
@@ -162,6 +162,8 @@ pub(super) struct MemTables {
     /// A lock that is held while buffered rows are written to the database in several transactions.
     /// Readers take the lock to avoid seeing such a write half done.
     partly: Mutex<()>,
+    /// See [`Self::pin`]. The writer thread holds this lock only while it swaps the tables.
+    pinned: RwLock<()>,
 }
 
 impl MemTables {
@@ -170,7 +172,15 @@ impl MemTables {
             tables: Mutex::default(),
             limit,
             partly: Mutex::default(),
+            pinned: RwLock::default(),
         }
+    }
+
+    /// Keeps the tables from being frozen or discarded, so that another thread than the writer can
+    /// apply entries. A frozen table then never has a group's rows without its applied index, and a
+    /// row that was found in memory stays there.
+    pub(super) fn pin(&self) -> RwLockReadGuard<'_, ()> {
+        self.pinned.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the key `row` to `value`, or marks the key as deleted if `value` is `None`.
@@ -231,6 +241,7 @@ impl MemTables {
     /// table for later changes. Further calls return the same immutable table until
     /// [`Self::written`] is called.
     pub(super) fn freeze(&self) -> Arc<Frozen> {
+        let _unpinned = self.pinned.write();
         let mut tables = lock(&self.tables);
         if let Some(frozen) = &tables.frozen {
             return Arc::clone(frozen);
@@ -262,8 +273,10 @@ impl MemTables {
     /// Discards the table that [`Self::freeze`] returned. Call this after its rows have been
     /// written to the database.
     pub(super) fn written(&self) {
+        let unpinned = self.pinned.write();
         let written = lock(&self.tables).frozen.take();
-        // Free the rows without holding the lock.
+        drop(unpinned);
+        // Free the rows without holding a lock.
         drop(written);
     }
 }

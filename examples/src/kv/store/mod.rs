@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  openraft --GroupLog-----> quicraft_manager::log_store --> files (one shared fsync), IOFlushed
-//!  openraft --GroupMachine-> bounded queue --> writer --> memory, responses --> redb, in batches
+//!  openraft --GroupMachine-> memory, responses --> writer thread --> redb, in batches
 //! ```
 //!
 //! After a crash the database may lag behind the log, and the missing committed entries are applied

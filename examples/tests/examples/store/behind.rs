@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use futures_util::{FutureExt as _, poll};
+use futures_util::{FutureExt as _, poll, stream};
 use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
+use quicraft_examples::kv::store::limits::APPLY_INLINE_BYTES;
 use quicraft_examples::kv::{Layout, Store, StoreOptions};
 use tempfile::TempDir;
 
@@ -151,6 +152,27 @@ async fn a_snapshot_syncs_the_database_once() {
     store.close().await.unwrap();
 }
 
+#[tokio::test]
+async fn small_entry_is_applied_without_the_writer_thread_until_the_store_closes() {
+    let disk = Disk::new();
+    let (_parent, store) = open_on(&disk);
+    let (_, mut machine) = store.group(1).unwrap();
+    let mut apply = |index| {
+        let entries = stream::iter([Ok((put(index, "key", "value"), None))]);
+        machine.apply(entries).now_or_never()
+    };
+    disk.hold_syncs();
+    let mut erased = Box::pin(store.erase(2));
+    assert!(poll!(&mut erased).is_pending());
+    disk.sync_is_held().await;
+    let applied = apply(1);
+    disk.release_syncs();
+    assert!(matches!(applied, Some(Ok(()))));
+    erased.await.unwrap();
+    store.close().await.unwrap();
+    assert!(matches!(apply(2), Some(Err(_))));
+}
+
 /// If an entry were counted after the snapshot that contains it, it would make another snapshot
 /// due. With a small `--snapshot-every`, that snapshot would be no newer, and the group would wait
 /// for it forever.
@@ -169,7 +191,8 @@ async fn an_entry_is_counted_before_a_snapshot_can_include_it() {
     let mut erased = Box::pin(store.erase(2));
     assert!(poll!(&mut erased).is_pending());
     disk.sync_is_held().await;
-    let mut applied = Box::pin(apply(&mut machine, vec![put(1, "key", "value")]));
+    let large = "v".repeat(APPLY_INLINE_BYTES);
+    let mut applied = Box::pin(apply(&mut machine, vec![put(1, "key", large)]));
     assert!(poll!(&mut applied).is_pending());
     assert!(is_due());
     disk.release_syncs();
