@@ -1,13 +1,11 @@
 //! One client, which sends random requests to one group.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use openraft::ReadPolicy;
 use quicraft_checker::history::{Action, Key, Outcome};
 use quicraft_manager::{GroupName, RequestOptions};
-use quicraft_transport::openraft_010::limits::APPEND_CROWD_ENTRIES;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -20,10 +18,10 @@ use crate::cluster::{ClientAccess, Hosted, Proposer, REQUEST_TIMEOUT};
 use crate::kv::{Change, Encoding, KvCommand, Order, Request, Version, hashed};
 
 /// Triples of `(every, count, encoding)`: one change in `every` follows `count` writes to a register
-/// that no client reads. The first burst exceeds `APPEND_CROWD_ENTRIES`, and the second is large
-/// enough for proposals to be batched.
+/// that no client reads. Both bursts are large enough to make later proposals wait for the next
+/// cycle.
 const BURSTS: [(u64, usize, Option<Encoding>); 4] = [
-    (256, APPEND_CROWD_ENTRIES + 8, None),
+    (256, 40, None),
     (32, 6, None),
     (23, 1, Some(Encoding::Unanswerable)),
     (29, 1, Some(Encoding::Lossy)),
@@ -63,7 +61,7 @@ impl Client {
     pub(super) async fn run(mut self, stopped: watch::Receiver<bool>) {
         while !*stopped.borrow() {
             let pace = self.workload.pace;
-            sleep(self.rng.random_range(Duration::ZERO..pace.rest)).await;
+            sleep(pace.rest(self.shared.started.elapsed(), &mut self.rng)).await;
             let register = self.rng.random_range(0..pace.registers);
             match self.rng.random_range(0..5) {
                 _ if self.shared.read_only.load(Ordering::Relaxed) => self.read(register).await,

@@ -16,8 +16,11 @@ use quicraft_checker::history::{Action, History, Key, Outcome};
 use quicraft_manager::GroupName;
 use quicraft_tests::cluster::ServingNodes;
 use quicraft_tests::lock;
+use rand::RngExt as _;
+use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use self::client::Client;
 use self::failover::follow_failovers;
@@ -35,6 +38,14 @@ const FAILOVER_IDS: u64 = 1_000;
 const OUTAGE_IDS: u64 = 2_000;
 /// The maximum number of registers that clients use in one group.
 const REGISTERS_MAX: u64 = 4;
+
+/// The interval at which all clients start a rush together. Nodes batch the work of their groups, and
+/// delay commit updates, only under such a load.
+const RUSH_INTERVAL: Duration = Duration::from_secs(7);
+/// The duration of a rush.
+const RUSH: Duration = Duration::from_millis(150);
+/// The longest pause between two requests during a rush.
+const RUSH_REST: Duration = Duration::from_millis(10);
 
 /// How much load the clients generate.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +69,17 @@ impl Pace {
         rest: Duration::from_millis(200),
         registers: 2,
     };
+
+    /// Returns the pause before a client's next request, at the time `now` since the start.
+    fn rest(&self, now: Duration, rng: &mut SmallRng) -> Duration {
+        let since_rush = now.as_millis() % RUSH_INTERVAL.as_millis();
+        let since_rush = Duration::from_millis(since_rush as u64);
+        if since_rush < RUSH {
+            return rng.random_range(Duration::ZERO..RUSH_REST);
+        }
+        let rest = rng.random_range(Duration::ZERO..self.rest);
+        rest.min(RUSH_INTERVAL - since_rush)
+    }
 }
 
 /// The rate and the kind of client requests.
@@ -82,6 +104,7 @@ struct Shared {
     history: Arc<Mutex<History>>,
     proposals: Arc<Mutex<Proposals>>,
     operations: Arc<AtomicU64>,
+    started: Instant,
     trace: Trace,
 }
 
@@ -103,6 +126,7 @@ impl Clients {
             history: Arc::default(),
             proposals: Arc::default(),
             operations: Arc::default(),
+            started: Instant::now(),
             trace: trace.clone(),
         };
         let mut clients = Self {
