@@ -128,29 +128,40 @@ pub const APPEND_COMMIT_WINDOW: Duration = Duration::from_millis(1);
 /// updates need only a few percent of a core.
 pub const APPEND_LOAD_REQUESTS: usize = 20;
 
+/// If an append request has at least this many entries, the sender assumes that many clients are
+/// writing concurrently. It then waits longer before it sends the next request, so that more writes
+/// fit into that request.
+///
+/// With a threshold below 32 and many groups, the waiting would cost more than it saves in
+/// requests.
+pub const APPEND_CROWD_ENTRIES: usize = 32;
+
+/// How many times the sender yields to other tasks after it has sent a request with at least
+/// [`APPEND_CROWD_ENTRIES`] entries.
+///
+/// Sixteen yields give the clients whose writes have just completed enough time to submit their
+/// next writes. Those writes are then sent in one request.
+pub const APPEND_CROWD_YIELDS_MAX: usize = 16;
+
+/// Maximum time that the sender spends yielding to other tasks to collect more writes for the next
+/// append request. If the application has long-running tasks, a request is delayed by at most this
+/// time plus one yield.
+pub const APPEND_CROWD_WINDOW: Duration = Duration::from_millis(1);
+
+/// If an append request has at least this many entries, the sender fetches the next request
+/// immediately instead of waiting for more writes.
+///
+/// openraft has probably truncated such a request to `max_payload_entries` (300 by default), so
+/// more entries are already waiting.
+pub const APPEND_FULL_ENTRIES: usize = 256;
+
 /// The response time within which a peer counted as fast in release `8b4b7db`.
 #[deprecated(note = "the follower now chooses the delay of its commit updates")]
 pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
 
 /// The number of yields before a commit update in release `8b4b7db`.
-#[deprecated(note = "append requests are now batched across groups")]
+#[deprecated(note = "the follower now chooses the delay of its commit updates")]
 pub const APPEND_COMMIT_YIELDS_MAX: usize = 4;
-
-/// The number of entries from which release `8b4b7db` waited for more writes after a request.
-#[deprecated(note = "append requests are now batched across groups")]
-pub const APPEND_CROWD_ENTRIES: usize = 32;
-
-/// The number of yields with which release `8b4b7db` waited for more writes.
-#[deprecated(note = "append requests are now batched across groups")]
-pub const APPEND_CROWD_YIELDS_MAX: usize = 16;
-
-/// The longest time for which release `8b4b7db` waited for more writes.
-#[deprecated(note = "append requests are now batched across groups")]
-pub const APPEND_CROWD_WINDOW: Duration = Duration::from_millis(1);
-
-/// The number of entries from which release `8b4b7db` no longer waited for more writes.
-#[deprecated(note = "append requests are now batched across groups")]
-pub const APPEND_FULL_ENTRIES: usize = 256;
 
 /// The number of append frames that a follower merged into one request in release `b5741c3`.
 #[deprecated(note = "followers no longer merge append frames")]

@@ -51,7 +51,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupService<C, SM> {
         let (origin, ids) = (&raft.origin, raft.ids.clone());
         let openraft = Raft::clone(raft);
         let protocol = RaftService::with_ids(&origin.handle, origin.id, openraft, snapshots, ids)
-            .guarded(Arc::clone(raft) as _);
+            .guarded(Arc::clone(raft) as _)
+            .with_batched_writes();
         Self {
             protocol: Box::new(protocol.clone()),
             expedite_commits: Box::new(move |within| protocol.expedite_commits(within)),

@@ -63,7 +63,8 @@ impl Cycle {
         // The callers that have just been answered are about to propose again. Without a pause, they
         // would miss the next cycle, and each group's batch would be split in two for good.
         let pause = (ended - self.started) / 2;
-        match self.groups > 1 && pause >= PAUSE_MIN {
+        let has_batches = self.groups > 1 && self.proposals > Some(self.groups);
+        match has_batches && pause >= PAUSE_MIN {
             true => ended + pause,
             false => ended,
         }
@@ -206,6 +207,7 @@ mod tests {
             (2, busy, Some(998), 998),
             (2, busy, Some(1_000), 1_500),
             (1, busy, Some(2_000), 2_000),
+            (BUSY_PROPOSALS, busy, Some(2_000), 2_000),
             (2, busy, Some(500_000), 12_000),
         ] {
             let cycle = Cycle {

@@ -13,6 +13,7 @@
 //! openraft's backoff delay happens inside the request stream. If `stream_append` failed before
 //! reading a request, openraft would retry it in a busy loop.
 
+mod gathering;
 mod in_flight;
 mod outage;
 mod own_log;
@@ -32,6 +33,7 @@ use openraft::type_config::alias::LogIdOf;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use tokio::time::timeout;
 
+use self::gathering::let_writers_run;
 use self::in_flight::InFlight;
 use self::pacing::Pacing;
 use super::compat::AppendOutcome;
@@ -171,6 +173,7 @@ where
     Tx: FrameSender,
 {
     let (route, outage) = (context.ends.route, &context.outage);
+    let gathers = !log.as_ref().is_some_and(OwnLog::are_writes_batched);
     let mut pacing = log.map(Pacing::new);
     loop {
         let request = match timeout(SESSION_IDLE, input.next()).await {
@@ -194,7 +197,7 @@ where
             // another method.
             return Err(RaftCallError::SessionEnded(route).into());
         }
-        let first_index = request.prev_log_id.next_index();
+        let (first_index, entries) = (request.prev_log_id.next_index(), request.entries.len());
         let mut frames = AppendSplitter::new(request, limits);
         while let Some(frame) = frames
             .at_most(outage.entries_max())
@@ -213,11 +216,15 @@ where
             (context.on_unsendable)(entry);
             return Err(route.unsendable(entry.clone()).into());
         }
-        let Some(pacing) = &mut pacing else { continue };
-        if pacing.log.has_purged(first_index) {
-            return Ok(());
+        if let Some(pacing) = &mut pacing {
+            if pacing.log.has_purged(first_index) {
+                return Ok(());
+            }
+            pacing.wait(&in_flight).await;
         }
-        pacing.wait(&in_flight).await;
+        if gathers {
+            let_writers_run(entries, !in_flight.is_empty()).await;
+        }
     }
 }
 

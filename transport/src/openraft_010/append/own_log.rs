@@ -4,6 +4,7 @@
 
 use std::any::Any;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub(super) struct Expedited {
 pub(crate) struct OwnLog<C: RaftTypeConfig> {
     metrics: Metrics<C>,
     expedited: watch::Receiver<Expedited>,
+    are_writes_batched: bool,
 }
 
 impl<C: RaftTypeConfig> OwnLog<C> {
@@ -46,6 +48,11 @@ impl<C: RaftTypeConfig> OwnLog<C> {
     /// requests for as long as the follower accepts them, instead of the entries after the snapshot.
     pub(super) fn has_purged(&self, index: u64) -> bool {
         self.metrics.borrow_watched().purged.index() >= Some(index)
+    }
+
+    /// Returns whether the application passes its writes to openraft in batches.
+    pub(super) const fn are_writes_batched(&self) -> bool {
+        self.are_writes_batched
     }
 
     pub(super) fn end(&self) -> LogEnd {
@@ -92,6 +99,7 @@ impl OwnLogs {
             group,
             metrics: Box::new(metrics),
             expedited: watch::Sender::default(),
+            are_writes_batched: AtomicBool::new(false),
         });
         lock(&self.0).insert(group, Arc::downgrade(&listing));
         listing
@@ -103,6 +111,7 @@ impl OwnLogs {
         Some(OwnLog {
             metrics: listing.metrics::<C>()?.clone(),
             expedited: listing.expedited.subscribe(),
+            are_writes_batched: listing.are_writes_batched.load(Ordering::Relaxed),
         })
     }
 }
@@ -115,11 +124,17 @@ pub(crate) struct Listing {
     /// The type is erased, because the groups of a transport can have different type configs.
     metrics: Box<dyn Any + Send + Sync>,
     expedited: watch::Sender<Expedited>,
+    are_writes_batched: AtomicBool,
 }
 
 impl Listing {
     fn metrics<C: RaftTypeConfig>(&self) -> Option<&Metrics<C>> {
         self.metrics.downcast_ref()
+    }
+
+    /// Sets [`OwnLog::are_writes_batched`] for the append streams that start from now on.
+    pub(crate) fn set_writes_batched(&self) {
+        self.are_writes_batched.store(true, Ordering::Relaxed);
     }
 
     /// Makes the append streams announce the commit of every entry that is now in the log within

@@ -8,7 +8,8 @@
 //! - A commit update costs almost as much as a request with entries. A follower under load can let
 //!   the commit index wait for the next entries.
 //!
-//! New entries never wait. A stream that cannot follow the leader's log is slower, but just as safe.
+//! New entries end the wait. A stream that cannot follow the leader's log is slower, but just as
+//! safe.
 
 use std::pin::Pin;
 use std::time::Duration;

@@ -178,6 +178,15 @@ where
         self
     }
 
+    /// Declares that the application passes concurrent writes to openraft together, with
+    /// `client_write_many`. The leader then no longer yields to writers between append requests.
+    pub fn with_batched_writes(self) -> Self {
+        if let Some(listing) = &self.listing {
+            listing.set_writes_batched();
+        }
+        self
+    }
+
     /// Makes this leader announce the commit of every entry that is now in its log within the time
     /// `within`, even to followers that have [allowed a longer delay](RaftGuard::commit_delay). Call
     /// this when a follower starts a linearizable read.
