@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft::RaftTypeConfig;
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::linearizable_read::ReadLogId;
 use openraft::storage::RaftStateMachine;
 use quicraft_transport::{GroupId, NodeId, RestoreState};
@@ -106,11 +105,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     /// Waits until this node learns that it was restored from an older copy of its data. Returns
     /// `false` if the group stops first.
     async fn is_restored_while_running(&self) -> bool {
-        let mut metrics = self.group.raft().server_metrics();
         tokio::select! {
             biased;
             () = restore_state_leaves(&self.cluster, RestoreState::Undetected) => true,
-            () = async { while metrics.changed().await.is_ok() {} } => false,
+            () = self.group.stopped() => false,
         }
     }
 

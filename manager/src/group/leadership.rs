@@ -42,10 +42,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
     /// This method is cancel safe.
     pub async fn leadership_change(&self, seen: Option<C::Term>) -> Option<C::Term> {
         let raft = &self.inner.raft;
-        let mut server = raft.server_metrics();
+        let mut changes = raft.role_changes.clone();
         loop {
             let resigned = raft.timers.adaptive().map(|it| it.resignation.notified());
-            let is_leader = server.borrow_and_update().state == ServerState::Leader;
+            let is_leader = raft.server_now.borrow_watched().state == ServerState::Leader;
             let term = self.leading_term();
             if term != seen {
                 return term;
@@ -54,7 +54,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
             let interval = Duration::from_millis(raft.config().heartbeat_interval);
             let poll = (is_leader && resigned.is_none()).then(|| Box::pin(sleep(interval)));
             tokio::select! {
-                changed = server.changed() => match (changed, seen) {
+                changed = changes.changed() => match (changed, seen) {
                     (Ok(()), _) => {}
                     (Err(_), Some(_)) => return None,
                     (Err(_), None) => pending().await,

@@ -20,6 +20,7 @@ use quicraft_storage::SnapshotErrors;
 use quicraft_transport::openraft_010::compat::{MembershipTypes, StandardMembership};
 use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
+use tokio::sync::watch;
 
 use super::commits::CommitWaiters;
 use super::returning::Restrictions;
@@ -36,6 +37,8 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     /// that all proposals share.
     pub(crate) now: WatchReceiverOf<C, RaftMetrics<C>>,
     pub(super) server_now: WatchReceiverOf<C, RaftServerMetrics<C>>,
+    /// Signals each [new role](super::role_changes) in `server_now`.
+    pub(super) role_changes: watch::Receiver<()>,
     pub(super) ids: NodeIds<C::NodeId>,
     pub(super) standard: StandardMembership<C>,
     pub(crate) origin: Arc<Origin>,
@@ -89,10 +92,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Waits until [`Self::live_leader`] is no longer `leader`. A change to "no known leader" also
     /// ends the wait.
     pub(super) async fn wait_for_leader_change(&self, leader: Option<u64>) {
-        let mut metrics = self.server_metrics();
+        let mut changes = self.role_changes.clone();
         // A stopped Raft never learns of another leader.
         while self.live_leader() == leader || self.is_left_to_others() {
-            if metrics.changed().await.is_err() {
+            if changes.changed().await.is_err() {
                 // The Raft has stopped. The next attempt will detect that.
                 std::future::pending::<()>().await;
             }

@@ -29,6 +29,7 @@ mod purging;
 mod queries;
 mod reads;
 mod returning;
+mod role_changes;
 mod sample;
 mod service;
 mod snapshot;
@@ -56,6 +57,7 @@ use self::errors::with_timing_hint;
 use self::handler::RequestHandler;
 use self::machine_tracker::MachineTracker;
 use self::purging::LogPurger;
+use self::role_changes::role_changes;
 use self::service::GroupService;
 use self::timers::Timers;
 use crate::clock::Stamping;
@@ -228,6 +230,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
     pub fn raft(&self) -> &Raft<C, SM> {
         &self.inner.raft
     }
+
+    /// Waits until the local Raft has stopped, because it was shut down or has failed.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn stopped(&self) {
+        let mut changes = self.inner.raft.role_changes.clone();
+        while changes.changed().await.is_ok() {}
+    }
 }
 
 impl<C, SM> Group<C, SM>
@@ -255,14 +267,13 @@ where
     {
         let (handle, id) = (&origin.handle.clone(), spec.id);
         let origin = Arc::new(origin);
+        let name = || origin.name.clone();
         let failed = |reason: String| StartGroupError::Raft {
-            group: origin.name.clone(),
+            group: name(),
             reason,
         };
-        let standard = StandardMembership::check().ok_or_else(|| {
-            let group = origin.name.clone();
-            StartGroupError::CustomMembership { group }
-        })?;
+        let custom = || StartGroupError::CustomMembership { group: name() };
+        let standard = StandardMembership::check().ok_or_else(custom)?;
         let node = handle.node_id();
         let me = ids.try_raft(node);
         let me = me.ok_or_else(|| failed(format!("`NodeIds` has no Raft ID for node {node}")))?;
@@ -286,6 +297,7 @@ where
         let raft = Arc::new(LocalRaft {
             now: raft.metrics(),
             server_now: raft.server_metrics(),
+            role_changes: role_changes::<C>(handle.runtime(), raft.server_metrics()),
             raft,
             ids,
             standard,
@@ -302,7 +314,7 @@ where
         let handler = RequestHandler::new(&raft, keep_nodes, stamping, spec.queries, cycles);
         let service = GroupService::new(&raft, Arc::clone(&handler), spec.snapshots);
         let registration = handle.register(id, Arc::new(service)).map_err(|source| {
-            let group = origin.name.clone();
+            let group = name();
             StartGroupError::Registered { group, source }
         })?;
         let purger = LogPurger {

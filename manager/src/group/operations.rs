@@ -373,7 +373,7 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    let changes = raft.server_metrics();
+    let changes = raft.role_changes.clone();
     let moves = stream::unfold(changes, |mut changes| async move {
         changes.changed().await.ok().map(|()| ((), changes))
     });

@@ -39,12 +39,9 @@ impl Supervisor {
     /// Works until the replica's Raft stops, and reports the cause if that is a failure.
     pub(super) async fn run(self) {
         let (raft, machine) = (self.group.raft(), &self.machine);
-        // These metrics change rarely, and their channel closes when the Raft stops.
-        let mut changes = raft.server_metrics();
-        let stopped = async { while changes.changed().await.is_ok() {} };
         tokio::select! {
             _ = machine.failed() => {}
-            () = stopped => {}
+            () = self.group.stopped() => {}
             () = self.work().then(|()| pending()) => {}
         }
         let state = raft.metrics().borrow_watched().running_state.clone();

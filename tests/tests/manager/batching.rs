@@ -1,6 +1,9 @@
 //! Concurrent proposals are batched, within a group and across groups. They share appends and round
 //! trips, and a slow group does not hold up the others.
 
+use std::future::poll_fn;
+use std::pin::pin;
+
 use quicraft_transport::Lane;
 use quicraft_transport::openraft_010::limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
 use tokio::task::JoinSet;
@@ -186,6 +189,26 @@ async fn commit_index_is_sent_with_the_next_entries_under_load() {
     assert_eq!(served(link().lanes) - before, 10);
     let lag = lag(&leader, &cluster.replica(follower)).await;
     assert!((MS..=APPEND_COMMIT_DELAY_MAX).contains(&lag), "{lag:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn appends_do_not_wake_the_tasks_that_wait_for_a_new_role() {
+    let (cluster, leader, follower) = under_load().await;
+    let follower = cluster.replica(follower);
+    let polls = Arc::new(Mutex::new(0));
+    let counted = Arc::clone(&polls);
+    tokio::spawn(async move {
+        let mut changed = pin!(follower.leadership_change(None));
+        poll_fn(|context| {
+            *counted.lock().unwrap() += 1;
+            changed.as_mut().poll(context)
+        })
+        .await
+    });
+    for _ in 0..10 {
+        spread(&leader, 1).await;
+    }
+    assert_eq!(*polls.lock().unwrap(), 1);
 }
 
 #[tokio::test(start_paused = true)]

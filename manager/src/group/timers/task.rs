@@ -36,7 +36,9 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    let receivers = raft.upgrade().map(|it| (it.server_metrics(), it.metrics()));
+    let receivers = raft
+        .upgrade()
+        .map(|it| (it.role_changes.clone(), it.metrics()));
     let Some((mut role_changes, mut all_changes)) = receivers else {
         return;
     };
