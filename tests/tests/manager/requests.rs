@@ -234,12 +234,14 @@ async fn node_with_a_failed_replica_forwards_to_other_voters_if_there_are_any() 
 
     let alone = ManagedCluster::with_group(2, &[2]).await;
     alone.replica(alone.leader().await).log.fail();
-    // The Raft stops while these proposals are pending, some of them in a batch.
-    let pending = (0..8).map(|_| {
-        let replica = alone.replica(2);
-        tokio::spawn(async move { replica.submit("no", once().idempotent()).await.unwrap_err() })
-    });
-    within(try_join_all(pending)).await.unwrap();
+    // The Raft stops during the first burst. The second waits for a batch after it has stopped.
+    for _ in 0..2 {
+        let pending = (0..8).map(|_| {
+            let (replica, options) = (alone.replica(2), once().idempotent());
+            tokio::spawn(async move { replica.submit("no", options).await.unwrap_err() })
+        });
+        within(try_join_all(pending)).await.unwrap();
+    }
     let (proposed, took) = timed(alone.propose(2, "no", once())).await;
     assert_matches!(proposed, Err(RequestError::Failed { .. }));
     assert_below(took, ROUND_TRIP);
