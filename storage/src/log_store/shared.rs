@@ -19,10 +19,6 @@ use super::index::{Place, Tail, Written};
 use super::segment::Segment;
 pub(super) use crate::lock::lock;
 
-/// The number of entries for which a read reserves space at most. Its range can be far longer than
-/// its size limit allows.
-const READ_RESERVED_ENTRIES: usize = 64;
-
 /// The shared state of a store. See the module documentation for the lock order.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
@@ -145,10 +141,8 @@ impl Group {
     ) -> Result<Vec<Found>, LogStoreError> {
         let state = lock(&self.state);
         let there = &state.tail.range;
-        let indexes = range.start.max(there.start)..range.end.min(there.end);
-        let reserved = indexes.size_hint().0.min(READ_RESERVED_ENTRIES);
-        let (mut found, mut bytes) = (Vec::with_capacity(reserved), 0_usize);
-        for index in indexes {
+        let (mut found, mut bytes) = (Vec::new(), 0_usize);
+        for index in range.start.max(there.start)..range.end.min(there.end) {
             let one = match state.tail.get(index) {
                 Some(entry) => Found::Held(entry.clone()),
                 None => self.stored(&state.written, shared, index)?,

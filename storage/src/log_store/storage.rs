@@ -144,8 +144,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         I::IntoIter: OptionalSend,
     {
         let group = &self.lent.0;
-        let entries = entries.into_iter();
-        let (mut part, mut bytes) = (Vec::with_capacity(entries.size_hint().0), 0);
+        let (mut part, mut bytes) = (Vec::new(), 0);
         for entry in entries {
             let entry = self.entry(&entry, part.last())?;
             // Queue a long append in parts, so that each part fits in the queue.

@@ -27,13 +27,6 @@ use crate::raft_common::wire::{
 };
 use crate::raft_limits::{APPEND_ENTRIES_MAX, CONFLICT_HINT_IDS_MAX};
 
-/// The space that a new frame reserves for its header and for each entry, in bytes. Frames of small
-/// entries then need no reallocation.
-const RESERVED_BYTES: usize = 256;
-
-/// The number of entries for which a new frame reserves space at most.
-const RESERVED_ENTRIES_MAX: usize = 32;
-
 /// An encoded append frame and the log range that it covers.
 #[derive(Debug)]
 pub(crate) struct AppendFrame<C: RaftTypeConfig> {
@@ -99,8 +92,7 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
         if self.done {
             return Ok(None);
         }
-        let entries = self.entries.len().min(RESERVED_ENTRIES_MAX);
-        let mut body = BytesMut::with_capacity(RESERVED_BYTES * (1 + entries));
+        let mut body = BytesMut::with_capacity(256);
         encode_with_length(&self.head, &mut body)?;
         let limit = self.limits.entry_bytes_behind(body.len());
         let (prev, mut count) = (self.head.prev_log_id.clone(), 0);
