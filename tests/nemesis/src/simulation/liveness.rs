@@ -35,7 +35,7 @@ pub(super) async fn check(
     observer: &mut Observer,
     trace: &Trace,
 ) -> Option<Duration> {
-    let majority = injector.begin_outage(outage).await?;
+    let mut majority = injector.begin_outage(outage).await?;
     trace.record(format_args!("{majority:?}"));
     let slow_syncs = match outage.fault {
         LastingFault::Crash(Some(millis)) => Duration::from_millis(SLOW_SYNCS * u64::from(millis)),
@@ -45,6 +45,7 @@ pub(super) async fn check(
     let mut serves_since = None;
     loop {
         let round = Instant::now();
+        injector.drop_removed(&mut majority);
         let requests = request_everywhere(&injector.cluster, &majority, clients);
         let mut problems = observing(injector, observer, requests).await;
         problems.extend(unready_nodes(&injector.cluster, &majority));

@@ -134,6 +134,18 @@ impl Injector {
         Some(majority)
     }
 
+    /// Drops from `majority` the nodes whose removal the operator requested before the outage, once
+    /// that removal has completed. A removed node rightly stops serving.
+    pub(in crate::simulation) fn drop_removed(&self, majority: &mut Majority) {
+        let running = majority.running(&self.cluster);
+        let states = Vec::from_iter(running.map(|node| node.cluster_state()));
+        let is_removed = |id| {
+            let mut standings = states.iter().map(|state| state.standing(id));
+            !self.members.contains(&id) && standings.any(|it| it == Some(NodeStanding::Removed))
+        };
+        majority.nodes.retain(|&id| !is_removed(id));
+    }
+
     /// Returns a set of undamaged nodes that is a majority in all `groups` and has no node to spare.
     fn choose_majority(
         &self,
