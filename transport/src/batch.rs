@@ -2,9 +2,9 @@
 //! Quicraft's other crates can use it.
 //!
 //! Submitting proposals, syncing the log and sending packets each have a fixed cost that all groups
-//! can share. The task that pays such a cost first waits for [`collect`], which lets the other ready
-//! tasks run for as long as they mostly do Raft work. No timer is involved, so an idle node does
-//! not wait at all.
+//! can share. The task that pays such a cost first waits for [`collect`], which lets the other
+//! ready tasks run for as long as they mostly do Raft work. No timer is involved, so an idle node
+//! does not wait at all.
 //!
 //! Work is counted per thread. A task only has to wait for the tasks in its own run queue, and a
 //! shared counter would make a simulation depend on the other threads of its process.
@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time that one piece of Raft work may take on average for a turn to count as Raft work. In one
-/// turn, every task that is ready runs once. If a turn takes longer, the time goes to the
+/// The time that one piece of Raft work may take on average for a turn to count as Raft work. In
+/// one turn, every task that is ready runs once. If a turn takes longer, the time goes to the
 /// application's tasks, and the batch does not wait for them a second time.
 const WORK_TIME_MAX: Duration = Duration::from_micros(50);
 

@@ -430,11 +430,12 @@ where
     }
 
     /// Makes this replica learn of every commit immediately, until the returned guard is dropped.
-    /// Hold the guard while you wait for the local state machine to change. [`Group::read`] does not
-    /// need it.
+    /// Hold the guard while you wait for the local state machine to change. [`Group::read`] does
+    /// not need it.
     ///
-    /// Without a guard, a follower on a node that receives 200 or more appends a second may learn of
-    /// a commit up to 100 ms late, because its leader sends the commit index with the next entries.
+    /// Without a guard, a follower on a node that receives 200 or more appends a second may learn
+    /// of a commit up to 100 ms late, because its leader sends the commit index with the next
+    /// entries.
     pub fn prompt_commits(&self) -> PromptCommits {
         let GroupInner { client, raft, .. } = &*self.inner;
         let (guard, may_be_delayed) = raft.commit_waiters.add();

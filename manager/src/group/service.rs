@@ -109,7 +109,8 @@ where
     }
 }
 
-/// Returns how long a commit update may wait after a peer has asked for a read point with `request`.
+/// Returns how long a commit update may wait after a peer has asked for a read point with
+/// `request`.
 ///
 /// The heartbeat that confirms a read also carries the commit index, unless the peer lags behind. A
 /// short wait then often saves the update. A lease read needs no heartbeat.

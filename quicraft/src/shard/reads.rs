@@ -40,8 +40,8 @@ impl<S: StreamingStateMachine> Shard<S> {
             .await
     }
 
-    /// Calls `read` with this node's copy of the state, without asking any other node for it. Returns
-    /// the result, and the log index that the copy has reached.
+    /// Calls `read` with this node's copy of the state, without asking any other node for it.
+    /// Returns the result, and the log index that the copy has reached.
     ///
     /// The copy may be outdated, and may not have been
     /// [upgraded](crate::StateMachine::upgrade) to the active release yet. The call first waits

@@ -54,8 +54,8 @@ pub(crate) struct NodeSetup {
     pub(crate) quic: QuicSetup,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) tasks: TaskTracker,
-    /// Counts the writes of append requests and append responses. quinn's tasks collect a batch when
-    /// the count changes, so that writes made at about the same time can share packets.
+    /// Counts the writes of append requests and append responses. quinn's tasks collect a batch
+    /// when the count changes, so that writes made at about the same time can share packets.
     pub(crate) appended: Arc<AtomicU64>,
     /// The protocol versions that this node supports.
     pub(crate) versions: Versions,

@@ -1,8 +1,8 @@
 //! Submits the proposals of all groups on a node together, in cycles.
 //!
 //! The batches of one cycle share their packets and their syncs on every node, and so they also
-//! complete together. Proposals that arrive in the meantime wait for the next cycle, which makes its
-//! batches larger.
+//! complete together. Proposals that arrive in the meantime wait for the next cycle, which makes
+//! its batches larger.
 //!
 //! A cycle ends as soon as its first batch completes, so a slow group does not extend it. In case
 //! all of a cycle's groups are slow, each group also [limits its own wait](super::patience).
@@ -60,8 +60,8 @@ impl Cycle {
         let Some(ended) = self.ended.map(|ended| ended.min(limit)) else {
             return limit;
         };
-        // The callers that have just been answered are about to propose again. Without a pause, they
-        // would miss the next cycle, and each group's batch would be split in two for good.
+        // The callers that have just been answered are about to propose again. Without a pause,
+        // they would miss the next cycle, and each group's batch would be split in two for good.
         let pause = (ended - self.started) / 2;
         let has_batches = self.groups > 1 && self.proposals > Some(self.groups);
         match has_batches && pause >= PAUSE_MIN {
@@ -112,8 +112,8 @@ impl Cycles {
         is_quiet.then(|| self.lone.try_acquire().ok())?
     }
 
-    /// Adds a group to the next cycle. That cycle starts even if the current one has not ended, once
-    /// the current one has run for the time `patience`.
+    /// Adds a group to the next cycle. That cycle starts even if the current one has not ended,
+    /// once the current one has run for the time `patience`.
     pub(super) fn join(self: &Arc<Self>, member: Weak<dyn Member>, patience: Duration) {
         let mut state = lock(&self.state);
         state.waiting.push(member);

@@ -1,5 +1,5 @@
-//! Decides whether a group takes part in the node's [cycles](super::cycle), and for how long it waits
-//! for the batches of other groups.
+//! Decides whether a group takes part in the node's [cycles](super::cycle), and for how long it
+//! waits for the batches of other groups.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use tokio::time::Instant;
 pub(super) const PATIENCE_MAX: Duration = Duration::from_millis(25);
 
 /// A voter counts as nearby if its minimum round-trip time is at most this value. A batch for
-/// nearby voters spends its time on CPUs and disks, so submitting the next one early would only make
-/// it wait elsewhere. With distant voters, waiting would cost part of an extra round trip.
+/// nearby voters spends its time on CPUs and disks, so submitting the next one early would only
+/// make it wait elsewhere. With distant voters, waiting would cost part of an extra round trip.
 const NEAR: Duration = Duration::from_millis(1);
 
 /// The interval at which the voters' round-trip times are checked.
@@ -27,8 +27,8 @@ pub(super) struct Patience {
 }
 
 impl Patience {
-    /// Returns how long the group lets an earlier cycle run, or `None` if the group takes no part in
-    /// cycles.
+    /// Returns how long the group lets an earlier cycle run, or `None` if the group takes no part
+    /// in cycles.
     ///
     /// A cycle that takes much longer than the group's own batches consists of slow groups, and is
     /// not worth waiting for.

@@ -39,8 +39,8 @@ const OUTAGE_IDS: u64 = 2_000;
 /// The maximum number of registers that clients use in one group.
 const REGISTERS_MAX: u64 = 4;
 
-/// The interval at which all clients start a rush together. Nodes batch the work of their groups, and
-/// delay commit updates, only under such a load.
+/// The interval at which all clients start a rush together. Nodes batch the work of their groups,
+/// and delay commit updates, only under such a load.
 const RUSH_INTERVAL: Duration = Duration::from_secs(7);
 /// The duration of a rush.
 const RUSH: Duration = Duration::from_millis(150);

@@ -1,6 +1,6 @@
-//! A wrapper around quinn's runtime. After an append message is written, it makes quinn's tasks wait
-//! for the [messages of the other groups](crate::batch). It also [combines](super::send_batch) the
-//! datagrams that those tasks send.
+//! A wrapper around quinn's runtime. After an append message is written, it makes quinn's tasks
+//! wait for the [messages of the other groups](crate::batch). It also [combines](super::send_batch)
+//! the datagrams that those tasks send.
 //!
 //! Every stream write wakes the task that sends the connection's packets, and tokio runs the most
 //! recently woken task next. Suppose that sixty groups are each about to send an append request or

@@ -2,8 +2,8 @@
 //! `client_write` directly. The manager batches its proposals itself, and does not use this.
 //!
 //! Clients that get their responses together also write again together. Once their writes have been
-//! split across two requests, they therefore stay split, and each part costs a request. A request is
-//! never delayed until an earlier response arrives.
+//! split across two requests, they therefore stay split, and each part costs a request. A request
+//! is never delayed until an earlier response arrives.
 
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -13,7 +13,8 @@ use crate::raft_limits::{
 };
 
 /// Yields to other tasks, so that clients that are ready to write can add their entries before
-/// openraft builds the next request. `last_entries` is the number of entries in the previous request.
+/// openraft builds the next request. `last_entries` is the number of entries in the previous
+/// request.
 ///
 /// The transport does not see these clients work, so it cannot [collect a batch](crate::batch).
 pub(super) async fn let_writers_run(last_entries: usize, is_unanswered: bool) {

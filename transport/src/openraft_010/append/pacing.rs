@@ -1,7 +1,7 @@
 //! Decides when an append stream asks openraft for its next request.
 //!
-//! openraft creates a commit update (a request without entries) if it is asked while only the commit
-//! index has changed. There are two reasons not to ask at such a moment:
+//! openraft creates a commit update (a request without entries) if it is asked while only the
+//! commit index has changed. There are two reasons not to ask at such a moment:
 //!
 //! - The response to the frame before a commit update must be withheld (see [`super::in_flight`]).
 //!   If that frame's entries are uncommitted, they would take up to two round trips to commit.
@@ -46,8 +46,8 @@ enum Next {
 }
 
 impl Sent {
-    /// Compares the last request with the leader's `log`. `unanswered` is the index of the last entry
-    /// that was sent, until it is acknowledged.
+    /// Compares the last request with the leader's `log`. `unanswered` is the index of the last
+    /// entry that was sent, until it is acknowledged.
     fn next(&self, log: LogEnd, expedited: Expedited, unanswered: Option<u64>) -> Next {
         if log.last > self.end.last {
             Next::Entries

@@ -188,8 +188,8 @@ where
     }
 
     /// Makes this leader announce the commit of every entry that is now in its log within the time
-    /// `within`, even to followers that have [allowed a longer delay](RaftGuard::commit_delay). Call
-    /// this when a follower starts a linearizable read.
+    /// `within`, even to followers that have [allowed a longer delay](RaftGuard::commit_delay).
+    /// Call this when a follower starts a linearizable read.
     pub fn expedite_commits(&self, within: Duration) {
         if let Some(listing) = &self.listing {
             listing.expedite::<C>(within);
