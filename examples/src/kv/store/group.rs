@@ -1,5 +1,5 @@
-//! The in-memory state of one group. The writer thread updates this state, so that readers can see
-//! the result of each write.
+//! The in-memory state of one group. The writer thread and the group's own task update this state,
+//! so that readers can see the result of each write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
