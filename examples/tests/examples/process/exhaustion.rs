@@ -40,7 +40,7 @@ impl Process {
         node.spawn(shell);
         let process = Self {
             node,
-            client: reqwest::Client::builder().no_proxy().build().unwrap(),
+            client: client(),
             _site: site,
         };
         let is_ready = async || process.ask(Method::GET, "readyz", "").await.0 == StatusCode::OK;
@@ -82,6 +82,10 @@ impl Process {
         let ends = group["last_log"].as_u64().zip(group["purged"].as_u64());
         ends.is_some_and(|(last, purged)| last - purged <= entries)
     }
+}
+
+fn client() -> reqwest::Client {
+    reqwest::Client::builder().no_proxy().build().unwrap()
 }
 
 async fn eventually(what: &'static str, holds: impl AsyncFn() -> bool) {
@@ -174,7 +178,7 @@ async fn deleting_keys_releases_their_snapshot_and_a_restart_shrinks_the_databas
 #[tokio::test]
 async fn clients_cannot_use_up_the_file_descriptors_and_idle_ones_are_closed() {
     let flags = ["--snapshot-every=1", "--idle-timeout-ms=3000"];
-    let kv = Process::start(r#"ulimit -n 128 && exec "$@""#, 1, &flags).await;
+    let mut kv = Process::start(r#"ulimit -n 128 && exec "$@""#, 1, &flags).await;
     let mut clients = Vec::new();
     for _ in 0..128 {
         clients.push(TcpStream::connect(&kv.node.http).await.unwrap());
@@ -187,13 +191,16 @@ async fn clients_cannot_use_up_the_file_descriptors_and_idle_ones_are_closed() {
     assert!(open.unwrap().count() < 100);
 
     let mut refused = 0;
-    for mut client in clients {
+    for mut stream in clients {
         let mut response = String::new();
-        let closed = timeout(LONG, client.read_to_string(&mut response)).await;
+        let closed = timeout(LONG, stream.read_to_string(&mut response)).await;
         closed.unwrap().unwrap();
         refused += usize::from(response.contains("limit of connections"));
     }
     // 64 descriptors are kept for storage, and the test's HTTP client has one connection.
     assert!((1..=65).contains(&refused), "{refused}");
-    assert_eq!(kv.put(1).await.0, StatusCode::OK);
+    // The node closes that connection as well, possibly while the next request is being sent on it.
+    kv.client = client();
+    let (status, body) = kv.put(1).await;
+    assert_eq!(status, StatusCode::OK, "{body:?}");
 }
