@@ -32,34 +32,34 @@ pub(super) enum When {
 #[derive(Debug)]
 pub(super) struct Wakeup {
     sender: mpsc::Sender<Option<Handle>>,
-    /// Whether a task is about to wake the writer, for [`When::WithBatch`] and for [`When::Later`].
-    is_scheduled: [AtomicBool; 2],
+    /// Whether a task will wake the writer with the current batch.
+    is_batch_scheduled: AtomicBool,
+    /// Whether a task will wake the writer after the delay.
+    is_delay_scheduled: AtomicBool,
 }
 
 impl Wakeup {
     pub(super) fn new() -> (Arc<Self>, Woken) {
         let (sender, woken) = mpsc::channel(1);
-        let is_scheduled = Default::default();
         let wakeup = Self {
             sender,
-            is_scheduled,
+            is_batch_scheduled: AtomicBool::new(false),
+            is_delay_scheduled: AtomicBool::new(false),
         };
         (Arc::new(wakeup), woken)
     }
 
     /// Makes the writer take everything that has been queued so far, no later than `when`.
     pub(super) fn wake(self: &Arc<Self>, when: When) {
-        let slot = match when {
-            When::Now => return self.send(None),
-            When::WithBatch => 0,
-            When::Later => 1,
-        };
-        if self.is_scheduled[slot].swap(true, Ordering::AcqRel) {
+        if when == When::Now {
+            return self.send(None);
+        }
+        if self.is_scheduled(when).swap(true, Ordering::AcqRel) {
             return;
         }
         let mut scheduled = Scheduled {
             wakeup: Arc::downgrade(self),
-            slot,
+            when,
             runtime: None,
         };
         let Ok(runtime) = Handle::try_current() else {
@@ -75,6 +75,13 @@ impl Wakeup {
         }));
     }
 
+    fn is_scheduled(&self, when: When) -> &AtomicBool {
+        match when {
+            When::Later => &self.is_delay_scheduled,
+            _ => &self.is_batch_scheduled,
+        }
+    }
+
     fn send(&self, runtime: Option<Handle>) {
         // If the channel is full, the writer is about to wake up anyway.
         drop(self.sender.try_send(runtime));
@@ -84,7 +91,7 @@ impl Wakeup {
 /// Wakes the writer when it is dropped, so that a runtime that shuts down strands no record.
 struct Scheduled {
     wakeup: Weak<Wakeup>,
-    slot: usize,
+    when: When,
     runtime: Option<Handle>,
 }
 
@@ -92,7 +99,7 @@ impl Drop for Scheduled {
     fn drop(&mut self) {
         if let Some(wakeup) = self.wakeup.upgrade() {
             // Reading the flag makes the records of the callers that found it set visible here.
-            wakeup.is_scheduled[self.slot].swap(false, Ordering::AcqRel);
+            wakeup.is_scheduled(self.when).swap(false, Ordering::AcqRel);
             wakeup.send(self.runtime.take());
         }
     }
