@@ -3,7 +3,7 @@
 //! Tests use them to flood a node with fully valid first packets: each has its own TLS key and its
 //! own connection IDs. The caller delivers the datagrams, over the switch or over real sockets.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,6 +19,8 @@ pub struct HalfOpen {
     config: quinn::ClientConfig,
     /// The clients that will respond to a Retry packet.
     waiting: HashMap<ConnectionHandle, Connection>,
+    /// The connection IDs of the clients whose handshake the node has continued.
+    accepted: HashSet<Vec<u8>>,
 }
 
 impl std::fmt::Debug for HalfOpen {
@@ -45,6 +47,7 @@ impl HalfOpen {
             endpoint: Endpoint::new(Arc::default(), None, false, None),
             config: quinn::ClientConfig::new(Arc::new(quic)),
             waiting: HashMap::new(),
+            accepted: HashSet::new(),
         }
     }
 
@@ -66,6 +69,7 @@ impl HalfOpen {
     /// for a Retry, and `None` for anything else.
     pub fn answer(&mut self, from: SocketAddr, datagram: &[u8]) -> Option<Vec<u8>> {
         if !is_retry(datagram) {
+            self.accepted.extend(accepted_client(datagram));
             return None;
         }
         let (now, data, mut unused) = (Instant::now(), BytesMut::from(datagram), Vec::new());
@@ -85,6 +89,12 @@ impl HalfOpen {
     /// Returns the number of clients that are still waiting for a Retry.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// Returns the number of handshakes that the node has accepted, according to the datagrams that
+    /// were passed to [`answer`](Self::answer).
+    pub fn accepted(&self) -> usize {
+        self.accepted.len()
     }
 
     fn begin(&mut self, to: SocketAddr) -> (ConnectionHandle, Connection, Vec<u8>) {
@@ -108,6 +118,13 @@ fn first_packet(connection: &mut Connection) -> Option<Vec<u8>> {
     let mut packet = Vec::new();
     let sent = connection.poll_transmit(Instant::now(), 1, &mut packet);
     sent.map(|_| packet)
+}
+
+/// Returns the destination connection ID if the datagram begins a server's handshake. Unlike a
+/// refusal, such an Initial packet is padded to 1,200 bytes (RFC 9000, section 14.1).
+fn accepted_client(datagram: &[u8]) -> Option<Vec<u8>> {
+    let is_padded_initial = datagram.len() >= 1_200 && datagram[0] & 0xb0 == 0x80;
+    is_padded_initial.then(|| datagram[6..][..usize::from(datagram[5])].to_vec())
 }
 
 /// Returns whether the datagram has a long header of type 3 (RFC 9000, section 17.2.5).

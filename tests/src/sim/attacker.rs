@@ -118,6 +118,12 @@ impl Attacker {
         }
     }
 
+    /// Returns the number of handshakes that the target has accepted. It is zero unless `validated`
+    /// is set.
+    pub fn accepted(&self) -> usize {
+        self.clients.accepted()
+    }
+
     /// Returns the traffic from the target to this host, then from this host to the target.
     pub fn counters(&self) -> (Counters, Counters) {
         let (here, there) = (self.sockets[0].0.ip(), self.target.ip());

@@ -56,6 +56,19 @@ impl Node {
         self.attackers.push(attacker);
     }
 
+    /// Fills exactly `count` slots with validated handshakes from host `number`.
+    async fn fill(&mut self, number: u8, count: usize) {
+        self.attack(number, count, true).await;
+        let attacker = self.attackers.last_mut().expect("it was just added");
+        // The connection ID in a Retry has only 24 random bits, and quinn drops a handshake whose ID
+        // is already in use. A real client would dial again.
+        if attacker.accepted() < count {
+            attacker.begin(count - attacker.accepted());
+            attacker.wait(4 * ROUND_TRIP).await;
+        }
+        assert_eq!(attacker.accepted(), count, "handshakes of host {number}");
+    }
+
     /// Fills all slots up to the soft limit from an unvalidated address.
     async fn fill_to_soft_limit(&mut self) {
         self.attack(200, HANDSHAKES_SOFT_MAX, false).await;
@@ -69,7 +82,7 @@ impl Node {
             if of_source == 0 {
                 return;
             }
-            self.attack(number, of_source, true).await;
+            self.fill(number, of_source).await;
             left -= of_source;
         }
     }
@@ -150,8 +163,8 @@ async fn the_reserve_is_kept_for_known_peers() {
         node.fill_to_soft_limit().await;
         node.strangers(validated).await;
         let half = HANDSHAKES_RESERVED / 2;
-        node.attack(3, half, true).await;
-        node.attack(4, reserved - half, true).await;
+        node.fill(3, half).await;
+        node.fill(4, reserved - half).await;
         let case = format!("{reserved} of the reserve");
         expect(&node, 2, expected, &case).await;
     }
@@ -206,7 +219,10 @@ async fn handshakes_are_limited_per_source() {
         ] {
             let mut node = Node::new().await;
             node.fill_to_soft_limit().await;
-            node.attack(number, pending, true).await;
+            match pending <= HANDSHAKES_PER_SOURCE_MAX {
+                true => node.fill(number, pending).await,
+                false => node.attack(number, pending, true).await,
+            }
             let case = format!("{pending} of {number}");
             let became = node.one_more(number).await;
             let became = became.unwrap_or_else(|| panic!("{case}: no response"));
