@@ -199,7 +199,7 @@ async fn clients_cannot_use_up_the_file_descriptors_and_idle_ones_are_closed() {
     }
     // 64 descriptors are kept for storage, and the test's HTTP client has one connection.
     assert!((1..=65).contains(&refused), "{refused}");
-    // The node closes that connection as well, possibly while the next request is being sent on it.
+    // The node may be closing the idle connection of the HTTP client at this moment.
     kv.client = client();
     let (status, body) = kv.put(1).await;
     assert_eq!(status, StatusCode::OK, "{body:?}");
