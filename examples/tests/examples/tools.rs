@@ -161,7 +161,13 @@ async fn unauthorised_or_unconfirmed_caller_changes_nothing() {
     if socket.uid() == 0 {
         // Only the socket's own permissions stand between the other user and the node.
         let copy = directory.with_file_name("quicraft");
-        std::fs::copy(program("quicraft"), &copy).unwrap();
+        // If this process wrote the copy, a child that another test forks meanwhile would inherit
+        // the open file, and the copy could not be run ("Text file busy").
+        let copied = Command::new("cp")
+            .arg(program("quicraft"))
+            .arg(&copy)
+            .status();
+        assert!(copied.await.unwrap().success());
         for path in [directory.parent().unwrap(), &directory] {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
         }
