@@ -168,7 +168,6 @@ fn kill_leader_requires_three_nodes() {
 /// tests.
 #[cfg(target_os = "linux")]
 #[test]
-#[ignore = "the manager's simulations grow, shrink and restart clusters"]
 fn a_cluster_grows_shrinks_and_restarts_under_load() {
     let load = ["--groups", "4", "--clients", "8", "--rate", "40"];
     let changes = ["--grow", "2", "--shrink", "2", "--rolling-restart"];
