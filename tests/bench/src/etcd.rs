@@ -1,8 +1,9 @@
 //! Compares the example key-value store `kv` with etcd, as seen by closed-loop clients.
 //!
 //! Each store runs as three processes on loopback, with mutual TLS between nodes and plaintext to
-//! the clients, which run in this process. All clusters run at the same time and take turns under
-//! load, so that every `kv` cluster is compared with the same measurements of etcd.
+//! the clients, which run in this process and spread their requests evenly over the nodes. All
+//! clusters run at the same time and take turns under load, so that every `kv` cluster is compared
+//! with the same measurements of etcd.
 
 use crate::Failure;
 use crate::load::{Measured, Timing};

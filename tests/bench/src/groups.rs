@@ -133,7 +133,7 @@ async fn measure(groups: u64, timing: Timing) -> Result<Figures, Failure> {
     figures.extend(idle(&kv.pids(), timing.measured).await?);
     figures.push(("metrics_kib", kv.metrics_bytes().await? as f64 / 1024.0));
 
-    let client = kv.client(CLIENTS).await?;
+    let client = kv.client_of_leaders(CLIENTS).await?;
     let mut seen = BTreeSet::new();
     let used = (0..).filter(|&number| seen.insert(client.group_of(number)));
     let used: Vec<_> = used

@@ -20,7 +20,7 @@ use crate::{Failure, LIMIT};
 pub(crate) const PLAN: [(&str, &str, &str); 12] = [
     (
         "etcd",
-        "--groups 1,16,256 --clients 64,256 --seconds 1 --rounds 4",
+        "--groups 1,16,256 --clients 64,256 --seconds 1 --rounds 5",
         "--groups 1,16,256 --clients 64,256 --seconds 0.1 --rounds 1 --stored 256",
     ),
     (

@@ -109,22 +109,29 @@ impl KvCluster {
         Ok(killed)
     }
 
-    /// Creates a client for `requests` concurrent requests. Writes go to the leader, and reads
-    /// rotate through the nodes.
+    /// Creates a client for `requests` concurrent requests, which rotate through the nodes.
     pub(crate) async fn client(&self, requests: usize) -> Result<KvClient, Failure> {
-        let (mut nodes, mut leaders) = (Vec::new(), BTreeMap::new());
-        for (index, url) in self.nodes.urls().iter().enumerate() {
-            let node = Http2::connect(url, requests).await?;
-            for group in self.clients.status(index).await?.led() {
-                leaders.insert(group, node.clone());
-            }
-            nodes.push(node);
+        let mut nodes = Vec::new();
+        for url in self.nodes.urls() {
+            nodes.push(Http2::connect(&url, requests).await?);
         }
         Ok(KvClient {
             nodes: nodes.into(),
-            leaders: Arc::new(leaders),
+            leaders: Arc::default(),
             workload: *self.clients.workload(),
         })
+    }
+
+    /// Creates a client like [`Self::client`], which sends each write to the group's leader.
+    pub(crate) async fn client_of_leaders(&self, requests: usize) -> Result<KvClient, Failure> {
+        let (client, mut leaders) = (self.client(requests).await?, BTreeMap::new());
+        for (index, node) in client.nodes.iter().enumerate() {
+            for group in self.clients.status(index).await?.led() {
+                leaders.insert(group, node.clone());
+            }
+        }
+        let leaders = Arc::new(leaders);
+        Ok(KvClient { leaders, ..client })
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -148,7 +155,7 @@ async fn get(url: &str, path: &str) -> Result<Response, Failure> {
 #[derive(Clone)]
 pub(crate) struct KvClient {
     nodes: Arc<[Http2]>,
-    /// The connection to each group's leader, keyed by group ID.
+    /// The connection to each group's leader by group ID, if writes are sent there.
     leaders: Arc<BTreeMap<u64, Http2>>,
     workload: Workload,
 }
@@ -181,10 +188,9 @@ impl Client for KvClient {
     async fn write(&self, number: u64) -> Result<(), Failure> {
         let key = self.workload.key(number);
         let leader = self.leaders.get(&self.workload.group(&key));
-        // If the group was between two leaders when the client connected, any node forwards the write.
-        let leader = leader.unwrap_or(&self.nodes[0]);
+        let node = leader.unwrap_or(&self.nodes[usize::try_from(number)? % self.nodes.len()]);
         let value = self.workload.value(number).into();
-        self.send(leader, "PUT", number, &key, value).await
+        self.send(node, "PUT", number, &key, value).await
     }
 
     async fn read(&self, number: u64) -> Result<(), Failure> {
