@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, NodeBuilder, Queryable, Shard};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::{Counters, PATIENCE, assert_error, eventually};
 
@@ -265,5 +266,24 @@ async fn backup_and_recovery_work_although_no_node_has_every_shard() {
     cluster.node(2).wait_until_ready(PATIENCE).await.unwrap();
     assert_spread(&cluster, &[6; 2]).await;
     assert_counts(cluster.node(2), 2).await;
+    cluster.shutdown().await.unwrap();
+}
+
+/// The node also declares a factor for a second set of shards, which shows when it has acted.
+#[tokio::test(flavor = "multi_thread")]
+async fn factor_in_the_settings_of_one_node_deletes_no_replica() {
+    let mut cluster = TestCluster::start(3, everywhere).await.unwrap();
+    cluster.reconfigure(|node| {
+        let node = everywhere(node).shards::<Counters>("later", 1);
+        node.replicas("counters", 1).replicas("later", 1)
+    });
+    cluster.restart(2).await.unwrap();
+    let (node, meta) = (cluster.node(2), "meta".parse().unwrap());
+    node.wait_until_ready(PATIENCE).await.unwrap();
+    let transferred = node.manager().transfer(&meta, 2, Instant::now() + PATIENCE);
+    transferred.await.unwrap();
+    eventually(|| node.cluster().replication.is_some()).await;
+    let factors = node.cluster().replication.clone().unwrap().factors;
+    assert_eq!(factors, [("later".to_owned(), 1)].into());
     cluster.shutdown().await.unwrap();
 }

@@ -4,7 +4,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, releases};
 use crate::error::ClusterError;
-use crate::meta::{MetaCommand, ReleaseCommand};
+use crate::meta::{MetaCommand, MetaState, ReleaseCommand};
 use crate::replication::ReplicationCommand;
 
 /// Protocol rule M11: records `command`, and waits until this node has applied it.
@@ -23,20 +23,39 @@ pub(crate) async fn record(
     cluster.record_and_apply(command, deadline).await
 }
 
-/// Records the configured factor of each family that has no factor yet.
+/// Records the configured factor of each family that has no factor yet, unless that would delete
+/// replicas. Only an operator may decide that, and not the settings of whichever node leads.
 pub(in crate::cluster) async fn declare(cluster: &Cluster) -> Result<(), ClusterError> {
     for (family, &replicas) in &cluster.spec.replication {
         let deadline = Instant::now() + cluster.config().step_timeout;
         // An outdated state may lack a factor that an operator has set.
         let state = cluster.current_state(deadline).await?;
         let factors = state.replication.as_ref().map(|it| &it.factors);
-        if !factors.is_some_and(|it| it.contains_key(family)) {
-            let family = family.clone();
-            let command = ReplicationCommand::Factor { family, replicas };
-            record(cluster, command, deadline).await?;
+        if factors.is_some_and(|it| it.contains_key(family)) {
+            continue;
         }
+        let existing = most_replicas(&state, family);
+        if existing > replicas {
+            tracing::warn!(
+                target: "quicraft::cluster", node = cluster.me(),
+                "ignoring this node's replication factor of {replicas} for {family}, which already \
+                 has {existing} replicas; to delete the others, run `quicraft replicas {family} \
+                 {replicas}`"
+            );
+            continue;
+        }
+        let family = family.clone();
+        let command = ReplicationCommand::Factor { family, replicas };
+        record(cluster, command, deadline).await?;
     }
     Ok(())
+}
+
+/// Returns the highest number of replicas that any group of `family` has.
+fn most_replicas(state: &MetaState, family: &str) -> usize {
+    let groups = state.groups.iter().filter(|it| it.0.family() == family);
+    let replicas = groups.map(|(_, group)| group.voters.len() + group.learners.len());
+    replicas.max().unwrap_or(0)
 }
 
 pub(super) async fn declare_until_recorded(cluster: &Cluster) {
