@@ -267,6 +267,13 @@ impl TransportHandle {
         self.local.expected_by.nodes_of(cluster_uid)
     }
 
+    /// Returns when `node` last dialled this node as a member of a different cluster. Unlike the
+    /// status of a link, this also covers a node that is not in the roster. See
+    /// [`expected_by_nodes`](Self::expected_by_nodes).
+    pub fn last_expected_by(&self, node: NodeId) -> Option<tokio::time::Instant> {
+        self.local.expected_by.last_dial(node)
+    }
+
     /// Stores the cluster's unique ID. Later handshakes send it, unless the configuration [sets its
     /// own](TransportConfig::cluster_uid). Like [`Incarnation::set_cluster_uid`], this blocks on
     /// disk I/O.

@@ -48,7 +48,8 @@ pub(crate) struct Progress {
     /// Returns whether this release of the application runs a group.
     runs: Box<dyn Fn(&GroupName) -> bool + Send + Sync>,
     me: u64,
-    configured: BTreeSet<u64>,
+    /// The members in this node's settings.
+    pub(crate) configured: BTreeSet<u64>,
     pub(crate) phase: watch::Sender<Phase>,
     /// The IDs of the groups in which this node has caught up with the leader since the node was
     /// restored from an older copy of its data.

@@ -157,6 +157,13 @@ pub enum Reason {
         /// Whether one of this node's replicas differs from a majority, and so refuses requests.
         is_outvoted: bool,
     },
+    /// Most of this node's configured members belong to another cluster, so this node's data may
+    /// have a different history. That happens if it was restored or recovered, but they kept their
+    /// old data.
+    OtherCluster {
+        /// The IDs of those members, sorted.
+        nodes: Vec<u64>,
+    },
 }
 
 impl Reason {
@@ -178,7 +185,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(crate) const LABELS: [&str; 11] = [
+    pub(crate) const LABELS: [&str; 12] = [
         "starting",
         "stopping",
         "excluded",
@@ -190,6 +197,7 @@ impl Reason {
         "peers_low_on_space",
         "snapshot_failed",
         "replicas_differ",
+        "other_cluster",
     ];
 
     /// Returns a short, stable name for use in metrics and logs.
@@ -206,6 +214,7 @@ impl Reason {
             Self::PeersLowOnSpace { .. } => 8,
             Self::SnapshotFailed { .. } => 9,
             Self::ReplicasDiffer { .. } => 10,
+            Self::OtherCluster { .. } => 11,
         }]
     }
 
@@ -299,6 +308,12 @@ impl fmt::Display for Reason {
                 f,
                 "the replicas of {} differ ({detail}); see docs/replicas.md",
                 named(groups)
+            ),
+            Self::OtherCluster { nodes } => write!(
+                f,
+                "nodes {nodes:?} of the member list belong to another cluster; if this node was \
+                 restored or recovered, stop them and empty their data directories, and otherwise \
+                 correct the member list"
             ),
         }
     }

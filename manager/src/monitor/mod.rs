@@ -2,6 +2,7 @@
 
 mod assess;
 mod gauges;
+mod other_cluster;
 mod probe;
 mod quorum;
 mod tasks;
@@ -264,6 +265,9 @@ impl Monitor {
             true => Some(Reason::Stopping),
             false => membership(&self.directory, samples.len() + counts.resting),
         };
+        let other_cluster = self.directory.cluster();
+        let other_cluster =
+            other_cluster.and_then(|it| other_cluster::reason(&local.transport, &it.configured));
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
         let pending = match (&of_node, formed_at) {
@@ -294,7 +298,7 @@ impl Monitor {
             // The state of the groups is only a consequence of these reasons.
             Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
             of_node => {
-                reasons.extend(of_node);
+                reasons.extend(other_cluster.into_iter().chain(of_node));
                 reasons.extend(state.reasons_of(&groups, &local.transport));
                 reasons.extend(failed_snapshots.into_iter().chain(local.findings.reason()));
             }

@@ -146,6 +146,39 @@ async fn backup_is_restored_as_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restored_or_recovered_node_is_not_ready_next_to_the_old_majority() {
+    for is_restore in [true, false] {
+        let (mut cluster, directory) = (cluster(3).await, tempfile::tempdir().unwrap());
+        let backup = directory.path().join("backup");
+        cluster.node(1).backup(&backup).await.unwrap();
+        cluster.stop(1).await.unwrap();
+        if is_restore {
+            fs::remove_dir_all(cluster.directory(1)).unwrap();
+            cluster.builder(1).restore(&backup).await.unwrap();
+        } else {
+            cluster.builder(1).recover(&[], |_| true).await.unwrap();
+        }
+        cluster.restart(1).await.unwrap();
+        let (node, reason) = (
+            cluster.node(1),
+            "nodes [2, 3] of the member list belong to another",
+        );
+        eventually(|| node.health().to_string().contains(reason)).await;
+        assert!(!node.health().is_ready() && node.health().is_live());
+        eventually(|| (2..=3).all(|id| cluster.node(id).health().is_ready())).await;
+        if is_restore {
+            for id in 2..=3 {
+                cluster.stop(id).await.unwrap();
+                fs::remove_dir_all(cluster.directory(id)).unwrap();
+                cluster.restart(id).await.unwrap();
+            }
+            eventually(|| cluster.nodes().all(|node| node.health().is_ready())).await;
+        }
+        cluster.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn recovery_takes_the_newest_copy_among_the_survivors() {
     let (mut cluster, directory) = (cluster(3).await, tempfile::tempdir().unwrap());
     cluster.stop(1).await.unwrap();

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use quicraft_identity::NodeId;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::link::lock::lock;
 
@@ -16,8 +17,8 @@ const NODES_MAX: usize = 16;
 pub(crate) struct ExpectedBy {
     /// The cluster ID in the latest such dial.
     pub(crate) cluster: watch::Sender<Option<u128>>,
-    /// The cluster ID that each node has sent.
-    nodes: Mutex<BTreeMap<NodeId, u128>>,
+    /// The cluster ID that each node has last sent, and the time of that dial.
+    nodes: Mutex<BTreeMap<NodeId, (u128, Instant)>>,
 }
 
 impl ExpectedBy {
@@ -26,15 +27,19 @@ impl ExpectedBy {
         if nodes.len() == NODES_MAX && !nodes.contains_key(&node) {
             nodes.pop_first();
         }
-        nodes.insert(node, cluster_uid);
+        nodes.insert(node, (cluster_uid, Instant::now()));
         drop(nodes);
         self.cluster.send_replace(Some(cluster_uid));
     }
 
     pub(crate) fn nodes_of(&self, cluster_uid: u128) -> Vec<NodeId> {
         let nodes = lock(&self.nodes);
-        let of_cluster = nodes.iter().filter(|&(_, &uid)| uid == cluster_uid);
+        let of_cluster = nodes.iter().filter(|&(_, &(uid, _))| uid == cluster_uid);
         of_cluster.map(|(&node, _)| node).collect()
+    }
+
+    pub(crate) fn last_dial(&self, node: NodeId) -> Option<Instant> {
+        lock(&self.nodes).get(&node).map(|&(_, at)| at)
     }
 }
 
