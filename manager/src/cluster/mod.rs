@@ -6,7 +6,7 @@
 //! | Modules | Responsibility |
 //! | --- | --- |
 //! | `runtime` | Builds the other parts and starts their tasks. |
-//! | `formation`, `roster`, `own_address` | Keep the cluster's members and their addresses up to date. |
+//! | `formation`, `roster`, `removed_peers`, `own_address` | Keep the cluster's members and their addresses up to date. |
 //! | `rebalance` | Spreads replicas and leaders evenly over the nodes. |
 //! | `membership`, `change` | Add, move and remove nodes and groups. |
 //! | `placement`, `removal`, `releases` | React to changes in what the cluster assigns to this node or requires of it. |
@@ -37,6 +37,7 @@ mod placement;
 pub(crate) mod rebalance;
 pub(crate) mod releases;
 mod removal;
+mod removed_peers;
 mod replicas;
 mod restore;
 mod roster;

@@ -5,9 +5,8 @@
 //! can bring the node up to date. What the roster takes from the state depends on what is known:
 //!
 //! - A node that the state lists is always added.
-//! - A node that the state lists as removed is banned once the state has been *replayed*. A new
-//!   node must have applied its own registration, and a restarted node its last stored entry.
-//!   Removal is permanent, so no later state can contradict it.
+//! - A node that the state lists as removed is [banned](super::removed_peers). Removal is permanent,
+//!   so no later state can contradict it.
 //! - A node that the state does not list may have joined since. It is withdrawn only after a
 //!   linearizable read has confirmed that the cluster does not have it.
 //!
@@ -19,39 +18,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join;
-use quicraft_transport::{LinkState, NodeId, RosterEntry};
+use quicraft_transport::{LinkState, NodeId, RosterEntry, RosterError};
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::own_address::FormerAddresses;
 use super::{Cluster, MetaGroup};
 use crate::control::{Neighbours, method};
-use crate::meta::{MetaState, NodeRecord, NodeStanding};
-
-/// An update to the transport's roster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Admit {
-    /// The node is admitted, at the addresses in its record.
-    In(NodeRecord),
-    /// The node was removed from the cluster. Every connection attempt from it is refused with that
-    /// reason.
-    Removed(u64),
-}
-
-/// Returns the updates that make the roster match `state`.
-///
-/// If `replayed` is `false`, the updates only add nodes. The peers that an old state would drop may
-/// be the only peers that have a newer state.
-fn admissions(state: &MetaState, me: u64, replayed: bool) -> Vec<Admit> {
-    let nodes = state.nodes.values().filter(|it| it.record.node != me);
-    let listed = nodes.filter_map(|entry| match entry.standing {
-        NodeStanding::Joining | NodeStanding::Member | NodeStanding::Leaving => {
-            Some(Admit::In(entry.record.clone()))
-        }
-        NodeStanding::Removed => replayed.then_some(Admit::Removed(entry.record.node)),
-    });
-    listed.collect()
-}
+use crate::meta::{MetaState, NodeRecord};
 
 /// The source of a node's address.
 #[derive(Clone, Copy, Debug)]
@@ -66,8 +40,6 @@ enum Source {
 /// The parts of the meta state that have already been applied to the roster.
 #[derive(Debug, Default)]
 struct Applied {
-    /// The nodes that have been removed from the roster.
-    removed: BTreeSet<u64>,
     /// The addresses of each node, or `None` while the meta state may be stale.
     addresses: Option<BTreeMap<u64, Vec<String>>>,
 }
@@ -291,19 +263,12 @@ impl RosterSync {
     }
 
     fn admit(&self, state: &MetaState, replayed: bool, applied: &mut Applied) {
-        let roster = self.cluster.transport().roster();
         let moved = applied.moved(state, replayed);
-        for step in admissions(state, self.cluster.me(), replayed) {
-            match step {
-                Admit::In(record) if moved.contains(&record.node) => {
-                    self.insert(&record, Source::Current);
-                }
-                Admit::In(record) => self.insert(&record, Source::Stored),
-                Admit::Removed(node) => {
-                    if let (Ok(id), true) = (NodeId::new(node), applied.removed.insert(node)) {
-                        roster.remove(id);
-                    }
-                }
+        let records = state.admitted().map(|entry| &entry.record);
+        for record in records.filter(|it| it.node != self.cluster.me()) {
+            match moved.contains(&record.node) {
+                true => self.insert(record, Source::Current),
+                false => self.insert(record, Source::Stored),
             }
         }
     }
@@ -327,7 +292,10 @@ impl RosterSync {
             (_, Source::Current) => roster.learn(node, addresses),
             (_, Source::Stored) => roster.remember(node, addresses),
         };
-        let problem = inserted.err().map(|error| error.to_string());
+        // An outdated state or member list may still name a node that has been banned.
+        let error = inserted.err();
+        let error = error.filter(|it| !matches!(it, RosterError::Removed(_)));
+        let problem = error.map(|error| error.to_string());
         if !cluster.set_problem(format_args!("roster, node {node}"), problem.clone())
             && let Some(error) = problem
         {
@@ -347,7 +315,7 @@ fn applied_index(group: &dyn MetaGroup) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::meta::NodeEntry;
+    use crate::meta::{NodeEntry, NodeStanding};
 
     fn state(nodes: &[(u64, NodeStanding)]) -> MetaState {
         let mut state = MetaState::default();
@@ -360,26 +328,6 @@ mod tests {
             state.nodes.insert(id, entry);
         }
         state
-    }
-
-    fn steps(replayed: bool) -> Vec<Admit> {
-        let state = state(&[
-            (1, NodeStanding::Member),
-            (2, NodeStanding::Leaving),
-            (3, NodeStanding::Removed),
-            (4, NodeStanding::Joining),
-        ]);
-        admissions(&state, 1, replayed)
-    }
-
-    fn node(id: u64) -> Admit {
-        Admit::In(NodeRecord::new(id, [format!("10.0.0.{id}:4000")]))
-    }
-
-    #[test]
-    fn replayed_state_admits_and_removes_nodes() {
-        let expected = [node(2), Admit::Removed(3), node(4)];
-        assert_eq!(steps(true), expected);
     }
 
     #[test]
@@ -403,10 +351,5 @@ mod tests {
             let expected: BTreeSet<_> = moved.then_some(2).into_iter().collect();
             assert_eq!(applied.moved(&at(address), current), expected, "{address}");
         }
-    }
-
-    #[test]
-    fn stale_state_only_adds_nodes() {
-        assert_eq!(steps(false), [node(2), node(4)]);
     }
 }

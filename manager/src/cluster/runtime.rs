@@ -21,7 +21,9 @@ use super::replicas::Replicas;
 use super::restore::finish_restore;
 use super::roster::RosterSync;
 use super::zones::announce_zone;
-use super::{Cluster, ClusterSpec, ReplicaFactory, releases, removal, second_cluster};
+use super::{
+    Cluster, ClusterSpec, ReplicaFactory, releases, removal, removed_peers, second_cluster,
+};
 use crate::control::CONTROL;
 use crate::directory::{Directory, Phase};
 use crate::error::ClusterError;
@@ -115,6 +117,7 @@ impl ClusterRuntime {
         let service = service(Arc::downgrade(&runtime));
         let registration = cluster.transport().register(CONTROL, service)?;
         *lock(&runtime.registration) = Some(registration);
+        cluster.spawn(removed_peers::ban(Arc::clone(&cluster)));
         runtime.roster.seed();
         cluster.spawn(Arc::clone(&placement).run());
         cluster.spawn(removal::watch(Arc::clone(&cluster), replicas));
