@@ -48,6 +48,10 @@ pub struct Overview {
     pub active_release: u64,
     /// Whether an operator has held the switch to a new release back.
     pub is_release_held: bool,
+    /// The protocol version that the cluster has switched to, if any. See
+    /// [`RaftManager::active_protocol`].
+    #[serde(default)]
+    pub active_protocol: Option<u16>,
     /// The replication factor of each family of groups that has one.
     pub factors: BTreeMap<String, usize>,
     /// The replica moves that are in progress or planned.
@@ -204,6 +208,7 @@ impl Overview {
                 lowest: status.lowest_release,
             },
             active_release: manager.active_release(),
+            active_protocol: manager.active_protocol(),
             is_release_held: state.release.is_some_and(|it| it.is_held),
             factors: state
                 .replication

@@ -572,6 +572,7 @@ fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
             "0c 00 04 00",
         ),
         (MetaCommand::Reset(Box::default()), "0d 00 00 00 00 00"),
+        (MetaCommand::Protocol(7), "10 07"),
         (MetaCommand::Release(ReleaseCommand::Hold), "0e 00"),
         (MetaCommand::Release(ReleaseCommand::Offer(2)), "0e 01 02"),
         (
@@ -814,6 +815,7 @@ fn states_have_golden_bytes() {
         release: None,
         is_restored: false,
         replication: None,
+        protocol: None,
     };
     let released = "07 01 04 04 01 03 613a31 00 00 01 01 \
                     01 03 612f31 09 02 01 02 01 04 02 01 01 04 6d657461";
@@ -862,6 +864,9 @@ fn states_have_golden_bytes() {
     };
     let golden = format!("{released} 05 08 {has_release} {marker} 01 02 01");
     has_bytes(&state, &golden);
+    let (protocol, has_protocol) = (Some(7), "fdfbffffffffffffff".repeat(2));
+    let golden = format!("{released} 07 08 {has_release} {marker} {has_protocol} 01 02 01 01 07");
+    has_bytes(&MetaState { protocol, ..state }, &golden);
 }
 
 #[test]

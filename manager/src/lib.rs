@@ -168,7 +168,7 @@ pub use change::{
     ChangePoint, ChangeStep, Changed, GroupGoal, GroupProgress, GroupRefusal, GroupStep,
     Transferred,
 };
-pub use clock::{ClusterClock, Stamper};
+pub use clock::{ClockReading, ClusterClock, Stamper};
 pub use cluster::{
     ChangeObserver, ChangeOptions, ChangeReport, ClusterSpec, GroupActed, GroupChange, NodeActed,
 };

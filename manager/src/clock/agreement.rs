@@ -6,53 +6,93 @@
 /// The largest difference in microseconds between clocks that count as equal.
 const TOLERANCE: u64 = 100_000;
 
+/// The difference in microseconds from which a clock counts as wrong, and not merely as inexact.
+const WRONG_FROM: u64 = 1_000_000;
+
 /// One node's response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
-    /// The offset of the node's wall clock, if it was read just as the response arrived.
-    pub(super) earliest: u64,
-    /// The offset of the node's wall clock, if it was read just as the request was sent.
-    pub(super) latest: u64,
+    /// The offsets of the node's wall clock if it was read just as the response arrived, and if it
+    /// was read just as the request was sent.
+    pub(super) clock: Range,
     /// The earliest offset of the time that the node has agreed on before, if any.
     pub(super) agreed: Option<u64>,
 }
 
-/// The range of times that a majority of the nodes does not contradict.
+/// A range of offsets. `earliest` is not after `latest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Agreement {
-    /// The latest time that the clocks of a majority have reached.
-    reached: u64,
-    /// The earliest time that the clocks of a majority have not passed.
-    not_passed: u64,
-    /// The earliest time that another node has agreed on before.
-    suggested: Option<u64>,
+pub(super) struct Range {
+    pub(super) earliest: u64,
+    pub(super) latest: u64,
 }
 
-impl Agreement {
-    /// Combines the `samples` of some of the `nodes`. Returns `None` unless they are a majority.
-    pub(super) fn of(samples: &[Sample], nodes: usize) -> Option<Self> {
+impl Range {
+    /// Returns the range from the latest time that the clocks of a majority have reached to the
+    /// earliest time that they have not passed. Returns `None` unless the `samples` are a majority
+    /// of the `nodes`.
+    pub(super) fn of_majority(samples: &[Sample], nodes: usize) -> Option<Self> {
         let sorted = |value: fn(&Sample) -> u64| {
             let mut values: Vec<_> = samples.iter().map(value).collect();
             values.sort_unstable();
             values
         };
         Some(Self {
-            reached: *sorted(|it| it.earliest).iter().nth_back(nodes / 2)?,
-            not_passed: *sorted(|it| it.latest).get(nodes / 2)?,
-            suggested: samples.iter().filter_map(|it| it.agreed).min(),
+            earliest: *sorted(|it| it.clock.earliest).iter().nth_back(nodes / 2)?,
+            latest: *sorted(|it| it.clock.latest).get(nodes / 2)?,
         })
     }
 
-    /// Returns whether further samples could change the result only slightly.
-    pub(super) const fn is_close(&self) -> bool {
-        self.not_passed.saturating_sub(self.reached) <= TOLERANCE
+    pub(super) const fn width(self) -> u64 {
+        self.latest.saturating_sub(self.earliest)
     }
 
-    /// Returns the offset to use from now on. The `current` one changes only as far as a majority
-    /// demands, so two nodes whose clocks disagree keep the time that they had.
-    pub(super) fn correct(&self, current: Option<u64>) -> u64 {
-        let offset = current.or(self.suggested).unwrap_or(self.reached);
-        offset.min(self.not_passed).max(self.reached)
+    /// Returns whether the range is so wide that one of the clocks behind it must be wrong.
+    pub(super) const fn is_doubtful(self) -> bool {
+        self.width() >= WRONG_FROM
+    }
+
+    /// Returns whether the clock of at least one sample is still close to this range.
+    fn is_supported_by(self, samples: &[Sample]) -> bool {
+        samples.iter().any(|Sample { clock, .. }| {
+            let ahead = clock.earliest.saturating_sub(self.latest);
+            let behind = self.earliest.saturating_sub(clock.latest);
+            ahead.max(behind) < WRONG_FROM
+        })
+    }
+
+    /// Moves and narrows this range just enough to fit into `bounds`.
+    fn within(self, bounds: Self) -> Self {
+        let earliest = self.earliest.min(bounds.latest).max(bounds.earliest);
+        let latest = earliest.saturating_add(self.width()).min(bounds.latest);
+        Self { earliest, latest }
+    }
+}
+
+/// Returns whether further samples could change the result only slightly.
+pub(super) fn are_enough(samples: &[Sample], nodes: usize) -> bool {
+    let round_trip = samples.iter().map(|it| it.clock.width()).max();
+    let tolerance = TOLERANCE.saturating_add(round_trip.unwrap_or(0));
+    Range::of_majority(samples, nodes).is_some_and(|it| it.width() <= tolerance)
+}
+
+/// Returns the range to use from now on, or `None` if this node has none yet and `samples` do not
+/// provide one.
+///
+/// The `current` range changes only as far as a majority demands, so two nodes whose clocks disagree
+/// keep the time that they had. A node without a range continues with the time of its peers. Either
+/// is given up if no clock supports it any longer, because a majority must then have been set.
+pub(super) fn correct(current: Option<Range>, samples: &[Sample], nodes: usize) -> Option<Range> {
+    let suggested = || {
+        let earliest = samples.iter().filter_map(|it| it.agreed).min()?;
+        let until = |latest| Range { earliest, latest };
+        let is_supported = until(earliest).is_supported_by(samples);
+        is_supported.then_some(until(u64::MAX))
+    };
+    let known = current.filter(|it| it.is_supported_by(samples));
+    let known = known.or_else(suggested);
+    match Range::of_majority(samples, nodes) {
+        Some(bounds) => Some(known.map_or(bounds, |it| it.within(bounds))),
+        None => current.or(known),
     }
 }
 
@@ -63,45 +103,67 @@ mod tests {
     const NOW: u64 = 1_800_000_000_000_000;
     const YEAR: u64 = 31_536_000_000_000;
 
+    const fn range(earliest: u64, latest: u64) -> Range {
+        Range { earliest, latest }
+    }
+
     const fn clock(offset: u64) -> Sample {
         Sample {
-            earliest: offset,
-            latest: offset + 10,
+            clock: range(offset, offset + 10),
             agreed: None,
         }
     }
 
-    fn corrected(current: Option<u64>, clocks: &[u64], nodes: usize) -> Option<u64> {
+    fn corrected(current: Option<u64>, clocks: &[u64], nodes: usize) -> Option<Range> {
         let samples: Vec<_> = clocks.iter().copied().map(clock).collect();
-        Agreement::of(&samples, nodes).map(|it| it.correct(current))
+        correct(current.map(|it| clock(it).clock), &samples, nodes)
     }
+
+    const EXACT: Option<Range> = Some(clock(NOW).clock);
 
     #[test]
     fn a_minority_of_wrong_clocks_has_no_effect() {
         for wrong in [NOW + YEAR, NOW - YEAR, 0, u64::MAX - 10] {
-            assert_eq!(corrected(None, &[wrong, NOW, NOW], 3), Some(NOW));
-            assert_eq!(corrected(Some(NOW), &[wrong, NOW], 3), Some(NOW));
-            assert_eq!(
-                corrected(None, &[wrong, wrong, NOW, NOW, NOW], 5),
-                Some(NOW)
-            );
-            assert_eq!(corrected(Some(NOW), &[wrong, wrong], 4), None);
+            assert_eq!(corrected(None, &[wrong, NOW, NOW], 3), EXACT);
+            assert_eq!(corrected(Some(NOW), &[wrong, NOW], 3), EXACT);
+            assert_eq!(corrected(None, &[wrong, wrong, NOW, NOW, NOW], 5), EXACT);
+            assert_eq!(corrected(Some(NOW), &[wrong, wrong], 4), EXACT);
+            assert_eq!(corrected(None, &[wrong, wrong], 4), None);
         }
     }
 
     #[test]
     fn a_majority_moves_the_time_in_either_direction() {
-        assert_eq!(corrected(Some(NOW - YEAR), &[NOW, NOW], 3), Some(NOW));
-        assert_eq!(corrected(Some(NOW + YEAR), &[NOW, NOW], 3), Some(NOW + 10));
+        assert_eq!(corrected(Some(NOW - YEAR), &[NOW, NOW], 3), EXACT);
+        assert_eq!(corrected(Some(NOW + YEAR), &[NOW, NOW], 3), EXACT);
+        assert_eq!(corrected(Some(NOW - 500), &[NOW, NOW], 3), EXACT);
     }
 
     #[test]
-    fn a_new_node_takes_the_earlier_of_two_clocks_unless_a_peer_knows_better() {
-        assert_eq!(corrected(None, &[NOW + YEAR, NOW], 3), Some(NOW));
+    fn drift_of_the_only_correct_clock_does_not_make_the_time_doubtful() {
+        let drifted = corrected(Some(NOW + 500), &[NOW - YEAR, NOW], 3);
+        assert_eq!(drifted, Some(range(NOW + 10, NOW + 10)));
+    }
+
+    #[test]
+    fn time_that_no_clock_supports_is_given_up() {
+        let set_back = corrected(Some(NOW), &[NOW - YEAR, NOW + YEAR], 3);
+        assert_eq!(set_back, Some(range(NOW - YEAR, NOW + YEAR + 10)));
+    }
+
+    #[test]
+    fn a_new_node_doubts_two_clocks_that_disagree_unless_a_peer_knows_better() {
         let mut samples = [clock(NOW), clock(NOW - YEAR)];
+        assert!(!are_enough(&samples, 3));
+        assert!(correct(None, &samples, 3).unwrap().is_doubtful());
         samples[1].agreed = Some(NOW - 5);
-        let agreement = Agreement::of(&samples, 3).unwrap();
-        assert!(!agreement.is_close());
-        assert_eq!(agreement.correct(None), NOW - 5);
+        assert_eq!(correct(None, &samples, 3), Some(range(NOW - 5, NOW + 10)));
+        assert_eq!(correct(None, &samples, 5), Some(range(NOW - 5, u64::MAX)));
+    }
+
+    #[test]
+    fn a_distant_majority_is_enough() {
+        let (clock, agreed) = (range(NOW - 150_000, NOW + 150_000), None);
+        assert!(are_enough(&[self::clock(NOW), Sample { clock, agreed }], 3));
     }
 }

@@ -2,6 +2,7 @@
 //! it.
 
 mod agreement;
+mod stamper;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,12 +13,13 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use quicraft_identity::WallClock;
-use quicraft_transport::TransportHandle;
+use quicraft_transport::{TransportHandle, chance};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::agreement::{Agreement, Sample};
+use self::agreement::{Range, Sample};
+pub use self::stamper::{ClockReading, Stamper};
 use crate::control::{self, at_most, method};
 use crate::lock::lock;
 
@@ -27,19 +29,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The first pause after a comparison that has not reached a majority. It doubles each time.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Writes the time into a group's commands, on the leader. See
-/// [`RaftManager::start_stamped_group`](crate::RaftManager::start_stamped_group).
-pub trait Stamper<D>: Send + Sync + 'static {
-    /// Returns whether `command` needs the time. Return `false` for as long as some node cannot
-    /// read a stamp, or uses a protocol version below 6.
-    fn wants_time(&self, command: &D) -> bool;
-
-    /// Returns `command` with the time `now` in it, and at most 24 bytes larger.
-    ///
-    /// `now` may be earlier than a previous stamp, for example after a failover. The state machine
-    /// should therefore use the latest time that it has seen.
-    fn stamp(&self, command: D, now: SystemTime) -> D;
-}
+/// How long after its start a node waits for a majority of the cluster, before it settles for the
+/// clocks of one group's voters. The nodes of a cluster rarely start at the same instant.
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
 /// A group's stamper and the clock that it reads.
 pub(crate) struct Stamping<D> {
@@ -52,6 +44,14 @@ pub(crate) struct Stamping<D> {
 pub(crate) struct Reading {
     pub(crate) wall: u64,
     pub(crate) agreed: Option<u64>,
+}
+
+/// The time at which this node's clock started, in microseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Offset {
+    range: Range,
+    /// See [`ClockReading::is_agreed`].
+    is_agreed: bool,
 }
 
 type Source = Arc<dyn Fn() -> SystemTime + Send + Sync>;
@@ -69,8 +69,10 @@ pub struct ClusterClock {
     nodes: Box<dyn Fn() -> BTreeSet<u64> + Send + Sync>,
     source: Mutex<Source>,
     started: Instant,
-    /// The agreed time at `started`, in microseconds since 1970.
-    offset: watch::Sender<Option<u64>>,
+    id: u64,
+    offset: watch::Sender<Option<Offset>>,
+    /// The start of the latest comparison that has ended.
+    compared: Mutex<Option<Instant>>,
     /// Held by the one proposal that asks for the time on behalf of all others.
     turn: tokio::sync::Mutex<()>,
     following: Once,
@@ -98,7 +100,9 @@ impl ClusterClock {
             nodes: Box::new(nodes),
             source: Mutex::new(Arc::new(WallClock::system_time)),
             started: Instant::now(),
+            id: chance::random(),
             offset: watch::Sender::new(None),
+            compared: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             following: Once::new(),
         }
@@ -109,7 +113,26 @@ impl ClusterClock {
     /// group](crate::RaftManager::start_stamped_group) has started, or on
     /// [request](Self::synchronize).
     pub fn now(&self) -> Option<SystemTime> {
-        SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(self.agreed()?))
+        self.read().map(|it| it.time)
+    }
+
+    /// Returns the current time like [`now`](Self::now), together with its limits.
+    pub fn read(&self) -> Option<ClockReading> {
+        let Offset { range, is_agreed } = (*self.offset.borrow())?;
+        let uptime = self.started.elapsed();
+        let time = Duration::from_micros(range.earliest.saturating_add(micros(uptime)));
+        Some(ClockReading {
+            time: SystemTime::UNIX_EPOCH.checked_add(time)?,
+            uncertainty: Duration::from_micros(range.width()),
+            is_agreed,
+            clock_id: self.id,
+            uptime,
+        })
+    }
+
+    /// Returns the [ID](ClockReading::clock_id) that all readings of this clock have.
+    pub const fn id(&self) -> u64 {
+        self.id
     }
 
     /// Returns a future that completes when the time is next corrected, or first becomes known.
@@ -133,15 +156,31 @@ impl ClusterClock {
     ///
     /// This method is cancel safe.
     pub async fn synchronize(&self, deadline: Instant) -> bool {
-        self.compare((self.nodes)(), deadline).await
+        let (nodes, began) = ((self.nodes)(), Instant::now());
+        let samples = self.sample_all(&nodes, deadline).await;
+        self.offset.send_if_modified(|offset| {
+            let current = offset.filter(|it| it.is_agreed).map(|it| it.range);
+            let Some(range) = agreement::correct(current, &samples, nodes.len()) else {
+                return false;
+            };
+            if range.is_doubtful() && !current.is_some_and(Range::is_doubtful) {
+                self.warn_of_doubt(&samples, nodes.len());
+            }
+            let is_agreed = true;
+            offset.replace(Offset { range, is_agreed }) != *offset
+        });
+        let mut compared = lock(&self.compared);
+        *compared = compared.max(Some(began));
+        samples.len() > nodes.len() / 2
     }
 
     pub(crate) fn reading(&self) -> Reading {
         let source = Arc::clone(&lock(&self.source));
         let wall = source().duration_since(SystemTime::UNIX_EPOCH);
+        let offset = self.offset.borrow().filter(|it| it.is_agreed);
         Reading {
             wall: micros(wall.unwrap_or_default()),
-            agreed: self.agreed(),
+            agreed: offset.map(|it| it.range.earliest.saturating_add(self.elapsed())),
         }
     }
 
@@ -168,48 +207,73 @@ impl ClusterClock {
         self.following.call_once(|| spawn(Box::pin(follow)));
     }
 
-    /// Finds out the time for a leader that does not know it yet. If the cluster has no majority,
-    /// one of the group's `voters` is enough, so that every group that can commit gets a time.
+    /// Returns a reading, unless there is none or the clocks have not been compared `after` an
+    /// instant.
+    pub(crate) fn read_if_compared(&self, after: Option<Instant>) -> Option<ClockReading> {
+        let is_recent = after.is_none() || *lock(&self.compared) >= after;
+        self.read().filter(|_| is_recent)
+    }
+
+    /// Compares the clocks for a leader that [has no reading](Self::read_if_compared). If the cluster
+    /// has no majority, a majority of the group's `voters` is enough, so that every group that can
+    /// commit gets a time.
     pub(crate) async fn establish(
         &self,
         voters: BTreeSet<u64>,
+        after: Option<Instant>,
         deadline: Instant,
-    ) -> Option<SystemTime> {
+    ) -> Option<ClockReading> {
         let _turn = timeout_at(deadline, self.turn.lock()).await.ok()?;
-        let soon = at_most(deadline, self.ask_timeout / 2);
-        if self.agreed().is_none() && !self.synchronize(soon).await {
-            self.compare(voters, deadline).await;
+        if let Some(reading) = self.read_if_compared(after) {
+            return Some(reading);
         }
-        self.now()
-    }
-
-    fn agreed(&self) -> Option<u64> {
-        let offset = (*self.offset.borrow())?;
-        Some(offset.saturating_add(self.elapsed()))
+        loop {
+            let soon = at_most(deadline, self.ask_timeout / 2);
+            self.synchronize(soon).await;
+            if let Some(reading) = self.read() {
+                return Some(reading);
+            }
+            if self.started.elapsed() >= STARTUP_GRACE {
+                break;
+            }
+            timeout_at(deadline, sleep(RETRY_PAUSE)).await.ok()?;
+        }
+        let samples = self.sample_all(&voters, deadline).await;
+        let (range, is_agreed) = (Range::of_majority(&samples, voters.len())?, false);
+        self.offset.send_modify(|offset| {
+            offset.get_or_insert(Offset { range, is_agreed });
+        });
+        self.read()
     }
 
     fn elapsed(&self) -> u64 {
         micros(self.started.elapsed())
     }
 
-    async fn compare(&self, nodes: BTreeSet<u64>, deadline: Instant) -> bool {
+    /// Reads the clocks of `nodes`, until further responses would make no difference.
+    async fn sample_all(&self, nodes: &BTreeSet<u64>, deadline: Instant) -> Vec<Sample> {
         let asked = nodes.iter().map(|&node| self.sample(node, deadline));
         let mut asked: FuturesUnordered<_> = asked.collect();
-        let (mut samples, mut agreement) = (Vec::new(), None::<Agreement>);
-        while !agreement.is_some_and(|it| it.is_close())
+        let mut samples = Vec::new();
+        while !agreement::are_enough(&samples, nodes.len())
             && let Some(sample) = asked.next().await
         {
             samples.extend(sample);
-            agreement = Agreement::of(&samples, nodes.len());
         }
-        let Some(agreement) = agreement else {
-            return false;
-        };
-        self.offset.send_if_modified(|offset| {
-            let corrected = agreement.correct(*offset);
-            offset.replace(corrected) != Some(corrected)
-        });
-        true
+        samples
+    }
+
+    /// Logs that the clocks disagree, unless only a slow network or a missing majority is to blame.
+    fn warn_of_doubt(&self, samples: &[Sample], nodes: usize) {
+        let range = Range::of_majority(samples, nodes);
+        if let Some(range) = range.filter(|_| !agreement::are_enough(samples, nodes)) {
+            tracing::warn!(
+                target: "quicraft::cluster", node = self.transport.node_id().get(),
+                "the nodes' clocks differ by {} s and no majority agrees, so timers may be that \
+                 late; correct the clocks, or start the other nodes",
+                Duration::from_micros(range.width()).as_secs()
+            );
+        }
     }
 
     /// Protocol rule M10: reads the clock of `node`.
@@ -223,8 +287,10 @@ impl ClusterClock {
         };
         let received = self.elapsed();
         Some(Sample {
-            earliest: reading.wall.saturating_sub(received),
-            latest: reading.wall.saturating_sub(sent),
+            clock: Range {
+                earliest: reading.wall.saturating_sub(received),
+                latest: reading.wall.saturating_sub(sent),
+            },
             agreed: reading.agreed.map(|it| it.saturating_sub(received)),
         })
     }

@@ -18,6 +18,9 @@ pub(super) const ZONE: &str = "zone";
 /// The application release that the cluster has switched to.
 pub(super) const RELEASE: &str = "release";
 
+/// The protocol version that the cluster has switched to.
+pub(super) const PROTOCOL: &str = "protocol";
+
 /// The cluster's ID, followed by the IDs of the nodes that it has removed, one per line.
 pub(super) const REMOVED: &str = "removed";
 

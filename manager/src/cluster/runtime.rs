@@ -6,7 +6,6 @@ use openraft::RaftTypeConfig;
 use openraft::storage::RaftStateMachine;
 use quicraft_transport::service::Service;
 use quicraft_transport::{GroupId, Registration};
-use tokio::sync::watch;
 
 use super::catch_up::{CatchUp, in_cluster};
 use super::comparisons::compare_periodically;
@@ -17,6 +16,7 @@ use super::membership::Membership;
 use super::own_address::announce_address;
 use super::placement::Placement;
 use super::rebalance::Rebalancer;
+use super::releases::Switches;
 use super::replicas::Replicas;
 use super::restore::finish_restore;
 use super::roster::RosterSync;
@@ -38,8 +38,8 @@ pub(crate) struct Surroundings {
     pub(crate) directory: Directory,
     pub(crate) factory: Arc<dyn ReplicaFactory>,
     pub(crate) monitor: Arc<Monitor>,
-    /// Receives the active release, whenever this node has stored a new one.
-    pub(crate) known_release: watch::Sender<u64>,
+    /// Receives the active release and protocol version.
+    pub(crate) switches: Switches,
 }
 
 /// The parts of a started cluster. Its factory keeps the manager alive until the manager shuts
@@ -51,7 +51,7 @@ pub(crate) struct ClusterRuntime {
     pub(crate) membership: Arc<Membership>,
     pub(crate) rebalancer: Arc<Rebalancer>,
     inventory: Arc<Inventory>,
-    known_release: watch::Sender<u64>,
+    switches: Switches,
     registration: Mutex<Option<Registration>>,
 }
 
@@ -70,7 +70,7 @@ impl ClusterRuntime {
             directory,
             factory,
             monitor,
-            known_release,
+            switches,
         } = surroundings;
         let transport = &directory.local.transport;
         if !startup.blank && transport.epoch() == 0 {
@@ -82,8 +82,7 @@ impl ClusterRuntime {
                  that it leaves; pass Incarnation::persisted(directory) to the transport's builder"
             );
         }
-        let active = releases::stored(transport)?;
-        known_release.send_replace(active);
+        switches.load(transport)?;
         let inventory = Inventory::open(transport, startup.blank);
         let inventory = Arc::new(inventory.map_err(ClusterError::GroupNotes)?);
         directory.local.watcher.follow(&meta);
@@ -111,7 +110,7 @@ impl ClusterRuntime {
             membership: Arc::new(Membership::new(&cluster, &replicas)),
             rebalancer: Arc::new(Rebalancer::new(&cluster, &replicas, monitor)),
             inventory,
-            known_release,
+            switches,
             registration: Mutex::default(),
         });
         let service = service(Arc::downgrade(&runtime));
@@ -154,7 +153,7 @@ impl ClusterRuntime {
         cluster.spawn(placement.delete_left_groups());
         cluster.spawn(second_cluster::watch(shared()));
         cluster.spawn(finish_restore(shared(), Arc::clone(&self.inventory)));
-        let (replicas, known) = (Arc::clone(&self.replicas), &self.known_release);
+        let (replicas, known) = (Arc::clone(&self.replicas), &self.switches);
         cluster.spawn(releases::follow(shared(), replicas, known.clone()));
         cluster.spawn(releases::offer_until_active(shared()));
         cluster.spawn(compare_periodically(Arc::clone(&cluster.local)));

@@ -23,6 +23,9 @@ use crate::{GroupClient, GroupProgress, OperationError};
 /// The first protocol version that can compare replicas.
 const COMPARES_SINCE: u16 = 6;
 
+/// The first protocol version whose digests are computed as this node computes them.
+const SAME_DIGESTS_SINCE: u16 = 7;
+
 const NO_DIGEST: &str = "its state machine provides no digest";
 
 /// A request from the leader to a member.
@@ -157,6 +160,12 @@ impl Participant {
         if !peer.is_linked() {
             return Err("it is not connected".to_owned());
         }
+        if let Some(version) = peer.version().filter(|&it| it < SAME_DIGESTS_SINCE) {
+            return Err(format!(
+                "it uses protocol version {version}, whose digests cannot be compared with those \
+                 of version {SAME_DIGESTS_SINCE}"
+            ));
+        }
         let body = encoded(step).map_err(|error| error.in_full())?;
         let request = Request::new(origin.id, method::DIGEST, body);
         let response = peer.call(CallLane::Call, request, deadline).await;
@@ -164,8 +173,23 @@ impl Participant {
         RaftCodec::decode(&response).map_err(|error| error.in_full())?
     }
 
+    /// Takes one step of a comparison for a leader whose link has the protocol version `version`.
+    pub(crate) async fn serve_peer(
+        &self,
+        step: &Step,
+        version: u16,
+        deadline: Instant,
+    ) -> Response {
+        if version < SAME_DIGESTS_SINCE {
+            return Err(format!(
+                "its digests cannot be compared with those of protocol version {version}"
+            ));
+        }
+        self.serve(step, deadline).await
+    }
+
     /// Takes one step of a comparison on this replica.
-    pub(crate) async fn serve(&self, step: &Step, deadline: Instant) -> Response {
+    async fn serve(&self, step: &Step, deadline: Instant) -> Response {
         let digests = self.digests.as_ref().ok_or(NO_DIGEST)?;
         match step {
             Step::Prepare { after } if digests.request(*after) => Ok(None),

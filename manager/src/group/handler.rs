@@ -136,7 +136,8 @@ where
             }
             method::DIGEST => {
                 let step = decoded(&body)?;
-                encoded(&self.raft.participant.serve(&step, deadline).boxed().await)
+                let response = self.raft.participant.serve_peer(&step, version, deadline);
+                encoded(&response.boxed().await)
             }
             method::QUERY => {
                 let text = "this node does not serve queries";

@@ -111,7 +111,7 @@ impl RaftManager {
                     factory,
                 }),
                 monitor: Arc::clone(self.monitor()),
-                known_release: self.known_release().clone(),
+                switches: self.switches().clone(),
             };
             let service = |runtime| Arc::new(ControlService::new(self, runtime)) as _;
             let runtime = ClusterRuntime::start(surroundings, spec, meta, name, startup, service)?;

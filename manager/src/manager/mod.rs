@@ -23,11 +23,12 @@ use openraft::RaftTypeConfig;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
 use quicraft_transport::{GroupId, TransportHandle};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 pub use self::factory::{GroupFactory, group_factory};
 use crate::clock::{ClusterClock, Stamper, Stamping};
+use crate::cluster::releases::Switches;
 use crate::cluster::{ClusterRuntime, needs_cluster};
 use crate::config::{InvalidConfig, RaftManagerConfig};
 use crate::directory::{ClusterSlot, Directory, Progress};
@@ -62,8 +63,8 @@ struct Shared {
     cluster: Mutex<Option<Arc<ClusterRuntime>>>,
     monitor: Arc<Monitor>,
     clock: Arc<ClusterClock>,
-    /// The highest release that this node has known to be active.
-    known_release: watch::Sender<u64>,
+    /// The latest release and protocol version that this node has known to be active.
+    switches: Switches,
 }
 
 /// The result of shutting down one group.
@@ -112,7 +113,7 @@ impl RaftManager {
                 clock: Arc::new(ClusterClock::new(transport, ask_timeout, nodes)),
                 directory,
                 cluster: Mutex::default(),
-                known_release: watch::Sender::new(0),
+                switches: Switches::default(),
             }
         });
         // Start the watcher last: its task exits if it runs before `shared` exists.
@@ -127,8 +128,8 @@ impl RaftManager {
         &self.shared.monitor
     }
 
-    pub(crate) fn known_release(&self) -> &watch::Sender<u64> {
-        &self.shared.known_release
+    pub(crate) fn switches(&self) -> &Switches {
+        &self.shared.switches
     }
 
     pub(crate) fn directory(&self) -> &Directory {
@@ -245,7 +246,8 @@ impl RaftManager {
     /// Starts a group like [`RaftManager::start_group`]. Whenever this node leads the group,
     /// `stamper` writes the [cluster's time](RaftManager::clock) into the proposed commands.
     ///
-    /// The node must be part of a cluster. Its first such command may wait for one round trip.
+    /// The node must be part of a cluster. Its first such command may wait for one round trip, or
+    /// until 5 s after the node started if most nodes of the cluster are down.
     ///
     /// # Errors
     ///

@@ -28,15 +28,29 @@ impl RaftManager {
     /// itself with [`activates_releases`](crate::RaftManagerConfig::activates_releases).
     pub fn active_release(&self) -> u64 {
         let applied = self.directory().state().map(|it| releases::active_in(&it));
-        applied.unwrap_or(0).max(*self.known_release().borrow())
+        applied.unwrap_or(0).max(*self.switches().release.borrow())
+    }
+
+    /// Returns the protocol version that the cluster has switched to, or `None` if it may still have
+    /// nodes that use a version below 7. Every member uses this version or a later one, so data in
+    /// its formats is safe to replicate. The value is stored and never falls.
+    ///
+    /// The cluster switches together with a [release](Self::active_release), to the highest version
+    /// that all nodes use. With
+    /// [`activates_releases`](crate::RaftManagerConfig::activates_releases), it also switches as
+    /// soon as all nodes use a new version, unless the release number is 0 or the switch is
+    /// [held back](Self::hold_release).
+    pub fn active_protocol(&self) -> Option<u16> {
+        let applied = self.directory().state().and_then(|it| it.protocol);
+        applied.max(*self.switches().protocol.borrow())
     }
 
     /// Returns a receiver for the [active release](Self::active_release).
     pub fn watch_active_release(&self) -> watch::Receiver<u64> {
-        self.known_release().subscribe()
+        self.switches().release.subscribe()
     }
 
-    /// Stops the cluster from switching to a new release by itself, until
+    /// Stops the cluster from switching to a new release or protocol version by itself, until
     /// [`activate_release`](Self::activate_release) is called. Call this before an upgrade, to keep
     /// a rollback possible. Returns the release that stays active.
     ///
@@ -54,7 +68,8 @@ impl RaftManager {
     }
 
     /// Switches the cluster to this node's release, and ends any [hold](Self::hold_release).
-    /// Returns the active release. **The switch cannot be undone.**
+    /// If all nodes are up, also switches to the highest [protocol version](Self::active_protocol)
+    /// that they all use. Returns the active release. **The switch cannot be undone.**
     ///
     /// # Errors
     ///
@@ -75,7 +90,8 @@ impl RaftManager {
         command: ReleaseCommand,
         deadline: Instant,
     ) -> Result<u64, ClusterError> {
-        releases::record(&self.runtime()?.cluster, command, deadline).await?;
+        let is_switch = command != ReleaseCommand::Hold;
+        releases::record(&self.runtime()?.cluster, command, is_switch, deadline).await?;
         Ok(self.active_release())
     }
 

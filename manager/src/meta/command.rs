@@ -216,6 +216,11 @@ pub enum MetaCommand {
     /// [`RaftManager::set_replication`](crate::RaftManager::set_replication) and the related calls,
     /// which check the versions.
     Replication(ReplicationCommand),
+    /// Records that every node uses this protocol version or a later one. Nodes that use a version
+    /// below 7 cannot decode this command, so propose it only through
+    /// [`RaftManager::activate_release`](crate::RaftManager::activate_release), which checks the
+    /// versions.
+    Protocol(u16),
 }
 
 /// Formats a short summary of the command. openraft requires `Display` for the command type of a
@@ -241,6 +246,7 @@ impl fmt::Display for MetaCommand {
             Self::Reset(state) => write!(f, "reset to cluster {:032x}", state.uid),
             Self::Release(command) => write!(f, "change the release: {command:?}"),
             Self::Replication(_) => f.write_str("change the replication"),
+            Self::Protocol(version) => write!(f, "switch to protocol version {version}"),
         }
     }
 }

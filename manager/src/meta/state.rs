@@ -121,6 +121,10 @@ pub struct MetaState {
     /// The replication factors and the replica moves, or `None` if the cluster has never had a
     /// factor or paused rebalancing. It is set only after `release`.
     pub replication: Option<Replication>,
+    /// The protocol version that the cluster has switched to, or `None` if it may still have nodes
+    /// that use a version below 7. See
+    /// [`RaftManager::active_protocol`](crate::RaftManager::active_protocol).
+    pub protocol: Option<u16>,
 }
 
 impl MetaState {
@@ -165,6 +169,10 @@ impl MetaState {
             // A new cluster switches before it has any groups.
             MetaCommand::Release(command) => {
                 self.release.get_or_insert_default().apply(*command);
+                Ok(())
+            }
+            MetaCommand::Protocol(version) => {
+                self.protocol = self.protocol.max(Some(*version));
                 Ok(())
             }
             // A new cluster also records its factors first.

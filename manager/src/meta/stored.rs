@@ -24,7 +24,14 @@ const HAS_RELEASE: [u64; 2] = [u64::MAX - 1; 2];
 /// This marker is the whole value, so no field follows for it.
 const IS_RESTORED: [u64; 2] = [u64::MAX - 2; 2];
 const HAS_REPLICATION: [u64; 2] = [u64::MAX - 3; 2];
-const MARKERS: [[u64; 2]; 4] = [HAS_ZONES, HAS_RELEASE, IS_RESTORED, HAS_REPLICATION];
+const HAS_PROTOCOL: [u64; 2] = [u64::MAX - 4; 2];
+const MARKERS: [[u64; 2]; 5] = [
+    HAS_ZONES,
+    HAS_RELEASE,
+    IS_RESTORED,
+    HAS_REPLICATION,
+    HAS_PROTOCOL,
+];
 
 /// Splits `retired` into the group IDs, and whether each of the markers is present.
 fn without_markers(mut retired: &[u64]) -> (&[u64], [bool; MARKERS.len()]) {
@@ -54,6 +61,8 @@ struct Written<'a> {
     release: Option<ReleaseState>,
     #[serde(skip_serializing_if = "Option::is_none")]
     replication: Option<&'a Replication>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    protocol: Option<u16>,
 }
 
 #[derive(Deserialize)]
@@ -66,6 +75,7 @@ struct Read {
     zones: Option<Zones>,
     release: Option<ReleaseState>,
     replication: Option<Replication>,
+    protocol: Option<u16>,
 }
 
 impl Serialize for MetaState {
@@ -75,6 +85,7 @@ impl Serialize for MetaState {
             self.release.is_some(),
             self.is_restored,
             self.replication.is_some(),
+            self.protocol.is_some(),
         ];
         let markers = MARKERS.into_iter().zip(present);
         let markers = markers.filter(|it| it.1).flat_map(|it| it.0);
@@ -87,6 +98,7 @@ impl Serialize for MetaState {
             zones: self.zones.as_ref(),
             release: self.release,
             replication: self.replication.as_ref(),
+            protocol: self.protocol,
         };
         written.serialize(into)
     }
@@ -103,9 +115,10 @@ impl<'de> Deserialize<'de> for MetaState {
             "zones",
             "release",
             "replication",
+            "protocol",
         ];
         let read = from.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
-        let (retired, [_, _, is_restored, _]) = without_markers(&read.retired);
+        let (retired, [_, _, is_restored, ..]) = without_markers(&read.retired);
         Ok(Self {
             uid: read.uid.0,
             nodes: read.nodes,
@@ -116,6 +129,7 @@ impl<'de> Deserialize<'de> for MetaState {
             release: read.release,
             is_restored,
             replication: read.replication,
+            protocol: read.protocol,
         })
     }
 }
@@ -143,8 +157,10 @@ impl<'de> Visitor<'de> for ReadVisitor {
             zones: None,
             release: None,
             replication: None,
+            protocol: None,
         };
-        let (_, [has_zones, has_release, _, has_replication]) = without_markers(&read.retired);
+        let (_, [has_zones, has_release, _, has_replication, has_protocol]) =
+            without_markers(&read.retired);
         if has_zones {
             read.zones = next(&mut fields, "zones")?;
         }
@@ -153,6 +169,9 @@ impl<'de> Visitor<'de> for ReadVisitor {
         }
         if has_replication {
             read.replication = next(&mut fields, "replication")?;
+        }
+        if has_protocol {
+            read.protocol = next(&mut fields, "protocol")?;
         }
         Ok(read)
     }

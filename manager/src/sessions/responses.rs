@@ -21,6 +21,10 @@ impl<R> Responses<R> {
         Some(response)
     }
 
+    pub(super) fn sequences(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().map(|&(sequence, _)| sequence)
+    }
+
     pub(super) fn insert(&mut self, sequence: u64, response: R) {
         match self.position(sequence) {
             Ok(position) => self.0[position] = (sequence, response),

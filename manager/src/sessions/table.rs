@@ -131,6 +131,16 @@ impl<R> SessionTable<R> {
         self.clients.len()
     }
 
+    /// Returns everything that decides whether a command is applied, for a comparison of replicas.
+    /// The responses are left out, because equal responses may be represented in different ways.
+    pub fn without_responses(&self) -> impl Serialize + use<R> {
+        let clients = self.clients.iter().map(|(&id, client)| {
+            let sequences = Vec::from_iter(client.answers.sequences());
+            (id, client.last_use, client.highest, sequences)
+        });
+        (self.limits, self.forgotten, Vec::from_iter(clients))
+    }
+
     /// Applies a command at most once, and returns its response. For a new command, this calls the
     /// closure `run` and stores the result. For a repeated command, this returns the stored
     /// response.

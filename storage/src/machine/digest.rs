@@ -19,6 +19,9 @@ use tokio::time::Instant;
 
 use super::{Machine, State};
 
+/// BLAKE3 hashes several KiB in parallel, so it needs large writes to be fast.
+const HASH_BUFFER_BYTES: usize = 64 << 10;
+
 /// A digest of a state, or the work that is left to compute it.
 pub struct Digest(Box<dyn FnOnce() -> io::Result<u64> + Send>);
 
@@ -48,29 +51,23 @@ impl Digest {
         write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     ) -> Self {
         Self(Box::new(|| {
-            let mut output = BufWriter::new(Checksum::default());
+            let mut output = BufWriter::with_capacity(HASH_BUFFER_BYTES, blake3::Hasher::new());
             write(&mut output)?;
-            let Checksum { crc, length } = output.into_inner().map_err(io::Error::from)?;
-            Ok(length << 32 | u64::from(crc.finalize()))
+            let hasher = output.into_inner().map_err(io::Error::from)?;
+            let mut digest = [0; 8];
+            hasher.finalize_xof().fill(&mut digest);
+            Ok(u64::from_le_bytes(digest))
         }))
     }
-}
 
-#[derive(Default)]
-struct Checksum {
-    crc: crc32fast::Hasher,
-    length: u64,
-}
-
-impl Write for Checksum {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.crc.update(bytes);
-        self.length += bytes.len() as u64;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+    /// Returns a digest that differs if either this digest or `other` differs. Use it for a state
+    /// that has several parts.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self::of_stream(move |output| {
+            let mut parts = [self, other].into_iter();
+            parts.try_for_each(|Self(finish)| output.write_all(&finish()?.to_le_bytes()))
+        })
     }
 }
 
@@ -208,5 +205,44 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             let took = began.elapsed();
             digests.advance(|_| true, Stage::Done(TakenDigest { index, value, took }));
         }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checksummed(number: u64) -> Digest {
+        Digest::of_stream(move |output| {
+            output.write_all(&number.to_le_bytes())?;
+            output.write_all(&crc32fast::hash(&number.to_le_bytes()).to_le_bytes())
+        })
+    }
+
+    fn value(Digest(finish): Digest) -> u64 {
+        finish().unwrap()
+    }
+
+    #[test]
+    fn streams_that_end_in_their_own_checksum_differ() {
+        assert_ne!(value(checksummed(1)), value(checksummed(2)));
+    }
+
+    #[test]
+    fn stream_has_the_same_digest_in_every_process() {
+        let digest = value(Digest::of_stream(|output| output.write_all(b"abc")));
+        // This is the start of the BLAKE3 hash of "abc".
+        assert_eq!(digest.swap_bytes(), 0x6437_b3ac_3846_5133);
+    }
+
+    #[test]
+    fn combined_digest_depends_on_both_parts() {
+        let both = |one, other| value(checksummed(one).and(checksummed(other)));
+        assert_eq!(both(1, 2), both(1, 2));
+        assert!(
+            [both(1, 3), both(3, 2), both(2, 1)]
+                .iter()
+                .all(|&it| it != both(1, 2))
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! The manager tracks the lowest application release in the cluster as nodes are upgraded, added
 //! and removed.
 
+use quicraft_transport::frame::Versions;
 use tokio::sync::broadcast::Receiver;
 
 use super::*;
@@ -55,4 +56,51 @@ async fn lowest_release_rises_when_the_last_node_is_upgraded() {
     cluster.crash(4);
     all_know(&cluster, 2).await;
     announced(&mut events, 2).await;
+}
+
+/// Forms a cluster of three nodes that run `release` with protocol version 6.
+async fn on_protocol_6(release: u64) -> ManagedCluster {
+    let mut spec = ManagedSpec::new(1..=3, 1).with_manager(|it| it.activates_releases = true);
+    spec.releases = (1..=4).map(|node| (node, release)).collect();
+    spec.versions = (1..=4)
+        .map(|node| (node, Versions::new(3, 6).unwrap()))
+        .collect();
+    ManagedCluster::formed(spec).await
+}
+
+/// Upgrades the protocol of `nodes`, and returns the version that is active some time later.
+async fn upgrade_protocol(cluster: &mut ManagedCluster, nodes: &[u64]) -> Option<u16> {
+    for &node in nodes {
+        cluster.spec.versions.remove(&node);
+        cluster.restart(node).await;
+        cluster.all_formed().await;
+    }
+    sleep(ELECTIONS).await;
+    cluster.manager(1).active_protocol()
+}
+
+#[tokio::test(start_paused = true)]
+async fn protocol_switches_with_the_last_node_and_then_keeps_older_nodes_out() {
+    let mut cluster = on_protocol_6(1).await;
+    assert_eq!(upgrade_protocol(&mut cluster, &[1, 2]).await, None);
+    assert_eq!(upgrade_protocol(&mut cluster, &[3]).await, Some(7));
+    cluster.begin(4).await;
+    let options = change();
+    let added = cluster
+        .manager(1)
+        .add_node(cluster.record(4), GroupSelection::All, &options);
+    assert_says(added.await.unwrap_err(), "version 7 is needed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn protocol_waits_for_the_operator_during_a_hold_or_without_a_release_number() {
+    for release in [0, 1] {
+        let mut cluster = on_protocol_6(release).await;
+        if release == 1 {
+            cluster.manager(1).hold_release(soon()).await.unwrap();
+        }
+        assert_eq!(upgrade_protocol(&mut cluster, &[1, 2, 3]).await, None);
+        cluster.manager(2).activate_release(soon()).await.unwrap();
+        assert_eq!(cluster.manager(2).active_protocol(), Some(7));
+    }
 }

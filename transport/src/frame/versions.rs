@@ -2,9 +2,10 @@
 
 /// The highest protocol version that this crate supports.
 ///
-/// Release `25a1ee9` uses protocol version 3, `b5741c3` uses version 4, and `8b4b7db` uses version
-/// 5. All protocol changes between `8b4b7db` and the next release belong to version 6.
-pub const PROTOCOL_VERSION: u16 = 6;
+/// Release `25a1ee9` uses protocol version 3, `b5741c3` uses version 4, `8b4b7db` uses version 5,
+/// and `29a3414` uses version 6. All protocol changes between `29a3414` and the next release belong
+/// to version 7.
+pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Returns the version of the Raft message format that belongs to a protocol version. The two
 /// version numbers are always equal, so changing the Raft message format requires a new protocol
@@ -96,13 +97,13 @@ mod tests {
     /// the tests were written for.
     #[test]
     fn golden_version() {
-        assert_eq!(PROTOCOL_VERSION, 6);
+        assert_eq!(PROTOCOL_VERSION, 7);
     }
 
     /// Protocol rule V4: a release supports its own protocol version and the previous one.
     #[test]
     fn current_and_previous_versions_are_supported() {
-        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 6));
+        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 7));
         assert_eq!(Versions::new(4, 3), None);
     }
 

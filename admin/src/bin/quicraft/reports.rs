@@ -169,6 +169,7 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
         nodes,
         active_release,
         is_release_held,
+        active_protocol,
         ..
     } = session.overview().await?;
     let hold = if is_release_held {
@@ -176,21 +177,30 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
     } else {
         ""
     };
+    let protocol = match active_protocol {
+        Some(version) => format!("The cluster has switched to protocol version {version}."),
+        None => "The cluster has not switched to protocol version 7. Once all nodes are upgraded, \
+                 `quicraft upgrade activate` does that."
+            .to_owned(),
+    };
     let rows = nodes
         .iter()
         .map(|it| [it.node.to_string(), list(it.release)]);
     let text = format!(
-        "Release {active_release} is active.{hold}\n\n{}",
+        "Release {active_release} is active.{hold}\n{protocol}\n\n{}",
         table(["NODE", "RELEASE"], rows)
     );
     let nodes = nodes
         .iter()
         .map(|it| json!({ "node": it.node, "release": it.release }));
     let nodes: Vec<_> = nodes.collect();
-    session.print(
-        &json!({ "active": active_release, "held": is_release_held, "nodes": nodes }),
-        &text,
-    )
+    let report = json!({
+        "active": active_release,
+        "held": is_release_held,
+        "protocol": active_protocol,
+        "nodes": nodes,
+    });
+    session.print(&report, &text)
 }
 
 fn describe_rebalancing(progress: &Rebalancing) -> String {

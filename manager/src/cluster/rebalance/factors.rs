@@ -18,7 +18,7 @@ pub(crate) async fn record(
     state.check(&command)?;
     if state.release.is_none() {
         // This checks that all nodes use protocol version 6, and keeps older nodes out afterwards.
-        releases::record(cluster, ReleaseCommand::Offer(0), deadline).await?;
+        releases::record(cluster, ReleaseCommand::Offer(0), false, deadline).await?;
     }
     cluster.record_and_apply(command, deadline).await
 }

@@ -13,7 +13,7 @@ mod queue;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _};
 use openraft::errors::RaftError;
@@ -29,7 +29,7 @@ use self::cycle::{Batches, Member};
 use self::patience::{PATIENCE_MAX, Patience, is_near};
 use self::queue::WriteQueue;
 use super::{LocalRaft, errors};
-use crate::clock::{ClusterClock, Stamping};
+use crate::clock::{ClockReading, ClusterClock, Stamping};
 use crate::forward::{MemberError, Written};
 use crate::lock::lock;
 
@@ -98,12 +98,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         if let Some(Stamping { stamper, clock }) = &self.stamping
             && stamper.wants_time(&command)
         {
-            let now = match clock.now() {
-                Some(now) => now,
+            let after = stamper.compared_after();
+            let reading = match clock.read_if_compared(after) {
+                Some(reading) => reading,
                 // Boxed to keep the future of every later proposal small.
-                None => self.first_time(clock, deadline).boxed().await?,
+                None => self.ask_time(clock, after, deadline).boxed().await?,
             };
-            command = stamper.stamp(command, now);
+            command = stamper.stamp_reading(command, reading);
         }
         // While the group is busy, only a batch checks that this node is still the leader.
         let is_quiet = !self.is_busy.load(Ordering::Relaxed) && lock(&self.queue).is_drained();
@@ -130,19 +131,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         response.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Waits until this node knows the cluster's time.
-    async fn first_time(
+    /// Waits until this node knows the cluster's time, from a comparison `after` the given instant.
+    async fn ask_time(
         &self,
         clock: &ClusterClock,
+        after: Option<Instant>,
         deadline: Instant,
-    ) -> Result<SystemTime, MemberError> {
+    ) -> Result<ClockReading, MemberError> {
         let (me, leader) = (self.raft.origin.me(), self.raft.live_leader());
         if leader != Some(me) {
             return Err(MemberError::NotLeader(leader));
         }
         let voters = self.raft.other_voters().chain([me]).collect();
-        let text = "it is the leader, but a majority of the voters has not told it the time";
-        let now = clock.establish(voters, deadline).await;
+        let text = "it is the leader, but too few nodes have reported their time to it";
+        let now = clock.establish(voters, after, deadline).await;
         now.ok_or_else(|| MemberError::NotNow(text.to_owned()))
     }
 

@@ -15,6 +15,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 
 use serde::ser::{self, Serialize};
+use siphasher::sip::SipHasher13;
 
 use super::named;
 use crate::raft_common::codec::CodecError;
@@ -35,7 +36,8 @@ const PORTABLE_SEEDS: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
 /// that are zero, `false`, `None` or empty. Adding such a field therefore does not change the
 /// digest.
 ///
-/// The digest detects accidental differences. It is not a cryptographic hash.
+/// The digest is built from SipHash-1-3 with a fixed key. It detects accidental differences, but has
+/// only 64 bits, so it does not resist an attacker. It may change with the protocol version.
 ///
 /// # Errors
 ///
@@ -163,13 +165,23 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
     /// Combines two digests. The order of the arguments matters.
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
-    const fn mix(self, one: u64, other: u64) -> u64 {
+    fn mix(self, one: u64, other: u64) -> u64 {
+        if PORTABLE {
+            return self.sip_hash([one, other].map(u64::to_le_bytes).as_flattened());
+        }
         let product = (one ^ self.seeds[0]) as u128 * (other ^ self.seeds[1]) as u128;
         (product as u64) ^ ((product >> 64) as u64)
     }
 
+    /// Hashes `bytes`. A portable digest needs this, because the multiplication in `mix` ignores one
+    /// value if the other equals a seed, and the portable seeds are not secret.
     #[inline]
-    const fn leaf(self, kind: Kind, value: u64) -> u64 {
+    fn sip_hash(self, bytes: &[u8]) -> u64 {
+        SipHasher13::new_with_keys(self.seeds[0], self.seeds[1]).hash(bytes)
+    }
+
+    #[inline]
+    fn leaf(self, kind: Kind, value: u64) -> u64 {
         match PORTABLE {
             false => self.mix(kind as u64, value),
             true if value == 0 => 0,
@@ -179,8 +191,12 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
 
     #[inline]
     fn bytes(self, kind: Kind, value: &[u8]) -> u64 {
-        if PORTABLE && value.is_empty() {
-            return 0;
+        if PORTABLE {
+            return if value.is_empty() {
+                0
+            } else {
+                self.sip_hash(value)
+            };
         }
         let mut hash = self.leaf(kind, value.len() as u64);
         let (words, rest) = value.as_chunks();
@@ -241,7 +257,7 @@ impl<const PORTABLE: bool> Parts<PORTABLE> {
     }
 
     #[inline]
-    const fn add_digest(&mut self, part: u64) {
+    fn add_digest(&mut self, part: u64) {
         let part = self.digester.mix(self.key, part);
         self.hash = if self.ordered {
             self.digester.mix(self.hash, part)

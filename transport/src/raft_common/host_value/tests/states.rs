@@ -49,9 +49,9 @@ fn lost<T: Serialize + DeserializeOwned>(
 }
 
 #[test]
-fn digest_is_the_same_in_every_process_and_release() {
+fn digest_is_the_same_in_every_process_with_this_protocol_version() {
     let value = (7_u8, "text", vec![Some(1.5), None], Ok::<_, ()>(-1));
-    assert_eq!(digest(&value), 7_078_182_260_800_134_855);
+    assert_eq!(digest(&value), 2_825_534_223_541_196_279);
 }
 
 #[test]
