@@ -23,8 +23,6 @@ struct Locks {
     expiries: BTreeSet<(SystemTime, u64)>,
     /// The fencing token of each lock that is held.
     tokens: BTreeMap<String, u64>,
-    #[serde(skip)]
-    context: Context,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,12 +52,8 @@ impl StateMachine for Locks {
     /// The ID of a new lease, or the fencing token of a lock.
     type Response = std::result::Result<u64, Refusal>;
 
-    fn observe(&mut self, context: &Context) {
-        self.context = context.clone();
-    }
-
-    fn apply(&mut self, command: Command) -> Self::Response {
-        let (token, expires) = (self.context.fencing_token(), self.context.time() + LEASE);
+    fn apply_with_context(&mut self, command: Command, context: &Context) -> Self::Response {
+        let (token, expires) = (context.fencing_token(), context.time() + LEASE);
         match command {
             Command::Grant => {
                 let locks = BTreeSet::new();

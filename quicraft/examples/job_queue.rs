@@ -23,8 +23,6 @@ struct Queue {
     /// The jobs that workers have leased, by token. A token is never reused.
     leased: BTreeMap<u64, Lease>,
     completed: usize,
-    #[serde(skip)]
-    context: Context,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -52,17 +50,13 @@ impl StateMachine for Queue {
     type Command = Command;
     type Response = Response;
 
-    fn observe(&mut self, context: &Context) {
-        self.context = context.clone();
-    }
-
-    fn apply(&mut self, command: Command) -> Response {
+    fn apply_with_context(&mut self, command: Command, context: &Context) -> Response {
         match command {
             Command::Submit { job } => {
                 self.waiting.push_back(job);
                 Response::Done
             }
-            Command::Lease => self.lease(),
+            Command::Lease => self.lease(context),
             Command::Complete { token } => match self.leased.remove(&token) {
                 Some(_) => {
                     self.completed += 1;
@@ -86,15 +80,15 @@ impl StateMachine for Queue {
 }
 
 impl Queue {
-    fn lease(&mut self) -> Response {
+    fn lease(&mut self, context: &Context) -> Response {
         let Some(job) = self.waiting.pop_front() else {
             return Response::NoJob;
         };
         let lease = Lease {
             job: job.clone(),
-            expires: self.context.time() + LEASE,
+            expires: context.time() + LEASE,
         };
-        let token = self.context.fencing_token();
+        let token = context.fencing_token();
         self.leased.insert(token, lease);
         Response::Leased { token, job }
     }

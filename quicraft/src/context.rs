@@ -7,9 +7,8 @@ use quicraft_manager::GroupName;
 
 use crate::micros::time_of;
 
-/// The circumstances in which a command is applied or a timer fires, from
-/// [`StateMachine::observe`](crate::StateMachine::observe). They are the same on every node, and
-/// whenever the log is replayed. May be cloned cheaply.
+/// The circumstances in which a command is applied, a timer fires or a state is upgraded. They are
+/// the same on every node, and whenever the log is replayed. May be cloned cheaply.
 ///
 /// ```
 /// use std::time::SystemTime;
@@ -17,8 +16,6 @@ use crate::micros::time_of;
 /// #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// struct Draws {
 ///     winners: Vec<(SystemTime, u64)>,
-///     #[serde(skip)]
-///     context: quicraft::Context,
 /// }
 ///
 /// impl quicraft::StateMachine for Draws {
@@ -26,13 +23,9 @@ use crate::micros::time_of;
 ///     type Command = u64;
 ///     type Response = ();
 ///
-///     fn observe(&mut self, context: &quicraft::Context) {
-///         self.context = context.clone();
-///     }
-///
-///     fn apply(&mut self, tickets: u64) {
-///         let winner = self.context.seed() % tickets.max(1);
-///         self.winners.push((self.context.time(), winner));
+///     fn apply_with_context(&mut self, tickets: u64, context: &quicraft::Context) {
+///         let winner = context.seed() % tickets.max(1);
+///         self.winners.push((context.time(), winner));
 ///     }
 /// }
 /// ```
@@ -82,9 +75,12 @@ impl Context {
     /// each timer gets a later time than the previous one, by at least a microsecond.
     ///
     /// The leader uses the time that a majority of the nodes agrees on, so a minority of wrong
-    /// clocks has no effect. A cluster that was created with protocol version 5 has no time until
-    /// it has [switched to a release](crate::Node::activate_release). This is the start of 1970
-    /// until then.
+    /// clocks cannot move it forward. Unless a majority of the clocks jumps forward, the time passes
+    /// at most 1 % faster than real time, so a lease does not end early. It may instead fall behind
+    /// the clocks if a node starts while they disagree, and then catches up at that rate.
+    ///
+    /// A cluster that was created with protocol version 5 has no time until it has
+    /// [switched to a release](crate::Node::activate_release). This is the start of 1970 until then.
     pub fn time(&self) -> SystemTime {
         time_of(self.time)
     }

@@ -197,8 +197,8 @@ pub(crate) enum Problem {
         source: CodecError,
     },
     #[error(
-        "shard {shard}: the command has {size} bytes with its field names, but the limit for a log \
-         entry is {limit} bytes; split it into smaller commands"
+        "shard {shard}: the command has {size} bytes with its field names and headers, but the \
+         limit for a log entry is {limit} bytes; split it into smaller commands"
     )]
     TooLarge {
         shard: GroupName,

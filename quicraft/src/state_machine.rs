@@ -11,6 +11,8 @@ use serde::de::DeserializeOwned;
 
 use crate::{Context, Digest};
 
+const NO_APPLY: &str = "the state machine implements neither `apply` nor `apply_with_context`";
+
 /// A replicated state that fits in memory. Every shard starts from the default value.
 ///
 /// Snapshots are made with serde. The state must round-trip through serde_json, except that maps
@@ -36,11 +38,41 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// it again for recent commands after a restart.
     ///
     /// The method must be deterministic. Do not use clocks, random numbers, I/O or the iteration
-    /// order of a `HashMap`. Put such values into the command, or take them from the
-    /// [`Context`]. It must not block.
+    /// order of a `HashMap`. Put such values into the command, or implement
+    /// [`apply_with_context`](Self::apply_with_context) instead. It must not block.
     ///
     /// A panic stops the shard, and is reported by [`Node::failed`](crate::Node::failed).
-    fn apply(&mut self, command: Self::Command) -> Self::Response;
+    ///
+    /// # Panics
+    ///
+    /// The default implementation panics, so implement exactly one of the two methods.
+    fn apply(&mut self, command: Self::Command) -> Self::Response {
+        drop(command);
+        panic!("{NO_APPLY}")
+    }
+
+    /// Applies a command like [`apply`](Self::apply), which it calls by default. `context` has the
+    /// time, a random seed, a fencing token and the active release.
+    ///
+    /// ```
+    /// use std::time::SystemTime;
+    ///
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Log(Vec<(SystemTime, String)>);
+    ///
+    /// impl quicraft::StateMachine for Log {
+    ///     type Command = String;
+    ///     type Response = ();
+    ///
+    ///     fn apply_with_context(&mut self, line: String, context: &quicraft::Context) {
+    ///         self.0.push((context.time(), line));
+    ///     }
+    /// }
+    /// ```
+    fn apply_with_context(&mut self, command: Self::Command, context: &Context) -> Self::Response {
+        let _ = context;
+        self.apply(command)
+    }
 
     /// Returns whether `command` deletes data and adds none. Only such commands are accepted while
     /// a node is low on disk space. Defaults to `false`.
@@ -57,7 +89,7 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     ///
     /// Every node calls this at the same log index, once all nodes run the new release. It must be
     /// deterministic, like [`apply`](Self::apply). Until then, `apply` must behave as it did
-    /// before.
+    /// before. Each node takes a snapshot soon afterwards.
     ///
     /// ```
     /// use std::ops::RangeInclusive;
@@ -93,31 +125,20 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
         let _ = releases;
     }
 
-    /// Receives the context just before each call of [`apply`](Self::apply) or
-    /// [`on_timer`](Self::on_timer).
-    /// Copy what `apply` needs into the state. Such a field may have `#[serde(skip)]`.
+    /// Migrates the state like [`upgrade`](Self::upgrade), which it calls by default. `context` has
+    /// the time of the switch, and the new release.
+    fn upgrade_with_context(&mut self, releases: RangeInclusive<u64>, context: &Context) {
+        let _ = context;
+        self.upgrade(releases);
+    }
+
+    /// Receives the context just before each command, each timer and each
+    /// [upgrade](Self::upgrade). Use it for work that all three have in common. A field into which it
+    /// copies the context may have `#[serde(skip)]`.
     ///
-    /// ```
-    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
-    /// struct Names {
-    ///     names: Vec<String>,
-    ///     #[serde(skip)]
-    ///     release: u64,
-    /// }
-    ///
-    /// impl quicraft::StateMachine for Names {
-    ///     type Command = String;
-    ///     type Response = ();
-    ///
-    ///     fn observe(&mut self, context: &quicraft::Context) {
-    ///         self.release = context.release();
-    ///     }
-    ///
-    ///     fn apply(&mut self, name: String) {
-    ///         self.names.push(if self.release >= 2 { name.to_lowercase() } else { name });
-    ///     }
-    /// }
-    /// ```
+    /// It is called before an upgrade only once the cluster has
+    /// [switched](crate::Node::activate_release) to protocol version 7. That always happens first
+    /// if no node runs an older version of Quicraft.
     fn observe(&mut self, context: &Context) {
         let _ = context;
     }
@@ -128,8 +149,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     ///
     /// A timer is part of the state, so it survives restarts and failovers. It fires at the same
     /// point in the log on every node, never before its [time](Context::time), and before any
-    /// command with a later time. The exception is a backlog of more than 1,000 timers, between
-    /// which commands may run. Timers also fire while a disk is low on space.
+    /// command with a later time. The exception is a backlog: at most 1,000 timers fire before
+    /// each command, and at most a million per second. Timers also fire while a disk is low on space.
     ///
     /// If you add timers to an existing application, set them only once the new release is
     /// [active](Self::upgrade).
@@ -142,20 +163,14 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// #[derive(Default, serde::Serialize, serde::Deserialize)]
     /// struct Recent {
     ///     messages: VecDeque<(SystemTime, String)>,
-    ///     #[serde(skip)]
-    ///     context: quicraft::Context,
     /// }
     ///
     /// impl quicraft::StateMachine for Recent {
     ///     type Command = String;
     ///     type Response = ();
     ///
-    ///     fn observe(&mut self, context: &quicraft::Context) {
-    ///         self.context = context.clone();
-    ///     }
-    ///
-    ///     fn apply(&mut self, message: String) {
-    ///         let expires = self.context.time() + Duration::from_secs(60);
+    ///     fn apply_with_context(&mut self, message: String, context: &quicraft::Context) {
+    ///         let expires = context.time() + Duration::from_secs(60);
     ///         self.messages.push_back((expires, message));
     ///     }
     ///
@@ -232,7 +247,26 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     /// # Errors
     ///
     /// An error stops the shard on this node. To refuse a command, return a response that says so.
-    fn apply(&mut self, command: Self::Command) -> io::Result<Self::Response>;
+    /// The default implementation fails, so implement either this method or
+    /// [`apply_with_context`](Self::apply_with_context).
+    fn apply(&mut self, command: Self::Command) -> io::Result<Self::Response> {
+        drop(command);
+        Err(io::Error::other(NO_APPLY))
+    }
+
+    /// Applies a command with its context. See [`StateMachine::apply_with_context`].
+    ///
+    /// # Errors
+    ///
+    /// See [`StreamingStateMachine::apply`].
+    fn apply_with_context(
+        &mut self,
+        command: Self::Command,
+        context: &Context,
+    ) -> io::Result<Self::Response> {
+        let _ = context;
+        self.apply(command)
+    }
 
     /// Returns whether `command` is accepted on a low disk. See [`StateMachine::frees_space`].
     fn frees_space(command: &Self::Command) -> bool {
@@ -250,7 +284,22 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Receives the context of the next command. See [`StateMachine::observe`].
+    /// Migrates the state with the context of the switch. See
+    /// [`StateMachine::upgrade_with_context`].
+    ///
+    /// # Errors
+    ///
+    /// An error stops the shard on this node.
+    fn upgrade_with_context(
+        &mut self,
+        releases: RangeInclusive<u64>,
+        context: &Context,
+    ) -> io::Result<()> {
+        let _ = context;
+        self.upgrade(releases)
+    }
+
+    /// Receives the context of the next command, timer or upgrade. See [`StateMachine::observe`].
     fn observe(&mut self, context: &Context) {
         let _ = context;
     }
@@ -328,12 +377,29 @@ impl<S: StateMachine> StreamingStateMachine for S {
         Ok(StateMachine::apply(self, command))
     }
 
+    fn apply_with_context(
+        &mut self,
+        command: S::Command,
+        context: &Context,
+    ) -> io::Result<S::Response> {
+        Ok(StateMachine::apply_with_context(self, command, context))
+    }
+
     fn frees_space(command: &S::Command) -> bool {
         <S as StateMachine>::frees_space(command)
     }
 
     fn upgrade(&mut self, releases: RangeInclusive<u64>) -> io::Result<()> {
         StateMachine::upgrade(self, releases);
+        Ok(())
+    }
+
+    fn upgrade_with_context(
+        &mut self,
+        releases: RangeInclusive<u64>,
+        context: &Context,
+    ) -> io::Result<()> {
+        StateMachine::upgrade_with_context(self, releases, context);
         Ok(())
     }
 

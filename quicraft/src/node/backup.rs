@@ -16,7 +16,7 @@ use super::start::Checked;
 use super::{Node, NodeBuilder};
 use crate::Error;
 use crate::error::Problem;
-use crate::shard::{Factory, Host, Types};
+use crate::shard::{Factory, Families, Host, Types};
 
 /// How long one shard may take to build its snapshot for a backup.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -170,10 +170,46 @@ impl NodeBuilder {
         .boxed()
     }
 
+    /// Opens the storage of the stopped node `me` in a simulator. This method is for Quicraft's own
+    /// tests and is not a stable API.
+    #[doc(hidden)]
+    pub fn simulate_stopped(
+        self,
+        me: u64,
+        storage: Storage,
+        incarnation: PathBuf,
+    ) -> BoxFuture<'static, Result<(StoppedNode, ClusterSpec), Error>> {
+        async move {
+            let families = Families::new(&self.shards, &self.responders)?;
+            let cluster = self.cluster(me, &families)?;
+            let (node, _) = self.load_node(me, families, storage, &incarnation).await?;
+            Ok((node, cluster))
+        }
+        .boxed()
+    }
+
     async fn load_stopped(&self, checked: Checked, storage: Storage) -> Result<Stopped, Error> {
-        let (host, group) = self.host(checked.families, storage.clone()).await?;
-        let (meta, directory) = (host.meta.clone(), self.directory.incarnation());
-        let opener = Arc::clone(&host);
+        let (me, directory) = (checked.cluster.me, self.directory.incarnation());
+        let loaded = self.load_node(me, checked.families, storage.clone(), &directory);
+        let (node, host) = loaded.await?;
+        Ok(Stopped {
+            node,
+            host,
+            storage,
+            cluster: checked.cluster,
+            cluster_name: checked.credentials.identity().cluster().to_string(),
+        })
+    }
+
+    async fn load_node(
+        &self,
+        me: u64,
+        families: Families,
+        storage: Storage,
+        incarnation: &Path,
+    ) -> Result<(StoppedNode, Arc<Host>), Error> {
+        let (host, group) = self.host(families, storage).await?;
+        let (meta, opener) = (host.meta.clone(), Arc::clone(&host));
         let open = move |name, id| {
             let host = Arc::clone(&opener);
             async move {
@@ -181,15 +217,9 @@ impl NodeBuilder {
                 Ok(StoppedGroup::new::<Types, _, _, _>(spec))
             }
         };
-        let node = StoppedNode::open(checked.cluster.me, &directory, meta, group, open).await?;
+        let node = StoppedNode::open(me, incarnation, meta, group, open).await?;
         let node = node.with_storage(Factory(Arc::clone(&host)));
-        Ok(Stopped {
-            node: node.discard(self.discarded.iter().cloned()),
-            host,
-            storage,
-            cluster: checked.cluster,
-            cluster_name: checked.credentials.identity().cluster().to_string(),
-        })
+        Ok((node.discard(self.discarded.iter().cloned()), host))
     }
 }
 

@@ -161,8 +161,8 @@ impl NodeBuilder {
     /// moves them when nodes are added or removed. Any node accepts proposals and
     /// [queries](Self::queries) for any shard, but the other reads need a replica.
     ///
-    /// This sets only the initial factor. Use [`set_replicas`](crate::Node::set_replicas) to change
-    /// it.
+    /// This sets only the initial factor, and is ignored if the shards already have more replicas.
+    /// Use [`set_replicas`](crate::Node::set_replicas) to change the factor.
     pub fn replicas(mut self, name: &str, replicas: usize) -> Self {
         self.factors.insert(name.to_owned(), replicas);
         self
@@ -180,8 +180,8 @@ impl NodeBuilder {
     /// five minutes and 32 MiB per shard.
     ///
     /// `retention` is rounded up to whole seconds. Each ID counts for 128 bytes plus its encoded
-    /// response, so the defaults allow about 800 IDs per second and shard. The IDs are kept in
-    /// memory and in every snapshot.
+    /// response on the leader, so the defaults allow about 800 IDs per second and shard. The IDs are
+    /// kept in memory and in every snapshot.
     pub const fn remember_requests(mut self, retention: Duration, bytes_max: u64) -> Self {
         self.settings.request_retention = retention;
         self.settings.request_bytes_max = bytes_max;

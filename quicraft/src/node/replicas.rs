@@ -19,9 +19,9 @@ impl Node {
         self.manager().active_release()
     }
 
-    /// Stops the cluster from switching to a new release until [`Node::activate_release`] is
-    /// called. Call this on any node before an upgrade, to keep a rollback possible. Returns the
-    /// release that stays active.
+    /// Stops the cluster from switching to a new release, or to the formats of a new Quicraft
+    /// version, until [`Node::activate_release`] is called. Call this on any node before an upgrade,
+    /// to keep a rollback possible. Returns the release that stays active.
     ///
     /// # Errors
     ///
@@ -39,7 +39,8 @@ impl Node {
     }
 
     /// Switches the cluster to this node's release, and ends any [hold](Node::hold_release).
-    /// Returns the active release. **The switch cannot be undone.**
+    /// If all nodes are up, also switches to the formats of the newest Quicraft version that they all
+    /// run. Returns the active release. **The switch cannot be undone.**
     ///
     /// # Errors
     ///
@@ -80,7 +81,8 @@ impl Node {
     }
 
     /// Deletes the replica of `shard` on the node `id`, and copies the leader's state to that node.
-    /// The other replicas keep serving.
+    /// The other replicas keep serving. If the shard has a replication factor, call
+    /// [`pause_rebalancing`](Self::pause_rebalancing) first, or the node may keep its data.
     ///
     /// # Errors
     ///

@@ -115,7 +115,7 @@ impl NodeBuilder {
         })
     }
 
-    fn cluster(&self, me: u64, families: &Families) -> Result<ClusterSpec, Error> {
+    pub(super) fn cluster(&self, me: u64, families: &Families) -> Result<ClusterSpec, Error> {
         for member in &self.members {
             member.validate().map_err(ClusterError::from)?;
         }

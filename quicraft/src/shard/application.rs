@@ -17,7 +17,8 @@ use crate::{Bookmark, Context, Digest, DurableStateMachine, StreamingStateMachin
 /// A [`StreamingStateMachine`] of any type, with encoded commands and responses.
 pub(super) trait Application: Any + Send + Sync {
     fn apply(&mut self, command: &[u8], context: &Context) -> io::Result<Response>;
-    fn upgrade(&mut self, releases: RangeInclusive<u64>) -> io::Result<()>;
+    fn observe(&mut self, context: &Context);
+    fn upgrade(&mut self, releases: RangeInclusive<u64>, context: &Context) -> io::Result<()>;
     fn next_timer(&self) -> io::Result<Option<SystemTime>>;
     fn on_timer(&mut self, context: &Context) -> io::Result<()>;
     fn digest(&self) -> io::Result<Option<Digest>>;
@@ -56,14 +57,19 @@ impl<S: StreamingStateMachine> Application for Typed<S> {
             ))
         })?;
         self.state.observe(context);
-        Ok(match encode_response(&self.state.apply(command)?) {
+        let response = self.state.apply_with_context(command, context)?;
+        Ok(match encode_response(&response) {
             Ok(bytes) => Response::Value(bytes),
             Err(error) => Response::Unencodable(error.in_full()),
         })
     }
 
-    fn upgrade(&mut self, releases: RangeInclusive<u64>) -> io::Result<()> {
-        self.state.upgrade(releases)
+    fn observe(&mut self, context: &Context) {
+        self.state.observe(context);
+    }
+
+    fn upgrade(&mut self, releases: RangeInclusive<u64>, context: &Context) -> io::Result<()> {
+        self.state.upgrade_with_context(releases, context)
     }
 
     fn next_timer(&self) -> io::Result<Option<SystemTime>> {

@@ -20,7 +20,7 @@ use super::entry::{Command, Origin, Parts, Request, Response, Stamp, Types};
 use super::family::Family;
 use super::host::Host;
 use super::payload::Payload;
-use super::releases::commit_marker;
+use super::releases::{Active, commit_marker};
 use super::session::Session;
 use super::slot::{Local, Replica, Slot};
 use super::time::has_time;
@@ -90,7 +90,7 @@ impl Client {
         transport.config().entry_bytes_max
     }
 
-    pub(super) fn active_release(&self) -> u64 {
+    pub(super) fn active_release(&self) -> Active {
         let node = &self.scope.node;
         node.host().active_release.get(node.manager())
     }
@@ -164,13 +164,15 @@ impl Client {
             *progress = Progress::Unknown(reservation);
             first
         };
+        let Active { release, is_paced } = self.active_release();
         let command = Command::new(Parts {
             origin: Origin {
                 id,
                 oldest,
                 request: *request,
             },
-            release: self.active_release(),
+            release,
+            is_paced,
             stamp: Stamp::default(),
             value,
         });
@@ -259,11 +261,11 @@ impl Client {
     }
 
     async fn confirm(&self, replica: &Replica, deadline: Instant) -> Result<(), Error> {
-        let release = self.active_release();
+        let active = self.active_release();
         let read = || replica.group.read(ReadPolicy::ReadIndex, deadline);
         read().await.map_err(|error| self.without_effect(error))?;
-        if replica.published.release.load(Ordering::Acquire) < release {
-            let marker = commit_marker(&replica.group, release, deadline);
+        if replica.published.release.load(Ordering::Acquire) < active.release {
+            let marker = commit_marker(&replica.group, active, deadline);
             let upgraded = marker.and_then(|_| read()).boxed().await;
             upgraded.map_err(|error| self.without_effect(error))?;
         }

@@ -15,6 +15,7 @@ use quicraft_transport::openraft_010::{CodecError, ValueEncoder, ValueForm, deco
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::pace::Reading;
 use super::payload::{INLINE_BYTES, Payload};
 
 /// The version of a [`Command`] that has no optional fields. Every release can read it.
@@ -22,15 +23,19 @@ const PLAIN: u8 = 2;
 /// The version of a [`Command`] whose header is followed by a byte of flags, and then by the field
 /// of each flag that is set, in the order of the flags. A command with an unknown flag is refused.
 const EXTENDED: u8 = 3;
+/// The version of a [`Command`] in format 3, which is laid out like an [`EXTENDED`] one. Its time is
+/// followed by the rest of a [`Reading`], and by the limit on request IDs if it has a request.
+const PACED: u8 = 4;
 /// The flag for the release that was active on the proposing node.
 const HAS_RELEASE: u8 = 1;
 /// The flag for a [`Request`].
 const HAS_REQUEST: u8 = 2;
-/// The flags for the two parts of a [`Stamp`].
+/// The flags for the time and the cluster in a [`Stamp`].
 const HAS_TIME: u8 = 4;
 const HAS_CLUSTER: u8 = 8;
-/// The size of the longest header with its optional fields. A typical header has 24 bytes.
-const HEADER_BYTES_MAX: usize = (1 + 8 + 3 * 9) + 1 + 9 + (16 + 2 * 9) + 2 * 9;
+/// The size of the longest header with its optional fields. A typical header has 45 bytes.
+const HEADER_BYTES_MAX: usize =
+    (1 + 8 + 3 * 9) + 1 + 9 + (16 + 2 * 9) + 2 * 9 + (2 * 9 + 1 + 8) + 9;
 
 thread_local! {
     /// A reusable buffer for encoding short values.
@@ -62,6 +67,9 @@ pub(crate) struct Parts<'a> {
     /// The shard switches to this release first, unless it has already done so. A command that
     /// needs a release therefore never overtakes the marker.
     pub(crate) release: u64,
+    /// Whether the command is in format 3. A proposer sets this once the cluster has switched to
+    /// protocol version 7, because the leader may not know of that yet.
+    pub(crate) is_paced: bool,
     pub(crate) stamp: Stamp,
     pub(crate) value: &'a [u8],
 }
@@ -96,7 +104,7 @@ pub(crate) struct Request {
     pub(crate) key: u128,
     /// How long the response is remembered.
     pub(crate) seconds: u64,
-    /// The size of the shard's table of IDs from which this one is refused.
+    /// The size of the shard's table of IDs from which this one is refused. See [`Stamp::ids_max`].
     pub(crate) bytes_max: u64,
 }
 
@@ -116,27 +124,59 @@ impl Request {
     }
 }
 
-/// The values that the leader adds to a command. 0 means that a value is absent.
+/// The values that the leader adds to a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    /// Microseconds since 1970.
-    pub(crate) time: u64,
-    /// The short ID of a restored cluster, until the shard has recorded it.
+    pub(crate) time: Time,
+    /// The short ID of a restored cluster until the shard has recorded it, and otherwise 0.
     pub(crate) cluster: u64,
+    /// The number of request IDs from which the command's ID is refused. Only a command with a
+    /// request and a [`Reading`] has this. Responses may have other sizes in other releases, so the
+    /// leader converts the limit in bytes to a number on which all replicas agree.
+    pub(crate) ids_max: Option<u64>,
+}
+
+/// The time in a [`Stamp`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Time {
+    #[default]
+    None,
+    /// Microseconds since 1970, in format 2.
+    Plain(NonZeroU64),
+    /// The leader's clocks, in format 3.
+    Paced(Reading),
 }
 
 impl Command {
     pub(crate) fn new(parts: Parts<'_>) -> Self {
-        let (Origin { id, oldest, .. }, Stamp { time, cluster }) = (parts.origin, parts.stamp);
+        let (Origin { id, oldest, .. }, stamp) = (parts.origin, parts.stamp);
         let request = parts.origin.request;
         let request = request.map(|it| (it.key.to_be_bytes(), it.seconds, it.bytes_max));
-        let [release, time, cluster] = [parts.release, time, cluster].map(NonZeroU64::new);
+        let [release, cluster] = [parts.release, stamp.cluster].map(NonZeroU64::new);
+        let (time, reading, is_paced) = match stamp.time {
+            Time::None => (None, None, parts.is_paced),
+            Time::Plain(time) => (Some(time.get()), None, false),
+            Time::Paced(it) => {
+                let rest = (
+                    it.uncertainty,
+                    it.is_agreed,
+                    it.clock_id.to_be_bytes(),
+                    it.uptime,
+                );
+                (Some(it.time), Some(rest), true)
+            }
+        };
+        let ids_max = request.and(reading).map(|_| stamp.ids_max.unwrap_or(0));
         let flag = |flag, is_set: bool| flag * u8::from(is_set);
         let flags = flag(HAS_RELEASE, release.is_some())
             | flag(HAS_REQUEST, request.is_some())
             | flag(HAS_TIME, time.is_some())
             | flag(HAS_CLUSTER, cluster.is_some());
-        let version = if flags == 0 { PLAIN } else { EXTENDED };
+        let version = match (is_paced, flags) {
+            (true, _) => PACED,
+            (false, 0) => PLAIN,
+            (false, _) => EXTENDED,
+        };
         let [_, _, _, _, _, _, _, _, client @ ..] = id.client.to_be_bytes();
         let header: Header = (
             version,
@@ -147,19 +187,22 @@ impl Command {
         );
         let mut bytes = [0; HEADER_BYTES_MAX];
         let mut length = put(Some(header), &mut bytes);
-        length += put((flags != 0).then_some(flags), &mut bytes[length..]);
+        length += put((version != PLAIN).then_some(flags), &mut bytes[length..]);
         length += put(release, &mut bytes[length..]);
         length += put(request, &mut bytes[length..]);
         length += put(time, &mut bytes[length..]);
+        length += put(reading, &mut bytes[length..]);
+        length += put(ids_max, &mut bytes[length..]);
         length += put(cluster, &mut bytes[length..]);
         Self(Payload::concat(&[&bytes[..length], parts.value]))
     }
 
     /// Creates an entry that has no command, and switches the shard to `release`.
-    pub(crate) fn marker(release: u64) -> Self {
+    pub(crate) fn marker(release: u64, is_paced: bool) -> Self {
         Self::new(Parts {
             origin: Origin::MARKER,
             release,
+            is_paced,
             stamp: Stamp::default(),
             value: &[],
         })
@@ -171,7 +214,7 @@ impl Command {
         let (version, client, opened, sequence, ahead): Header = take(rest)?;
         let flags: u8 = match version {
             PLAIN => 0,
-            EXTENDED => take(rest).filter(|&flags| flags < 2 * HAS_CLUSTER)?,
+            EXTENDED | PACED => take(rest).filter(|&flags| flags < 2 * HAS_CLUSTER)?,
             _ => return None,
         };
         let number = |flag, rest: &mut &[u8]| match flags & flag {
@@ -187,7 +230,24 @@ impl Command {
                 bytes_max: take(rest)?,
             }),
         };
-        let (time, cluster) = (number(HAS_TIME, rest)?, number(HAS_CLUSTER, rest)?);
+        let (time, is_paced) = (number(HAS_TIME, rest)?, version == PACED);
+        let mut stamp = Stamp::default();
+        if is_paced && flags & HAS_TIME != 0 {
+            let (uncertainty, is_agreed, clock_id, uptime) = take(rest)?;
+            stamp.time = Time::Paced(Reading {
+                time,
+                uncertainty,
+                is_agreed,
+                clock_id: u64::from_be_bytes(clock_id),
+                uptime,
+            });
+            if request.is_some() {
+                stamp.ids_max = Some(take(rest)?);
+            }
+        } else if let Some(time) = NonZeroU64::new(time) {
+            stamp.time = Time::Plain(time);
+        }
+        stamp.cluster = number(HAS_CLUSTER, rest)?;
         let origin = Origin {
             id: CommandId {
                 client: u64::from_be_bytes(client).into(),
@@ -200,13 +260,14 @@ impl Command {
         Some(Parts {
             origin,
             release,
-            stamp: Stamp { time, cluster },
+            is_paced,
+            stamp,
             value: rest,
         })
     }
 
     pub(crate) fn is_extended(&self) -> bool {
-        self.0.first() == Some(&EXTENDED)
+        matches!(self.0.first(), Some(&(EXTENDED | PACED)))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -270,8 +331,8 @@ pub(crate) fn encode_command<T: Serialize + DeserializeOwned>(
     )
 }
 
-/// Encodes a response. Every release must store the same responses in the session table, so a
-/// response that has no encoding with field names is encoded without them.
+/// Encodes a response. The command has already been applied, so a response that has no encoding
+/// with field names is encoded without them.
 pub(crate) fn encode_response<T: Serialize + DeserializeOwned>(
     response: &T,
 ) -> Result<Payload, CodecError> {
@@ -322,6 +383,7 @@ mod tests {
                 request: None,
             },
             release: 0,
+            is_paced: false,
             stamp: Stamp::default(),
             value: &[9],
         };
@@ -330,11 +392,23 @@ mod tests {
             ..plain
         };
         let request = Request::new(b"abc", Duration::from_millis(1_500), 6);
-        (full.origin.request, full.stamp.time, full.stamp.cluster) = (Some(request), 10, 11);
+        let time = Time::Plain(NonZeroU64::new(10).unwrap());
+        (full.origin.request, full.stamp.time, full.stamp.cluster) = (Some(request), time, 11);
+        let is_paced = true;
+        let mut paced = Parts { is_paced, ..full };
+        paced.stamp.ids_max = Some(15);
+        paced.stamp.time = Time::Paced(Reading {
+            time: 10,
+            uncertainty: 12,
+            is_agreed: true,
+            clock_id: 13,
+            uptime: 14,
+        });
+        let stamp = [10, 12, 1, 0, 0, 0, 0, 0, 0, 0, 13, 14, 15, 11];
         // This is the start of the BLAKE3 hash of "abc".
         let key = 0x6437_b3ac_3846_5133_ffb6_3b75_273a_8db5_u128.to_be_bytes();
         let session = [0, 0, 0, 0, 0, 0, 0, 2, 3, 5, 1];
-        let cases: [(_, &[&[u8]]); 3] = [
+        let cases: [(_, &[&[u8]]); 5] = [
             (plain, &[&[2], &session, &[9]]),
             (
                 Parts {
@@ -344,6 +418,11 @@ mod tests {
                 &[&[3], &session, &[1, 7, 9]],
             ),
             (full, &[&[3], &session, &[15, 7], &key, &[2, 6, 10, 11, 9]]),
+            (Parts { is_paced, ..plain }, &[&[4], &session, &[0, 9]]),
+            (
+                paced,
+                &[&[4], &session, &[15, 7], &key, &[2, 6], &stamp, &[9]],
+            ),
         ];
         for (parts, bytes) in cases {
             let command = Command::new(parts);
@@ -367,7 +446,18 @@ mod tests {
                 request: Some(Request::new(b"", Duration::MAX, u64::MAX)),
             },
             release: u64::MAX,
-            stamp: Stamp { time, cluster },
+            is_paced: true,
+            stamp: Stamp {
+                time: Time::Paced(Reading {
+                    time,
+                    uncertainty: u64::MAX,
+                    is_agreed: true,
+                    clock_id: u64::MAX,
+                    uptime: u64::MAX,
+                }),
+                cluster,
+                ids_max: Some(u64::MAX),
+            },
             value: &[],
         };
         let command = Command::new(parts);
@@ -387,6 +477,8 @@ mod tests {
         assert!(!is_refused(EXTENDED, &[3, 5, 5, HAS_RELEASE, 7]));
         assert!(is_refused(EXTENDED, &[3, 5, 5, HAS_RELEASE]));
         assert!(is_refused(EXTENDED, &[3, 5, 5, 0x80 | HAS_RELEASE, 7, 7]));
-        assert!(is_refused(EXTENDED + 1, &[3, 5, 5, 0]));
+        assert!(!is_refused(PACED, &[3, 5, 5, 0]));
+        assert!(is_refused(PACED, &[3, 5, 5, HAS_TIME, 7]));
+        assert!(is_refused(PACED + 1, &[3, 5, 5, 0]));
     }
 }

@@ -22,6 +22,7 @@ use super::files::{Files, remove_directory};
 use super::queries::Responder;
 use super::releases::ActiveRelease;
 use super::slot::{Local, Replica, ShardMachine, Slot};
+use super::snapshots::CONCURRENT_SNAPSHOTS_MAX;
 use super::state::{Published, Settings, ShardState};
 use super::supervisor::Supervisor;
 use super::time::{ShardClock, ShardStamper};
@@ -45,6 +46,8 @@ pub(crate) struct Host {
     pub(super) active_release: ActiveRelease,
     /// The permit to measure the size of a state.
     pub(super) measuring: Semaphore,
+    /// The permits to take the snapshot that follows a release marker.
+    pub(super) upgrading: Semaphore,
     raft: Arc<Config>,
     /// The parent of the directories of streaming state machines.
     directory: PathBuf,
@@ -73,6 +76,7 @@ impl Host {
             stopped: SetOnce::new(),
             active_release: ActiveRelease::default(),
             measuring: Semaphore::new(1),
+            upgrading: Semaphore::new(CONCURRENT_SNAPSHOTS_MAX),
             raft,
             directory,
         })
@@ -170,7 +174,8 @@ impl Host {
         let frame = manager.transport().config().frame_bytes_max;
         let serving = |it: Responder| it.serving(machine.clone(), Arc::clone(&published), frame);
         spec.queries = family.responder.map(serving);
-        let clock = Arc::new(ShardClock::new(Arc::clone(&published), self.meta.clone()));
+        let (meta, clock_id) = (self.meta.clone(), manager.clock().id());
+        let clock = Arc::new(ShardClock::new(Arc::clone(&published), meta, clock_id));
         let stamper = ShardStamper(Arc::clone(&clock));
         let group = match manager.start_stamped_group(spec, stamper).await {
             Ok(group) => group,

@@ -41,7 +41,9 @@ impl Journal {
     pub(super) fn record(&mut self, origin: Origin, at: (u64, u64), applied: Option<Response>) {
         let Origin { id, oldest, .. } = origin;
         let session = (id.client, id.opened, id.sequence, oldest);
-        let request = origin.request.map(|it| (it.key, it.seconds, it.bytes_max));
+        // A replay must only repeat the decision, whichever limit has led to it.
+        let bytes_max = if applied.is_some() { u64::MAX } else { 0 };
+        let request = origin.request.map(|it| (it.key, it.seconds, bytes_max));
         self.steps.push((at, session, request, applied));
     }
 
@@ -80,7 +82,7 @@ pub(super) fn replay(bookmarks: &[Vec<u8>]) -> io::Result<Option<(Tables, Vec<u8
                         return Err(invalid());
                     }
                     let origin = origin(session, request);
-                    tables.respond(origin, index, || applied.ok_or_else(invalid))?;
+                    tables.respond(origin, None, index, || applied.ok_or_else(invalid))?;
                 }
                 tables.header = header;
                 tables
@@ -113,7 +115,7 @@ fn origin(session: (u128, u64, u64, u64), request: Option<(u128, u64, u64)>) -> 
 mod tests {
     use quicraft_manager::SessionLimits;
 
-    use super::super::entry::Stamp;
+    use super::super::entry::{Stamp, Time};
     use super::*;
 
     fn stored(tables: &Tables) -> Vec<u8> {
@@ -133,10 +135,15 @@ mod tests {
             let request = (random % 3 == 0).then_some(((random % 40).into(), 1, 1_500));
             let origin = origin((client.into(), index - 1, sequence, sequence - 1), request);
             let (time, cluster) = (index * 20_000, index / 1_000);
-            tables.header.advance(Stamp { time, cluster });
+            tables.header.advance(Stamp {
+                time: Time::Plain(time.try_into().unwrap()),
+                cluster,
+                ids_max: None,
+            });
+            let ids_max = (index > 1_500).then_some(5);
             let (response, mut applied) = (Payload::concat(&[&index.to_le_bytes()]), None);
             let apply = || Ok(applied.insert(Response::Value(response)).clone());
-            tables.respond(origin, index, apply).unwrap();
+            tables.respond(origin, ids_max, index, apply).unwrap();
             journal.record(origin, (index, time), applied);
             if random % 4 != 0 {
                 continue;

@@ -88,9 +88,9 @@ impl Client {
     async fn elected(&self, replica: &Replica) -> (u64, u64) {
         loop {
             if let Some(term) = replica.group.leadership_change(None).await {
-                let (release, deadline) = (self.active_release(), Instant::now() + TIMEOUT);
+                let (active, deadline) = (self.active_release(), Instant::now() + TIMEOUT);
                 // If another leader has committed the marker, its own token may be lower.
-                if let Ok(marker) = commit_marker(&replica.group, release, deadline).await
+                if let Ok(marker) = commit_marker(&replica.group, active, deadline).await
                     && marker.log_id.leader_id.term() == term
                     && marker.leader == self.scope.node.id()
                     && let Response::Token(token) = marker.response

@@ -8,6 +8,7 @@ mod files;
 mod host;
 mod journal;
 mod leading;
+mod pace;
 mod payload;
 mod proposal;
 mod queries;
@@ -51,7 +52,7 @@ use crate::{Error, StreamingStateMachine};
 /// The default timeout of a proposal or a read. It covers several failovers on a slow network.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most bytes that the session's header and the manager's reserve add to a command in the log.
+/// The most bytes that a command's header, its stamp and openraft add to it in the log.
 const HEADERS_BYTES_MAX: usize = 240;
 
 /// A named set of shards that hold states of the type `S`, from
@@ -241,10 +242,12 @@ impl<S: StreamingStateMachine> Shard<S> {
     }
 
     fn encode(&self, command: &S::Command, request: Option<Request>) -> Result<Outgoing, Error> {
+        // The leader adds its stamp after the manager has checked the size.
         let limit = self.client.entry_bytes_max();
+        let room = limit.saturating_sub(HEADERS_BYTES_MAX);
         let shard = || self.name().clone();
-        let size = match entry::encode_command(command, limit.saturating_sub(HEADERS_BYTES_MAX)) {
-            Ok(value) if value.len() <= limit => {
+        let size = match entry::encode_command(command, room) {
+            Ok(value) if value.len() <= room => {
                 let frees_space = S::frees_space(command);
                 return Ok(Outgoing {
                     value,
@@ -259,7 +262,7 @@ impl<S: StreamingStateMachine> Shard<S> {
                 return Err(Problem::Unencodable { shard, source }.into());
             }
         };
-        let shard = shard();
+        let (shard, size) = (shard(), size.saturating_add(HEADERS_BYTES_MAX));
         Err(Problem::TooLarge { shard, size, limit }.into())
     }
 }

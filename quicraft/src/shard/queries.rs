@@ -142,7 +142,7 @@ impl Client {
         query: &[u8],
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Bytes, Error>> {
-        let request = [&self.active_release().to_le_bytes(), query].concat();
+        let request = [&self.active_release().release.to_le_bytes(), query].concat();
         async move {
             let response = group.far().query(request.into(), deadline).await;
             let response = response.map_err(|error| self.without_effect(error))?;

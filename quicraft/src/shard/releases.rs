@@ -9,62 +9,91 @@ use std::time::Duration;
 use quicraft_manager::{
     Group, GroupOperations as _, Proposed, RaftManager, RequestError, RequestOptions,
 };
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::TIMEOUT;
 use super::entry::{Command, Types};
 use super::slot::ShardMachine;
+use super::time::is_paced;
 
 /// How often a replica that lacks the marker checks whether it has become the leader.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A cache of the cluster's active release, which every request needs.
+/// The switches that a proposer passes on to a shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Active {
+    pub(super) release: u64,
+    /// See [`Parts::is_paced`](super::entry::Parts::is_paced).
+    pub(super) is_paced: bool,
+}
+
+impl Active {
+    /// The value for an entry that does not depend on any switch.
+    pub(super) const NONE: Self = Self {
+        release: 0,
+        is_paced: false,
+    };
+
+    fn of(manager: &RaftManager) -> Self {
+        // The release is read first, so that the protocol version is at least as recent.
+        Self {
+            release: manager.active_release().min(manager.transport().release()),
+            is_paced: is_paced(manager.active_protocol()),
+        }
+    }
+}
+
+/// A cache of the cluster's switches, which every request needs.
 #[derive(Debug, Default)]
 pub(super) struct ActiveRelease {
-    /// Whether this node's own release is active. It then stays active for as long as the node
-    /// runs.
+    /// Whether this node's own release and format are active. They then stay active for as long as
+    /// the node runs.
     is_own: AtomicBool,
 }
 
 impl ActiveRelease {
-    pub(super) fn get(&self, manager: &RaftManager) -> u64 {
-        let own = manager.transport().release();
+    pub(super) fn get(&self, manager: &RaftManager) -> Active {
+        let (release, is_paced) = (manager.transport().release(), true);
         if self.is_own.load(Ordering::Relaxed) {
-            return own;
+            return Active { release, is_paced };
         }
-        let active = manager.active_release().min(own);
-        if active == own {
+        let active = Active::of(manager);
+        if active.release == release && active.is_paced {
             self.is_own.store(true, Ordering::Relaxed);
         }
         active
     }
 }
 
-/// Commits an entry without a command. It makes the shard switch to `release` unless it has already
+/// Commits an entry without a command. It makes the shard switch to `active` unless it has already
 /// done so, fires the timers that are due, and responds with a fencing token.
 pub(super) async fn commit_marker(
     group: &Group<Types, ShardMachine>,
-    release: u64,
+    active: Active,
     deadline: Instant,
 ) -> Result<Proposed<Types>, RequestError> {
     let options = RequestOptions::until(deadline).idempotent();
-    group.propose(Command::marker(release), options).await
+    let marker = Command::marker(active.release, active.is_paced);
+    group.propose(marker, options).await
 }
 
-/// Commits a marker for each release in `active` that is newer than the `applied` one, if the node
-/// `me` leads the shard. Returns when the manager has been dropped.
+/// Commits a marker for each active release that is newer than the `applied` one, if this node leads
+/// the shard.
 pub(super) async fn commit_markers(
     group: &Group<Types, ShardMachine>,
-    me: u64,
+    manager: &RaftManager,
     applied: &AtomicU64,
-    mut active: watch::Receiver<u64>,
 ) {
+    let (me, mut active) = (
+        manager.transport().node_id().get(),
+        manager.watch_active_release(),
+    );
     let is_newer = |&release: &u64| release > applied.load(Ordering::Acquire);
-    while let Ok(release) = active.wait_for(is_newer).await.map(|it| *it) {
+    while active.wait_for(is_newer).await.is_ok() {
         if group.status().leader == Some(me) {
+            let (active, deadline) = (Active::of(manager), Instant::now() + TIMEOUT);
             // Boxed, because an idle shard would otherwise hold this large future.
-            drop(Box::pin(commit_marker(group, release, Instant::now() + TIMEOUT)).await);
+            drop(Box::pin(commit_marker(group, active, deadline)).await);
         }
         sleep(RETRY_PAUSE).await;
     }

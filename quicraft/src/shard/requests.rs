@@ -10,7 +10,24 @@ use crate::micros::MICROS_PER_SECOND;
 /// The bytes that an ID counts for, apart from its response. This is about its size in memory.
 const ID_BYTES: u64 = 128;
 
-/// A table of responses that expire. It depends only on the log, so it is the same on every node.
+/// The size of a table on one node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    ids: u64,
+    bytes: u64,
+}
+
+impl Usage {
+    /// Returns how many IDs of the table's average size make it reach `bytes_max`.
+    pub(super) fn ids_in(self, bytes_max: u64) -> u64 {
+        let (ids, bytes) = (self.ids.max(1), self.bytes.max(ID_BYTES));
+        let fitting = (u128::from(bytes_max) * u128::from(ids)).div_ceil(bytes.into());
+        u64::try_from(fitting).unwrap_or(u64::MAX)
+    }
+}
+
+/// A table of responses that expire. Its IDs depend only on the log, so they are the same on every
+/// node. The encoding of a response, and so the table's size, may differ between releases.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Stored")]
 pub(super) struct Requests {
@@ -52,6 +69,16 @@ impl Requests {
         self.responses.is_empty()
     }
 
+    pub(super) fn usage(&self) -> Usage {
+        let (ids, bytes) = (self.responses.len() as u64, self.bytes);
+        Usage { ids, bytes }
+    }
+
+    /// Returns the IDs and the times at which they expire.
+    pub(super) fn without_responses(&self) -> impl Serialize {
+        &self.expiries
+    }
+
     /// Forgets the responses that have expired at `time`.
     pub(super) fn expire(&mut self, time: u64) {
         while let Some(&(expires, key)) = self.expiries.first()
@@ -64,16 +91,21 @@ impl Requests {
 
     /// Returns the earlier response to `request`, or else calls `apply` and remembers its response.
     /// A full table refuses new IDs, because forgetting one early could apply a command twice.
+    ///
+    /// The table is full once it has `ids_max` IDs. Entries in format 2 have no such limit, and must
+    /// still be refused by the table's size, as the nodes that first applied them did.
     pub(super) fn respond<E>(
         &mut self,
         request: Request,
+        ids_max: Option<u64>,
         time: u64,
         apply: impl FnOnce() -> Result<Response, E>,
     ) -> Result<Response, E> {
         if let Some((_, response)) = self.responses.get(&request.key) {
             return Ok(response.clone());
         }
-        if self.bytes >= request.bytes_max {
+        let Usage { ids, bytes } = self.usage();
+        if ids_max.map_or(bytes >= request.bytes_max, |ids_max| ids >= ids_max) {
             return Ok(Response::TooManyIds);
         }
         let response = apply()?;
@@ -99,8 +131,10 @@ mod tests {
             bytes_max: 2 * (ID_BYTES + 8),
         };
         let apply = || Ok::<_, ()>(Response::Value(Payload::concat(&[&time.to_le_bytes()])));
+        // The leader has not applied the entry yet, so it still counts the IDs that expire there.
+        let ids_max = table.usage().ids_in(request.bytes_max);
         table.expire(time);
-        match table.respond(request, time, apply).unwrap() {
+        match table.respond(request, Some(ids_max), time, apply).unwrap() {
             Response::Value(bytes) => Some(u64::from_le_bytes(bytes[..].try_into().unwrap())),
             _ => None,
         }
@@ -112,6 +146,16 @@ mod tests {
         assert_eq!(send(table, 1, 5), Some(5));
         assert_eq!(send(table, 1, 1_000_004), Some(5));
         assert_eq!(send(table, 1, 1_000_005), Some(1_000_005));
+    }
+
+    #[test]
+    fn limit_on_ids_is_reached_exactly_when_the_leaders_table_is_full() {
+        let usage = Usage {
+            ids: 3,
+            bytes: 1_000,
+        };
+        assert_eq!([0, 1_000, 1_001].map(|it| usage.ids_in(it)), [0, 3, 4]);
+        assert_eq!(Usage::default().ids_in(2 * ID_BYTES), 2);
     }
 
     #[test]

@@ -75,6 +75,7 @@ impl Session {
                     request: None,
                 },
                 release: 0,
+                is_paced: false,
                 stamp: Stamp::default(),
                 value: &[],
             });

@@ -31,6 +31,21 @@ pub(crate) struct Replica {
     pub(crate) _task: AbortOnDropHandle<()>,
 }
 
+impl Replica {
+    /// Waits until the replica has switched to `release`, and has tried to take a snapshot since.
+    #[cfg(feature = "testing")]
+    pub(crate) async fn stored(&self, release: u64) {
+        let is_stored = |metrics: &openraft::RaftMetrics<Types>| {
+            let has_switched = self.published.latest().header.release >= release;
+            let covered = metrics.snapshot.as_ref().map_or(0, |it| it.index);
+            has_switched && covered >= *self.published.upgraded_at.borrow()
+                || self.machine.snapshot_error().is_some()
+        };
+        // A replica that has stopped reports that by itself.
+        drop(self.group.raft().wait(None).metrics(is_stored, "").await);
+    }
+}
+
 /// The state of a shard on this node.
 #[derive(Clone, Debug)]
 pub(crate) enum Local {

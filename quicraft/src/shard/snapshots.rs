@@ -1,9 +1,9 @@
 //! Decides when a replica takes a snapshot.
 //!
 //! A snapshot is due when the log has grown as large as the last snapshot, when it would release
-//! disk space, when the last attempt has failed, and when the node shuts down. Quicraft cannot see
-//! what a command deletes, so it measures the state from time to time. All shards of a node share
-//! one budget for that.
+//! disk space, after a release marker, when the last attempt has failed, and when the node shuts
+//! down. Quicraft cannot see what a command deletes, so it measures the state from time to time. All
+//! shards of a node share one budget for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use openraft::{LogIdOptionExt as _, Raft};
 use quicraft_storage::LogSizes;
 use quicraft_transport::GroupId;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::entry::Types;
 use super::slot::{Replica, ShardMachine};
@@ -26,9 +26,9 @@ const SHRINK_BYTES_MIN: u64 = 1 << 20;
 /// The first and the longest pause before a failed snapshot is attempted again.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
 
-/// The number of snapshots that are taken concurrently during a shutdown. Each needs memory for two
-/// more copies of its state.
-const FINAL_SNAPSHOTS_MAX: usize = 4;
+/// The number of snapshots that are taken concurrently when all shards need one, after a release
+/// switch and during a shutdown. Each needs memory for two more copies of its state.
+pub(super) const CONCURRENT_SNAPSHOTS_MAX: usize = 4;
 
 /// The settings that determine how eagerly a node releases disk space.
 #[derive(Clone, Copy, Debug)]
@@ -71,15 +71,19 @@ pub(super) struct Schedule<'a> {
     pub(super) is_durable: bool,
     /// The total cost in bytes of the applied commands.
     pub(super) applied_bytes: watch::Receiver<u64>,
+    /// The index of the latest release marker that has been applied.
+    pub(super) upgraded_at: watch::Receiver<u64>,
 }
 
 impl Schedule<'_> {
-    /// Triggers snapshots until the Raft has stopped. `measuring` has one permit for the whole node.
-    pub(super) async fn run(&self, measuring: &Semaphore) {
+    /// Triggers snapshots until the Raft has stopped. `measuring` and `upgrading` have the permits
+    /// for the whole node.
+    pub(super) async fn run(&self, measuring: &Semaphore, upgrading: &Semaphore) {
         tokio::select! {
             biased;
             _ = self.limit_log() => {}
             _ = self.release_space(measuring) => {}
+            _ = self.cover_markers(upgrading) => {}
             _ = self.retry() => {}
         }
     }
@@ -103,6 +107,38 @@ impl Schedule<'_> {
                 self.trigger().await?;
             }
         }
+    }
+
+    /// Triggers a snapshot after each release marker. The next release then neither loads a field
+    /// that the marker has cleared, nor replays the commands of the releases before it.
+    async fn cover_markers(&self, upgrading: &Semaphore) -> Option<()> {
+        let mut upgraded_at = self.upgraded_at.clone();
+        loop {
+            let marker = *upgraded_at.borrow_and_update();
+            // Boxed, because an idle shard would otherwise hold this large future.
+            Box::pin(self.cover(marker, upgrading)).await?;
+            upgraded_at.changed().await.ok()?;
+        }
+    }
+
+    /// Triggers snapshots until one includes the entry at `index`, or until one has failed and is
+    /// left to [`Schedule::retry`].
+    async fn cover(&self, index: u64, upgrading: &Semaphore) -> Option<()> {
+        let mut snapshots = self.raft.watch_snapshot_progress();
+        let mut permit = None;
+        while snapshots.get().index().unwrap_or(0) < index {
+            if permit.is_none() {
+                permit = Some(upgrading.acquire().await.ok()?);
+            } else if self.machine.snapshot_error().is_some() {
+                break;
+            }
+            // openraft ignores a trigger while it builds an earlier snapshot.
+            self.trigger().await?;
+            if let Ok(changed) = timeout(RETRY_PAUSES.0, snapshots.changed()).await {
+                changed.ok()?;
+            }
+        }
+        Some(())
     }
 
     /// Triggers a snapshot whenever it would be much smaller than the snapshot and log it replaces.
@@ -207,6 +243,6 @@ pub(crate) async fn take_final_snapshots(replicas: Vec<Arc<Replica>>) {
         }
     };
     stream::iter(replicas)
-        .for_each_concurrent(FINAL_SNAPSHOTS_MAX, take)
+        .for_each_concurrent(CONCURRENT_SNAPSHOTS_MAX, take)
         .await;
 }

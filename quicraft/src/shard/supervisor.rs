@@ -84,6 +84,7 @@ impl Supervisor {
             log: &*self.log,
             is_durable: self.kind == Kind::Durable,
             applied_bytes: published.applied_bytes.subscribe(),
+            upgraded_at: published.upgraded_at.subscribe(),
         };
         let timers = Timers {
             group,
@@ -92,13 +93,10 @@ impl Supervisor {
             clock: &self.clock,
             due: published.due.subscribe(),
         };
-        let (me, active) = (
-            manager.transport().node_id().get(),
-            manager.watch_active_release(),
-        );
+        let me = manager.transport().node_id().get();
         join5(
-            snapshots.run(&self.host.measuring),
-            commit_markers(group, me, &published.release, active),
+            snapshots.run(&self.host.measuring, &self.host.upgrading),
+            commit_markers(group, manager, &published.release),
             timers.run(),
             self.adopt_proposals(me),
             self.waiters.run(group, &self.machine),

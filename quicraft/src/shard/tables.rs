@@ -2,7 +2,8 @@
 //!
 //! They are stored as sections, each of which is a little-endian `u64` length and an encoded value.
 //! Format 1 has only the session table. Format 2 starts with [`HAS_HEADER`] and the [`Header`],
-//! followed by the request IDs if there are any, and then the session table.
+//! followed by the request IDs if there are any, and then the session table. Format 3 differs only in
+//! that its header has a [`Pace`].
 
 use std::io::{self, Read, Write};
 
@@ -12,8 +13,10 @@ use quicraft_transport::openraft_010::LargeValue;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Origin, Response, Stamp};
-use super::requests::Requests;
+use super::entry::{Origin, Response, Stamp, Time};
+use super::pace::Pace;
+use super::requests::{Requests, Usage};
+use crate::Digest;
 
 /// The start of format 2. No section can have this length.
 const HAS_HEADER: u64 = u64::MAX;
@@ -24,8 +27,13 @@ const HAS_HEADER: u64 = u64::MAX;
 #[serde(default)]
 pub(super) struct Header {
     pub(super) release: u64,
+    /// The time of the latest event. Each event needs a microsecond of its own, so this may be
+    /// slightly ahead of `pace`.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) time: u64,
+    /// The time that the leaders' clocks have proven, once the shard has had an entry in format 3.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) pace: Option<Pace>,
     /// The restored cluster that the shard has last been part of.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) cluster: u64,
@@ -41,13 +49,38 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Header {
-    /// Moves the time forward, by at least a microsecond once the shard has a time.
+    /// Moves the time forward to that of an entry, by at least a microsecond once the shard has a
+    /// time.
     pub(super) fn advance(&mut self, stamp: Stamp) {
-        let next = self.time.saturating_add(u64::from(self.time != 0));
-        self.time = next.max(stamp.time);
-        if stamp.cluster != 0 && stamp.cluster != self.cluster {
+        let is_restore = stamp.cluster != 0 && stamp.cluster != self.cluster;
+        let time = match stamp.time {
+            Time::Paced(reading) => {
+                let mut pace = self.current_pace().advance(reading);
+                // A restore has lost leases anyway, and relies on higher fencing tokens instead.
+                if is_restore {
+                    pace.time = pace.time.max(reading.time);
+                }
+                self.pace.insert(pace).time
+            }
+            Time::Plain(time) if self.pace.is_none() => time.get(),
+            // A new leader may not have known yet that the shard has moved on to format 3.
+            Time::Plain(_) | Time::None => 0,
+        };
+        self.tick();
+        self.time = self.time.max(time);
+        if is_restore {
             (self.cluster, self.restored_at) = (stamp.cluster, self.time);
         }
+    }
+
+    /// Moves the time forward by a microsecond, if the shard has a time.
+    pub(super) fn tick(&mut self) {
+        self.time = self.time.saturating_add(u64::from(self.time != 0));
+    }
+
+    /// Returns the pace from which the next entry in format 3 continues.
+    pub(super) fn current_pace(&self) -> Pace {
+        self.pace.unwrap_or_else(|| Pace::starting_at(self.time))
     }
 }
 
@@ -68,10 +101,11 @@ impl Tables {
     }
 
     /// Returns the response to the command at `index`. Calls `apply` unless the command has been
-    /// applied before, or must be refused.
+    /// applied before, or must be refused. See [`Stamp::ids_max`] for `ids_max`.
     pub(super) fn respond(
         &mut self,
         origin: Origin,
+        ids_max: Option<u64>,
         index: u64,
         apply: impl FnOnce() -> io::Result<Response>,
     ) -> io::Result<Response> {
@@ -80,7 +114,7 @@ impl Tables {
         let response = match self.sessions.judge(id, index) {
             Delivery::Fresh => {
                 let response = match origin.request {
-                    Some(request) => self.requests.respond(request, time, apply)?,
+                    Some(request) => self.requests.respond(request, ids_max, time, apply)?,
                     None => apply()?,
                 };
                 self.sessions.record(id, index, response.clone());
@@ -91,6 +125,17 @@ impl Tables {
         };
         self.sessions.acknowledge(id.client, origin.oldest);
         Ok(response)
+    }
+
+    pub(super) fn request_usage(&self) -> Usage {
+        self.requests.usage()
+    }
+
+    /// Returns the digest of everything that decides what later entries do. The responses are left
+    /// out, because equal responses may have different encodings.
+    pub(super) fn digest(&self) -> io::Result<Digest> {
+        let sessions = self.sessions.without_responses();
+        Digest::of(&(self.header, sessions, self.requests.without_responses()))
     }
 
     /// Captures the tables, and returns a function that writes them.

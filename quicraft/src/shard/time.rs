@@ -1,18 +1,21 @@
-//! The time of a shard, which its leader writes into each command.
+//! The stamp that a shard's leader writes into each command. The [`Pace`](super::pace::Pace) turns
+//! those stamps into the shard's time.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
 
-use quicraft_manager::{Meta, MetaState, Stamper};
+use quicraft_manager::{ClockReading, Meta, MetaState, Stamper};
 use tokio::time::Instant;
 
-use super::entry::{Command, Parts, Stamp};
+use super::entry::{Command, Parts, Stamp, Time};
+use super::pace::{Reading, SLEW};
 use super::state::Published;
 use crate::micros::{TIME_MAX, micros_of};
 
-/// A shard that is ahead of the cluster's clock loses one part in this many, until the two agree.
-const SLOWDOWN: u64 = 100;
+/// The first protocol version whose nodes can read entries and snapshots in format 3.
+const PACED_SINCE: u16 = 7;
 
 /// Returns whether every node of `cluster` can read times and request IDs. A release is recorded
 /// only once all nodes use protocol version 6.
@@ -20,34 +23,41 @@ pub(super) const fn has_time(cluster: &MetaState) -> bool {
     cluster.release.is_some()
 }
 
-/// Derives the time of one replica from the cluster's time.
+/// Returns whether a cluster that has switched to `protocol` writes format 3.
+pub(super) fn is_paced(protocol: Option<u16>) -> bool {
+    protocol >= Some(PACED_SINCE)
+}
+
+fn micros_in(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Stamps the commands of one replica.
 #[derive(Debug)]
 pub(super) struct ShardClock {
     state: Arc<Published>,
     meta: Meta,
+    /// The ID of this node's monotonic clock.
+    clock_id: u64,
     /// A cache of [`has_time`], which never becomes `false` again.
     has_time: AtomicBool,
     /// The short ID of the cluster if it was restored, and otherwise 0.
     restored: u64,
-    started: Instant,
-    /// The shard's time at `started`, if it has been running slowly ever since.
-    origin: AtomicU64,
 }
 
 impl ShardClock {
-    pub(super) fn new(state: Arc<Published>, meta: Meta) -> Self {
+    pub(super) fn new(state: Arc<Published>, meta: Meta, clock_id: u64) -> Self {
         let cluster = meta.state();
         let [_, _, _, _, _, _, _, _, short_id @ ..] = cluster.uid.to_be_bytes();
         Self {
             state,
             meta,
+            clock_id,
             has_time: AtomicBool::new(false),
             restored: match cluster.is_restored {
                 true => u64::from_be_bytes(short_id).max(1),
                 false => 0,
             },
-            started: Instant::now(),
-            origin: AtomicU64::new(0),
         }
     }
 
@@ -56,27 +66,58 @@ impl ShardClock {
         if self.has_time.load(Ordering::Relaxed) {
             return true;
         }
-        let is_running = self.applied() != 0 || has_time(&self.meta.state());
+        let is_running = self.state.latest().header.time != 0 || has_time(&self.meta.state());
         self.has_time.fetch_or(is_running, Ordering::Relaxed);
         is_running
     }
 
-    fn applied(&self) -> u64 {
-        self.state.time.load(Ordering::Relaxed)
+    /// Returns whether the shard's time was last set by another leader, or before a restart.
+    pub(super) fn is_inherited(&self) -> bool {
+        let pace = self.state.latest().header.pace;
+        pace.is_some_and(|it| it.clock_id != self.clock_id)
     }
 
-    /// Returns the shard's time, given the cluster's. The shard's time must keep rising even if
-    /// the clocks of a majority are set back, so it then advances more slowly until they catch up.
-    pub(super) fn at(&self, cluster: SystemTime) -> u64 {
-        let (cluster, applied) = (micros_of(cluster).min(TIME_MAX), self.applied());
-        if cluster >= applied && self.origin.load(Ordering::Relaxed) == 0 {
-            return cluster;
+    /// Returns the time that a command would get if it was stamped with `reading`.
+    pub(super) fn at(&self, reading: ClockReading) -> u64 {
+        match self.state.latest().header.pace {
+            Some(pace) => pace.advance(convert(reading)).time,
+            None => self.plain_time(reading.time).get(),
         }
-        let elapsed = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let elapsed = elapsed - elapsed / SLOWDOWN;
-        let origin = applied.saturating_sub(elapsed);
-        let earlier = self.origin.fetch_max(origin, Ordering::Relaxed);
-        cluster.max(origin.max(earlier).saturating_add(elapsed))
+    }
+
+    /// Returns the time for a stamp in format 2, in which the leader alone must keep the time
+    /// running after the clocks of a majority were set back.
+    fn plain_time(&self, now: SystemTime) -> NonZeroU64 {
+        let latest = self.state.latest();
+        let elapsed = micros_in(latest.at.elapsed());
+        let steady = latest.header.time.saturating_add(elapsed - elapsed / SLEW);
+        NonZeroU64::new(micros_of(now).max(steady).min(TIME_MAX)).unwrap_or(NonZeroU64::MIN)
+    }
+
+    fn stamp(&self, parts: Parts<'_>, time: Time) -> Command {
+        let latest = self.state.latest();
+        let is_recorded = latest.header.cluster == self.restored;
+        let request = parts.origin.request;
+        let stamp = Stamp {
+            time,
+            cluster: if is_recorded { 0 } else { self.restored },
+            ids_max: request.map(|it| latest.requests.ids_in(it.bytes_max)),
+        };
+        Command::new(Parts { stamp, ..parts })
+    }
+
+    fn is_paced(&self) -> bool {
+        self.state.latest().header.pace.is_some() || is_paced(self.meta.state().protocol)
+    }
+}
+
+fn convert(reading: ClockReading) -> Reading {
+    Reading {
+        time: micros_of(reading.time).clamp(1, TIME_MAX),
+        uncertainty: micros_in(reading.uncertainty),
+        is_agreed: reading.is_agreed,
+        clock_id: reading.clock_id,
+        uptime: micros_in(reading.uptime),
     }
 }
 
@@ -90,38 +131,23 @@ impl Stamper<Command> for ShardStamper {
     }
 
     fn stamp(&self, command: Command, now: SystemTime) -> Command {
-        let clock = &self.0;
-        let is_recorded = clock.state.cluster.load(Ordering::Relaxed) == clock.restored;
-        let stamp = Stamp {
-            time: clock.at(now),
-            cluster: if is_recorded { 0 } else { clock.restored },
-        };
-        let stamped = command
-            .parts()
-            .map(|it| Command::new(Parts { stamp, ..it }));
+        let time = Time::Plain(self.0.plain_time(now));
+        let stamped = command.parts().map(|parts| self.0.stamp(parts, time));
         stamped.unwrap_or(command)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
+    fn stamp_reading(&self, command: Command, reading: ClockReading) -> Command {
+        match command.parts() {
+            Some(parts) if parts.is_paced || self.0.is_paced() => {
+                self.0.stamp(parts, Time::Paced(convert(reading)))
+            }
+            _ => self.stamp(command, reading.time),
+        }
+    }
 
-    use super::*;
-    use crate::micros::{MICROS_PER_SECOND, time_of};
-
-    #[tokio::test(start_paused = true)]
-    async fn time_keeps_running_after_the_clocks_of_a_majority_were_set_back() {
-        let state = Arc::new(Published::default());
-        let clock = ShardClock::new(Arc::clone(&state), Meta::new());
-        let at = |seconds| clock.at(time_of(seconds * MICROS_PER_SECOND)) / MICROS_PER_SECOND;
-        state.time.store(900 * MICROS_PER_SECOND, Ordering::Relaxed);
-        assert_eq!(at(500), 900);
-        tokio::time::advance(Duration::from_secs(100)).await;
-        assert_eq!(at(600), 999);
-        // The cluster's time has passed the last command, but not the time that a timer waits for.
-        tokio::time::advance(Duration::from_secs(400)).await;
-        assert_eq!(at(1_000), 1_395);
-        assert_eq!(at(2_000), 2_000);
+    /// The previous leader may have noticed that the clocks were set back. An older reading would
+    /// then look as if they had jumped forward again.
+    fn compared_after(&self) -> Option<Instant> {
+        self.0.is_inherited().then(|| self.0.state.latest().at)
     }
 }

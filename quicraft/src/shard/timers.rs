@@ -8,16 +8,17 @@ use std::time::Duration;
 use quicraft_manager::{Group, Meta, RaftManager};
 use quicraft_transport::limits::WAIT_MAX;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::TIMEOUT;
 use super::entry::Types;
-use super::releases::commit_marker;
+use super::pace::SLEW;
+use super::releases::{Active, commit_marker};
 use super::slot::ShardMachine;
 use super::time::{ShardClock, has_time};
 
-/// How long a leader waits for the cluster's time, before it asks the shard's voters instead.
-const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a leader without the cluster's time checks whether a command has started the shard's.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after an entry could not be committed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -43,10 +44,10 @@ impl Timers<'_> {
 
     /// Waits for whatever keeps the next timer from firing, or else fires it.
     async fn step(&mut self) {
-        if self.group.leading_term().is_none() {
+        let Some(term) = self.group.leading_term() else {
             self.group.leadership_change(None).await;
             return;
-        }
+        };
         if !self.clock.is_running() {
             tracing::warn!(
                 target: "quicraft::node",
@@ -61,20 +62,29 @@ impl Timers<'_> {
         let Some(due) = *self.due.borrow_and_update() else {
             return;
         };
-        match self.manager.clock().now().map(|now| self.clock.at(now)) {
-            Some(now) if now < due => tokio::select! {
-                biased;
-                () = sleep(Duration::from_micros(due - now).min(WAIT_MAX)) => {}
-                _ = self.due.changed() => {}
-                () = corrected => {}
-            },
-            None if timeout(CLOCK_TIMEOUT, corrected).await.is_ok() => {}
-            _ => Box::pin(self.fire()).await,
+        // A stamp without a majority cannot prove how long the shard has been stopped, and would
+        // leave its time behind. Only a command is worth that.
+        let reading = self.manager.clock().read();
+        let reading = reading.filter(|it| it.is_agreed || !self.clock.is_inherited());
+        let wait = match reading.map(|it| due.saturating_sub(self.clock.at(it))) {
+            None => CLOCK_POLL_INTERVAL,
+            // This node's monotonic clock counts only from its first stamp.
+            Some(left) if left == 0 || self.clock.is_inherited() => {
+                return Box::pin(self.fire()).await;
+            }
+            Some(left) => Duration::from_micros(left - left / SLEW).min(WAIT_MAX),
+        };
+        tokio::select! {
+            biased;
+            () = sleep(wait) => {}
+            _ = self.due.changed() => {}
+            () = corrected => {}
+            _ = self.group.leadership_change(Some(term)) => {}
         }
     }
 
     async fn fire(&self) {
-        let committed = commit_marker(self.group, 0, Instant::now() + TIMEOUT).await;
+        let committed = commit_marker(self.group, Active::NONE, Instant::now() + TIMEOUT).await;
         if committed.is_err() {
             sleep(RETRY_PAUSE).await;
         }

@@ -59,7 +59,7 @@ use crate::{Error, ErrorKind, Node, NodeBuilder};
 /// How long a new cluster may take to form. It allows for a busy CI machine.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a comparison waits for the running members to connect to each other.
+/// How long to wait for the running members to connect to each other, or to finish a switch.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -134,6 +134,7 @@ impl TestCluster {
         for node in cluster.nodes() {
             node.wait_until_ready(FORMATION_TIMEOUT).await?;
         }
+        cluster.finish_switch().await;
         Ok(cluster)
     }
 
@@ -214,7 +215,18 @@ impl TestCluster {
                 node.activate_release().await?;
             }
         }
+        self.finish_switch().await;
         self.compare_replicas().await
+    }
+
+    /// Waits for the snapshots that follow a release marker. The next upgrade then loads no earlier
+    /// snapshot, and replays the commands that the test has proposed since.
+    async fn finish_switch(&self) {
+        let stored = self.live_nodes().flat_map(|node| {
+            let replicas = node.host().families.slots().filter_map(|it| it.running());
+            replicas.map(move |it| async move { it.stored(node.active_release()).await })
+        });
+        drop(timeout(LINK_TIMEOUT, join_all(stored)).await);
     }
 
     /// Compares the replicas of every shard that has a majority outside of a partition.

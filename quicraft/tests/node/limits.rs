@@ -127,3 +127,30 @@ async fn responses_to_a_burst_do_not_stay_in_the_snapshot() {
     }
     cluster.shutdown().await.unwrap();
 }
+
+/// Accepts a text and ignores it.
+#[derive(Default, Serialize, Deserialize)]
+struct Sink;
+
+impl StateMachine for Sink {
+    type Command = String;
+    type Response = ();
+
+    fn apply(&mut self, _: String) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn largest_command_is_replicated_with_its_request_id_and_stamp() {
+    let cluster = TestCluster::start(2, |node| node.shards::<Sink>("sink", 1).release(u64::MAX));
+    let cluster = cluster.await.unwrap();
+    // The encoding adds a tag and a length to the text.
+    let largest = (4 << 20) - 240 - 6;
+    for node in cluster.nodes() {
+        let shard = node.shards::<Sink>("sink").unwrap().for_key("");
+        let (shard, id) = (shard.with_timeout(PATIENCE), node.id().to_string());
+        let error = shard.propose_once(&id, "x".repeat(largest + 1)).await;
+        assert_error(&error.unwrap_err(), ErrorKind::Rejected, "4194305");
+        shard.propose_once(&id, "x".repeat(largest)).await.unwrap();
+    }
+    cluster.shutdown().await.unwrap();
+}

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::ops::RangeInclusive;
+use std::time::SystemTime;
 
 use quicraft::testing::TestCluster;
 use quicraft::{Context, ErrorKind, Node, NodeBuilder, Shard, StateMachine};
@@ -200,6 +201,65 @@ async fn held_release_can_be_rolled_back_but_an_active_one_cannot() {
         ErrorKind::Config,
         advice,
     );
+    cluster.shutdown().await.unwrap();
+}
+
+/// Release 2 moves the balance into a dated record, and release 3 has no balance any more.
+#[tokio::test(flavor = "multi_thread")]
+async fn switch_has_a_time_and_lets_the_next_release_drop_a_field() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Closing {
+        balance: u64,
+        #[serde(default)]
+        closed: Option<(SystemTime, u64)>,
+        #[serde(skip)]
+        context: Context,
+    }
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Closed {
+        closed: Option<(SystemTime, u64)>,
+    }
+
+    impl StateMachine for Closing {
+        type Command = u64;
+        type Response = bool;
+
+        fn observe(&mut self, context: &Context) {
+            self.context = context.clone();
+        }
+
+        fn upgrade(&mut self, releases: RangeInclusive<u64>) {
+            if releases.contains(&2) {
+                self.closed = Some((self.context.time(), std::mem::take(&mut self.balance)));
+            }
+        }
+
+        fn apply(&mut self, amount: u64) -> bool {
+            self.balance += amount;
+            true
+        }
+    }
+
+    impl StateMachine for Closed {
+        type Command = u64;
+        type Response = bool;
+
+        fn apply(&mut self, _: u64) -> bool {
+            false
+        }
+    }
+
+    let mut cluster = funded(3).await;
+    snapshot(cluster.node(1)).await;
+    let before = cluster.node(1).manager().clock().now().unwrap();
+    let closing = cluster.upgrade(|node| node.shards::<Closing>("account", 1).release(2));
+    closing.await.unwrap();
+    let closed = cluster.upgrade(|node| node.shards::<Closed>("account", 1).release(3));
+    closed.await.unwrap();
+    let account = account::<Closed>(cluster.node(1));
+    let (time, balance) = account.read(|it| it.closed).await.unwrap().unwrap();
+    assert!(time > before && balance == 5_000, "{time:?}, {balance}");
     cluster.shutdown().await.unwrap();
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quicraft::manager::health::Reason;
-use quicraft::manager::{Comparison, GroupName};
+use quicraft::manager::{Comparison, GroupName, SessionLimits};
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, NodeBuilder, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
@@ -93,6 +93,18 @@ async fn equal_replicas_match_while_commands_are_applied() {
     cluster.stop(3).await.unwrap();
     assert!(compare(cluster.node(1)).await.skipped.keys().eq(&[3]));
     cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_with_equal_states_differ_if_their_tables_do() {
+    let mut cluster = TestCluster::start(3, on_request).await.unwrap();
+    cluster.reconfigure(|node| on_request(node).session_limits(SessionLimits::new(1, 1)));
+    // The node has no snapshot, so it builds its tables again with the other limits.
+    cluster.kill(3).await.unwrap();
+    cluster.restart(3).await.unwrap();
+    cluster.node(3).wait_until_ready(PATIENCE).await.unwrap();
+    let error = cluster.shutdown().await.unwrap_err();
+    assert_error(&error, ErrorKind::ShardFailed, "node 3 differs");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
-use quicraft::{Error, ErrorKind, Node};
+use quicraft::{Error, ErrorKind, Node, NodeBuilder, StateMachine};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
-use crate::{assert_error, cluster, count, counters, shard};
+use crate::{PATIENCE, assert_error, cluster, count, counters, shard};
 
 async fn once(node: &Node, id: &str) -> Result<u64, Error> {
     shard(node, "a").propose_once(id, "a".to_owned()).await
@@ -44,4 +46,50 @@ async fn full_table_refuses_new_ids_until_old_ones_expire() {
     assert_eq!(once(node, "third").await.unwrap(), 3);
     assert_eq!(once(node, "first").await.unwrap(), 4);
     cluster.shutdown().await.unwrap();
+}
+
+/// A counter whose release `RELEASE` pads its responses with as many hundred bytes.
+#[derive(Default, Serialize, Deserialize)]
+struct Receipts<const RELEASE: usize>(u64);
+
+impl<const RELEASE: usize> StateMachine for Receipts<RELEASE> {
+    type Command = ();
+    type Response = String;
+
+    fn apply(&mut self, (): ()) -> String {
+        self.0 += 1;
+        " ".repeat(100 * RELEASE)
+    }
+}
+
+fn receipts<const RELEASE: usize>(node: NodeBuilder) -> NodeBuilder {
+    let node = node.remember_requests(Duration::from_secs(3_600), 4_000);
+    node.shards::<Receipts<RELEASE>>("receipts", 1)
+        .release(RELEASE as u64)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn releases_with_responses_of_different_sizes_refuse_the_same_ids() {
+    for leader in [1, 2] {
+        let mut cluster = TestCluster::start(2, receipts::<1>).await.unwrap();
+        cluster.reconfigure(receipts::<2>);
+        cluster.restart(2).await.unwrap();
+        cluster.node(2).wait_until_ready(PATIENCE).await.unwrap();
+        let old = cluster.node(1).shards::<Receipts<1>>("receipts").unwrap();
+        let new = cluster.node(2).shards::<Receipts<2>>("receipts").unwrap();
+        let (old, manager) = (old.for_key(""), cluster.node(1).manager());
+        let transferred = manager.transfer(old.name(), leader, Instant::now() + PATIENCE);
+        transferred.await.unwrap();
+        let mut accepted = 0_u64;
+        let error = loop {
+            match old.propose_once(accepted.to_le_bytes(), ()).await {
+                Ok(_) => accepted += 1,
+                Err(error) => break error,
+            }
+        };
+        assert_error(&error, ErrorKind::Unavailable, "4000 bytes of request IDs");
+        assert_eq!(old.read(|it| it.0).await.unwrap(), accepted);
+        assert_eq!(new.for_key("").read(|it| it.0).await.unwrap(), accepted);
+        cluster.shutdown().await.unwrap();
+    }
 }

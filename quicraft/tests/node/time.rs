@@ -20,8 +20,6 @@ struct Alarms {
     pending: BTreeSet<SystemTime>,
     /// The time for which each alarm was set, and the time at which it fired.
     fired: Vec<(SystemTime, SystemTime)>,
-    #[serde(skip)]
-    context: Context,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,17 +35,13 @@ impl StateMachine for Alarms {
     type Command = Option<Duration>;
     type Response = Seen;
 
-    fn observe(&mut self, context: &Context) {
-        self.context = context.clone();
-    }
-
-    fn apply(&mut self, delay: Option<Duration>) -> Seen {
-        let time = self.context.time();
+    fn apply_with_context(&mut self, delay: Option<Duration>, context: &Context) -> Seen {
+        let time = context.time();
         self.pending.extend(delay.map(|delay| time + delay));
         Seen {
             time,
-            token: self.context.fencing_token(),
-            restored_at: self.context.restored_at(),
+            token: context.fencing_token(),
+            restored_at: context.restored_at(),
             fired: self.fired.len(),
         }
     }
@@ -122,6 +116,75 @@ async fn leader_whose_clock_is_years_wrong_neither_expires_timers_nor_stops_time
         let time = set(leader, Duration::from_millis(20)).await.time;
         assert!(time > first.time && time <= WallClock::system_time() + PATIENCE);
         fired(leader, count).await;
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+/// Gives `node` a system clock that is `error` hours ahead.
+fn set_clock(node: &Node, error: i32) {
+    let error_of = move |time| match error < 0 {
+        true => time - HOUR * error.unsigned_abs(),
+        false => time + HOUR * error.unsigned_abs(),
+    };
+    let clock = node.manager().clock();
+    clock.set_source(move || error_of(WallClock::system_time()));
+}
+
+async fn compare_clocks(cluster: &TestCluster) {
+    for node in cluster.nodes() {
+        let deadline = Instant::now() + PATIENCE;
+        while !node.manager().clock().synchronize(deadline).await {
+            assert!(Instant::now() < deadline, "no majority has responded");
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Asserts that the shard's time since `earlier` has passed at most 1 % faster than the real time
+/// since that command was `sent`.
+async fn assert_paced(node: &Node, earlier: &Seen, sent: Instant) {
+    let passed = set(node, None).await.time.duration_since(earlier.time);
+    let allowed = sent.elapsed().mul_f64(1.01) + Duration::from_millis(1);
+    assert!(passed.as_ref().is_ok_and(|&it| it <= allowed), "{passed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lease_that_began_while_two_clocks_disagreed_outlasts_the_third_clock() {
+    let mut cluster = TestCluster::start(3, alarms).await.unwrap();
+    set(cluster.node(1), None).await;
+    cluster.kill(3).await.unwrap();
+    // Neither clock supports the earlier time, as after a restart.
+    set_clock(cluster.node(1), 5);
+    set_clock(cluster.node(2), 1);
+    compare_clocks(&cluster).await;
+    let (sent, lease) = (Instant::now(), set(cluster.node(1), HOUR).await);
+    cluster.restart(3).await.unwrap();
+    set_clock(cluster.node(3), 5);
+    cluster.node(3).wait_until_ready(PATIENCE).await.unwrap();
+    let clock = cluster.node(1).manager().clock();
+    while clock.now() < Some(lease.time + HOUR) {
+        compare_clocks(&cluster).await;
+    }
+    compare_clocks(&cluster).await;
+    assert_paced(cluster.node(1), &lease, sent).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn time_keeps_its_pace_across_transfers_after_all_clocks_were_set_back() {
+    let cluster = TestCluster::start(3, alarms).await.unwrap();
+    let (node, name) = (cluster.node(1), shard(cluster.node(1)).name().clone());
+    set(node, None).await;
+    cluster.nodes().for_each(|node| set_clock(node, -1));
+    compare_clocks(&cluster).await;
+    for (count, to) in (1..).zip([1, 2, 1, 3]) {
+        let (sent, earlier) = (Instant::now(), set(node, Duration::from_millis(300)).await);
+        let transferred = node
+            .manager()
+            .transfer(&name, to, Instant::now() + PATIENCE);
+        transferred.await.unwrap();
+        fired(node, count).await;
+        assert_paced(node, &earlier, sent).await;
     }
     cluster.shutdown().await.unwrap();
 }

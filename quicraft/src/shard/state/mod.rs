@@ -1,20 +1,22 @@
 //! The replicated state of a shard: the application's state machine and the shard's [`Tables`]. A
 //! snapshot holds the tables, and then the application's data.
 
+mod published;
+
 use std::io::{self, Read, Write};
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quicraft_manager::{GroupName, SessionLimits};
 use quicraft_storage::{Checkpoint, Durable, State};
-use tokio::sync::watch;
 
+pub(crate) use self::published::Published;
 use super::application::{Application, Constructor, DurableApplication, Kind};
-use super::entry::{Command, Origin, Parts, Response, Stamp};
+use super::entry::{Command, Origin, Parts, Response};
 use super::files::Files;
 use super::journal::{Journal, replay};
+use super::requests::Usage;
 use super::tables::Tables;
 use crate::micros::micros_of;
 use crate::{Context, Digest, StreamingStateMachine};
@@ -25,6 +27,10 @@ const ENTRY_COST_BYTES: u64 = 128;
 
 /// The number of timers that fire at one log entry. Replicas would differ if this ever changed.
 const TIMERS_PER_ENTRY: usize = 1_000;
+
+/// How many microseconds timers may move a shard's time ahead of its pace. Further timers wait for
+/// later entries. Replicas would differ if this ever changed.
+const TIMER_LEAD_MAX: u64 = 10_000;
 
 /// The settings that all shards of a node share.
 #[derive(Clone, Copy, Debug)]
@@ -37,20 +43,6 @@ pub(crate) struct Settings {
     /// See [`NodeBuilder::remember_requests`](crate::NodeBuilder::remember_requests).
     pub(crate) request_retention: Duration,
     pub(crate) request_bytes_max: u64,
-}
-
-/// The values that can be read without locking the state.
-#[derive(Debug, Default)]
-pub(crate) struct Published {
-    /// The total size of the applied commands, plus [`ENTRY_COST_BYTES`] for each. It is updated
-    /// after every `snapshot_after_bytes` of commands, so that most commands wake no task.
-    pub(super) applied_bytes: watch::Sender<u64>,
-    /// The time of the next timer. A change is signalled only if it makes that time earlier.
-    pub(super) due: watch::Sender<Option<u64>>,
-    /// Copies of the values in the header.
-    pub(super) release: AtomicU64,
-    pub(super) time: AtomicU64,
-    pub(super) cluster: AtomicU64,
 }
 
 pub(crate) struct ShardState {
@@ -147,18 +139,16 @@ impl ShardState {
     fn continue_with(&mut self, tables: Tables) -> io::Result<()> {
         (self.tables, self.context.index) = (tables, 0);
         self.journal = (self.constructor.kind == Kind::Durable).then(Journal::default);
-        self.publish_header();
+        self.published.update(&self.tables);
         self.schedule()
     }
 
-    fn publish_header(&mut self) {
-        let (header, published) = (&self.tables.header, &self.published);
+    /// Prepares the context of the next event.
+    fn update_context(&mut self) {
+        let header = &self.tables.header;
         self.context.release = header.release;
         self.context.time = header.time;
         self.context.restored_at = header.restored_at;
-        published.release.store(header.release, Ordering::Release);
-        published.time.store(header.time, Ordering::Relaxed);
-        published.cluster.store(header.cluster, Ordering::Relaxed);
     }
 
     /// Asks the application for its next timer. This must follow every change to its state.
@@ -176,33 +166,47 @@ impl ShardState {
 
     fn upgrade(&mut self, release: u64) -> io::Result<()> {
         self.check_release(release)?;
+        let previous = mem::replace(&mut self.tables.header.release, release);
+        self.update_context();
         let application = self.application.as_mut().ok_or_else(not_open)?;
-        application.upgrade(self.tables.header.release + 1..=release)?;
-        self.tables.header.release = release;
+        // In format 2, a switch is no event of its own, and a replay must not make it one.
+        if self.tables.header.pace.is_some() {
+            application.observe(&self.context);
+            self.tables.header.tick();
+        }
+        application.upgrade(previous + 1..=release, &self.context)?;
+        self.published.upgraded_at.send_replace(self.context.index);
         self.schedule()
     }
 
     fn fire_timers(&mut self) -> io::Result<()> {
+        let pace = self.tables.header.pace;
+        let limit = pace.map_or(u64::MAX, |it| it.time.saturating_add(TIMER_LEAD_MAX));
         for _ in 0..TIMERS_PER_ENTRY {
             let time = self.tables.header.time;
-            if time == 0 || self.due.is_none_or(|due| due > time) {
+            if time == 0 || time >= limit || self.due.is_none_or(|due| due > time) {
                 break;
             }
+            self.update_context();
             let application = self.application.as_mut().ok_or_else(not_open)?;
             application.on_timer(&self.context)?;
-            self.tables.header.advance(Stamp::default());
-            self.publish_header();
+            self.tables.header.tick();
             self.schedule()?;
         }
         Ok(())
     }
 
-    fn respond(&mut self, origin: Origin, value: &[u8]) -> io::Result<Response> {
+    fn respond(&mut self, parts: Parts<'_>) -> io::Result<Response> {
+        self.update_context();
         let application = self.application.as_mut().ok_or_else(not_open)?;
-        let (context, mut is_applied) = (&self.context, false);
-        let response = self.tables.respond(origin, context.index, || {
+        let (origin, context, mut is_applied) = (parts.origin, &self.context, false);
+        // A new leader may not have known yet that the shard has moved on to format 3.
+        let late = origin.request.filter(|_| self.tables.header.pace.is_some());
+        let ids_max = || Some(Usage::default().ids_in(late?.bytes_max));
+        let ids_max = parts.stamp.ids_max.or_else(ids_max);
+        let response = self.tables.respond(origin, ids_max, context.index, || {
             is_applied = true;
-            application.apply(value, context)
+            application.apply(parts.value, context)
         })?;
         if let Some(journal) = &mut self.journal {
             let applied = is_applied.then(|| response.clone());
@@ -236,22 +240,17 @@ impl State for ShardState {
 
     fn apply(&mut self, index: u64, command: Command) -> io::Result<Response> {
         let unknown = || io::Error::other("the command was written by another release of Quicraft");
-        let Parts {
-            origin,
-            release,
-            stamp,
-            value,
-        } = command.parts().ok_or_else(unknown)?;
+        let parts = command.parts().ok_or_else(unknown)?;
         self.count(&command);
         self.context.index = index;
-        self.tables.header.advance(stamp);
-        if release > self.tables.header.release {
-            self.upgrade(release)?;
+        self.tables.header.advance(parts.stamp);
+        if parts.release > self.tables.header.release {
+            self.upgrade(parts.release)?;
         }
-        self.publish_header();
         self.fire_timers()?;
-        let response = self.respond(origin, value)?;
-        Ok(match origin == Origin::MARKER {
+        let response = self.respond(parts)?;
+        self.published.update(&self.tables);
+        Ok(match parts.origin == Origin::MARKER {
             true => Response::Token(self.context.fencing_token()),
             false => response,
         })
@@ -271,9 +270,11 @@ impl State for ShardState {
         self.replace(Tables::read(input)?, |application| application.load(input))
     }
 
-    /// The tables are left out, because equal responses may have different encodings.
+    /// Equal tables would say little about an application that provides no digest.
     fn digest(&self) -> io::Result<Option<Digest>> {
-        self.application.as_ref().ok_or_else(not_open)?.digest()
+        let application = self.application.as_ref().ok_or_else(not_open)?;
+        let with_tables = |digest: Digest| Ok(digest.and(self.tables.digest()?));
+        application.digest()?.map(with_tables).transpose()
     }
 
     fn may_block(&self) -> bool {

@@ -7,7 +7,8 @@ use std::time::SystemTime;
 use quicraft_manager::CommandId;
 use serde::{Deserialize, Serialize};
 
-use super::super::entry::{decode, encode_response};
+use super::super::entry::{Request, Stamp, Time, decode, encode_response};
+use super::super::pace::Reading;
 use super::*;
 use crate::micros::time_of;
 
@@ -60,6 +61,7 @@ fn command(sequence: u64, oldest: u64, release: u64, value: &[u8]) -> Command {
             request: None,
         },
         release,
+        is_paced: false,
         stamp: Stamp::default(),
         value,
     })
@@ -126,9 +128,9 @@ fn each_release_is_migrated_once_before_the_first_entry_that_names_it() {
     assert_eq!(add_in(&mut before, 2, 1, 1), Some(210));
     let mut after = empty(3);
     after.restore(&mut &snapshot(&before)[..]).unwrap();
-    after.apply(2, Command::marker(2)).unwrap();
+    after.apply(2, Command::marker(2, false)).unwrap();
     assert_eq!(add_in(&mut after, 1, 2, 1), Some(220));
-    after.apply(3, Command::marker(3)).unwrap();
+    after.apply(3, Command::marker(3, false)).unwrap();
     assert_eq!(after.get::<Sum>().unwrap().0, 320);
 }
 
@@ -137,11 +139,11 @@ fn older_release_refuses_the_marker_and_the_snapshots_after_it() {
     let (mut old, mut new) = (empty(1), empty(2));
     assert!(!snapshot(&new).starts_with(&[0xff; 8]));
     old.restore(&mut &snapshot(&new)[..]).unwrap();
-    new.apply(1, Command::marker(2)).unwrap();
+    new.apply(1, Command::marker(2, false)).unwrap();
     let snapshot = snapshot(&new);
     let header = b"\xff\xff\xff\xff\xff\xff\xff\xff\x0a\0\0\0\0\0\0\0\x81\xa7release\x02";
     assert!(snapshot.starts_with(header));
-    let applied = old.apply(1, Command::marker(2)).map(drop);
+    let applied = old.apply(1, Command::marker(2, false)).map(drop);
     for result in [applied, old.restore(&mut &snapshot[..])] {
         let error = result.unwrap_err().to_string();
         assert!(error.contains("start it with release 2"), "{error}");
@@ -183,7 +185,13 @@ fn with_alarms(timers: &Vec<u64>) -> ShardState {
 
 /// Applies a marker with the given stamp, and returns the times at which timers have fired so far.
 fn tick(state: &mut ShardState, time: u64, cluster: u64) -> Vec<u64> {
-    let (marker, stamp) = (Command::marker(0), Stamp { time, cluster });
+    let (marker, ids_max) = (Command::marker(0, false), None);
+    let time = time.try_into().map_or(Time::None, Time::Plain);
+    let stamp = Stamp {
+        time,
+        cluster,
+        ids_max,
+    };
     let parts = marker.parts().unwrap();
     state
         .apply(2, Command::new(Parts { stamp, ..parts }))
@@ -229,5 +237,128 @@ fn each_restore_is_recorded_at_its_first_entry() {
     ] {
         tick(&mut state, time, cluster);
         assert_eq!(state.context.restored_at, restored_at);
+    }
+}
+
+/// Stamps `command` in format 3, as a leader does whose clock has never been corrected.
+fn paced(command: &Command, time: u64, ids_max: Option<u64>) -> Command {
+    let time = Time::Paced(Reading {
+        time,
+        uncertainty: 0,
+        is_agreed: true,
+        clock_id: 1,
+        uptime: time,
+    });
+    let (cluster, parts) = (0, command.parts().unwrap());
+    let stamp = Stamp {
+        time,
+        cluster,
+        ids_max,
+    };
+    Command::new(Parts { stamp, ..parts })
+}
+
+#[test]
+fn backlog_of_timers_waits_for_the_clock_instead_of_moving_the_time() {
+    let (mut state, marker) = (with_alarms(&vec![5; 30_000]), Command::marker(0, true));
+    for _ in 0..30 {
+        state.apply(2, paced(&marker, 10, None)).unwrap();
+    }
+    assert!(state.context.time < 10 + TIMER_LEAD_MAX + 30);
+    for time in (1..=30).map(|it| it * TIMER_LEAD_MAX) {
+        state.apply(3, paced(&marker, time, None)).unwrap();
+    }
+    assert_eq!(state.get::<Alarms>().unwrap().fired.len(), 30_000);
+}
+
+/// The release and the time of each call of `observe`, and of each upgrade.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Calls(Vec<(u64, u64)>, Vec<(u64, u64)>);
+
+impl crate::StateMachine for Calls {
+    type Command = ();
+    type Response = ();
+
+    fn observe(&mut self, context: &Context) {
+        self.0.push((context.release, context.time));
+    }
+
+    fn upgrade_with_context(&mut self, _: RangeInclusive<u64>, context: &Context) {
+        self.1.push((context.release, context.time));
+    }
+
+    fn apply_with_context(&mut self, (): (), _: &Context) {}
+}
+
+#[test]
+fn upgrade_is_an_event_of_its_own_except_in_a_replay_of_format_2() {
+    let (mut state, value) = (empty_of::<Calls>(2), encode_response(&()).unwrap());
+    let old = command(1, 1, 1, &value);
+    let mut old = old.parts().unwrap();
+    old.stamp.time = Time::Plain(100.try_into().unwrap());
+    state.apply(1, Command::new(old)).unwrap();
+    let new = paced(&command(2, 2, 2, &value), 200, None);
+    state.apply(2, new).unwrap();
+    let (observed, upgraded) = (vec![(1, 100), (2, 200), (2, 201)], vec![(1, 100), (2, 200)]);
+    assert_eq!(state.get(), Some(&Calls(observed, upgraded)));
+    assert_eq!(*state.published.upgraded_at.borrow(), 2);
+}
+
+#[test]
+fn state_machine_without_apply_names_what_is_missing() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Nothing;
+    impl crate::StateMachine for Nothing {
+        type Command = ();
+        type Response = ();
+    }
+    let apply = || crate::StateMachine::apply_with_context(&mut Nothing, (), &Context::default());
+    let panic = std::panic::catch_unwind(apply).unwrap_err();
+    assert!(
+        panic
+            .downcast::<String>()
+            .unwrap()
+            .contains("neither `apply`")
+    );
+}
+
+/// A counter whose response is padded to `N` bytes, as different releases may do.
+#[derive(Default, Serialize, Deserialize)]
+struct Padded<const N: usize>(u64);
+
+impl<const N: usize> crate::StateMachine for Padded<N> {
+    type Command = ();
+    type Response = String;
+
+    fn apply(&mut self, (): ()) -> String {
+        self.0 += 1;
+        " ".repeat(N)
+    }
+}
+
+/// Proposes ten request IDs, and returns how many are applied. Only the first entry is in format 3.
+fn accepted_requests<const N: usize>(ids_max: Option<u64>) -> u64 {
+    let (mut state, value) = (empty_of::<Padded<N>>(0), encode_response(&()).unwrap());
+    state
+        .apply(1, paced(&Command::marker(0, true), 1, None))
+        .unwrap();
+    for number in 2..12_u64 {
+        let plain = command(number, number, 0, &value);
+        let mut parts = plain.parts().unwrap();
+        parts.origin.request = Some(Request::new(&number.to_le_bytes(), Duration::MAX, 512));
+        let command = match ids_max {
+            Some(_) => paced(&Command::new(parts), number, ids_max),
+            None => Command::new(parts),
+        };
+        state.apply(number, command).unwrap();
+    }
+    state.get::<Padded<N>>().unwrap().0
+}
+
+#[test]
+fn size_of_a_response_does_not_decide_which_requests_are_refused() {
+    for (ids_max, accepted) in [(Some(3), 3), (None, 4)] {
+        assert_eq!(accepted_requests::<0>(ids_max), accepted);
+        assert_eq!(accepted_requests::<300>(ids_max), accepted);
     }
 }
