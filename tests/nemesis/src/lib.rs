@@ -5,7 +5,8 @@
 //! loses unsynced writes. The nodes run on the in-memory switch of `quicraft-tests` with tokio's
 //! clock paused, and `quicraft-checker` validates their behaviour.
 //!
-//! - [`kv`]: the replicated application.
+//! - [`kv`]: the registers, and the application that runs them on the manager.
+//! - [`ledger`]: the application that runs them on the `quicraft` crate.
 //! - [`disk`]: the simulated storage.
 //! - [`cluster`]: the nodes and the faults that can be injected into them.
 //! - [`simulation`]: generates and plays the faults of one seed.
@@ -18,6 +19,7 @@ mod clients;
 pub mod cluster;
 pub mod disk;
 pub mod kv;
+pub mod ledger;
 pub mod runner;
 pub mod simulation;
 mod trace;

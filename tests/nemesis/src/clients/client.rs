@@ -14,8 +14,9 @@ use tokio::time::{Instant, sleep};
 
 use super::proposals::Proposal;
 use super::{CLIENTS, REGISTERS_MAX, Shared, Workload, lock};
-use crate::cluster::{ClientAccess, Hosted, Proposer, REQUEST_TIMEOUT};
+use crate::cluster::{ClientAccess, Hosted, Proposer};
 use crate::kv::{Change, Encoding, KvCommand, Order, Request, Version, hashed};
+use crate::ledger::REQUEST_TIMEOUT;
 
 /// Triples of `(every, count, encoding)`: one change in `every` follows `count` writes to a register
 /// that no client reads. Both bursts are large enough to make later proposals wait for the next

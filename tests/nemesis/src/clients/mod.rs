@@ -26,7 +26,7 @@ use self::client::Client;
 use self::failover::follow_failovers;
 pub(crate) use self::proposals::{Proposal, Proposals};
 pub(crate) use self::timers::TimerClients;
-use crate::cluster::{App, Cluster, Contents, Proposer, scratch_group};
+use crate::cluster::{App, Cluster, Contents, Proposer};
 use crate::kv::Encoding;
 use crate::trace::Trace;
 
@@ -153,7 +153,8 @@ impl Clients {
         *lock(&self.shared.history) = history;
         self.stop.send_replace(false);
         let (groups, seed) = (&cluster.plan().groups, cluster.plan().seed);
-        for (number, group) in (0..).zip(groups.iter().chain([&scratch_group()])) {
+        let transient = cluster.plan().transient_groups();
+        for (number, group) in (0..).zip(groups.iter().chain(&transient)) {
             let shared = &self.shared;
             let client = |id| Client::new(id, group.clone(), seed, self.workload, shared.clone());
             for id in number * CLIENTS..(number + 1) * CLIENTS {

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quicraft::Shard;
 use quicraft_manager::GroupName;
 use quicraft_tests::cluster::ServingNodes;
 use quicraft_tests::lock;
@@ -16,18 +15,20 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::while_up;
-use crate::cluster::{AnyShard, App, ClientAccess, Cluster, Hosted};
-use crate::kv::{DurableCommand, DurableRegisters};
+use crate::cluster::{App, Cluster};
+use crate::ledger::{Action, AnyShard, Ledger};
 
 /// The longest pause between two timers of a group, and the pause before a retry.
 const REST: Duration = Duration::from_millis(600);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The longest delay of most timers, and of those that fire when no client writes any more.
 const SHORT: Duration = Duration::from_secs(3);
 const LONG: Duration = Duration::from_secs(20);
 /// How long after the last timer is due all waiters must have seen it. Nodes may need 10 s to
 /// notice that a clock has been corrected.
 const LATE_MAX: Duration = Duration::from_secs(11);
+/// The number of timers in a backlog, and of the commands that are sent at the same moment.
+const BACKLOG: (u32, usize) = (30_000, 30);
 
 /// The clients of all groups.
 #[derive(Debug)]
@@ -44,12 +45,16 @@ struct Client {
     group: GroupName,
     serving: ServingNodes<App>,
     problems: Arc<Mutex<Vec<String>>>,
+    /// The number of the first timer. Lower ones belong to an earlier cluster.
+    first: u64,
+    has_backlogs: bool,
     /// The timers that have been acknowledged, and whether a waiter has seen each of them fire.
     timers: Arc<Mutex<BTreeMap<u64, bool>>>,
 }
 
 impl TimerClients {
-    pub(crate) fn start(cluster: &Cluster) -> Self {
+    /// Starts the clients of the cluster that has followed `disasters` earlier ones.
+    pub(crate) fn start(cluster: &Cluster, disasters: u64) -> Self {
         let stop = watch::Sender::new(false);
         let groups = (cluster.plan().seed << 8..).zip(&cluster.plan().groups);
         let clients = groups.map(|(seed, group)| {
@@ -57,6 +62,9 @@ impl TimerClients {
                 group: group.clone(),
                 serving: cluster.serving.clone(),
                 problems: Arc::default(),
+                first: 1 + (disasters << 20),
+                // In format 2, a backlog moves the time forward.
+                has_backlogs: !cluster.plan().features.has_old_protocol,
                 timers: Arc::default(),
             };
             let running = client
@@ -68,15 +76,24 @@ impl TimerClients {
         Self { stop, clients }
     }
 
+    /// Stops the clients, because their cluster is lost. Returns the violations.
+    pub(crate) fn abort(self) -> Vec<String> {
+        let abort = |(client, task): (Client, JoinHandle<Waiters>)| {
+            task.abort();
+            std::mem::take(&mut *lock(&client.problems))
+        };
+        self.clients.into_iter().flat_map(abort).collect()
+    }
+
     /// Stops setting timers, and waits until all have fired. Returns the violations, and the number
     /// of timers.
-    pub(crate) async fn finish(self, cluster: &Cluster) -> (Vec<String>, usize) {
+    pub(crate) async fn finish(self) -> (Vec<String>, usize) {
         self.stop.send_replace(true);
         let finish = async |(client, task): (Client, JoinHandle<Waiters>)| {
             let mut waiters = task.await.unwrap_or_else(|error| panic!("{error}"));
             let deadline = Instant::now() + LONG + LATE_MAX;
             while let Ok(Some(_)) = timeout_at(deadline, waiters.join_next()).await {}
-            client.check(cluster).await;
+            client.check().await;
             let problems = std::mem::take(&mut *lock(&client.problems));
             (problems, lock(&client.timers).len())
         };
@@ -93,28 +110,41 @@ impl Client {
 
     async fn run(self, mut rng: SmallRng, stopped: watch::Receiver<bool>) -> Waiters {
         let mut waiters = JoinSet::new();
-        for number in (1..).take_while(|_| !*stopped.borrow()) {
+        for number in (self.first..).take_while(|_| !*stopped.borrow()) {
             let longest = if rng.random_ratio(1, 8) { LONG } else { SHORT };
             let delay = rng.random_range(Duration::ZERO..longest);
             let rng_of_timer = SmallRng::seed_from_u64(rng.random());
             waiters.spawn(self.clone().follow(number, delay, rng_of_timer));
+            if self.has_backlogs && rng.random_ratio(1, 100) {
+                let rng_of_backlog = SmallRng::seed_from_u64(rng.random());
+                waiters.spawn(self.clone().add_backlog(rng_of_backlog));
+            }
             sleep(rng.random_range(Duration::ZERO..REST)).await;
         }
         waiters
     }
 
+    /// Adds many timers that are due, and the commands that make them fire as fast as possible.
+    async fn add_backlog(self, mut rng: SmallRng) {
+        let add = |shard: AnyShard| async move {
+            let timers = std::iter::once(BACKLOG.0).chain([0; BACKLOG.1]);
+            join_all(timers.map(|it| shard.propose(Action::Backlog(it)))).await;
+            Ok(())
+        };
+        self.persist(&mut rng, add).await;
+    }
+
     /// Sets a timer twice under the same request ID, reads it back, and waits until it has fired.
     /// Each step uses any node.
     async fn follow(self, number: u64, delay: Duration, mut rng: SmallRng) {
-        let set = |shard: Shard<DurableRegisters>| async move {
-            let command = DurableCommand::Set(number, delay);
-            let response = shard.propose_once(number.to_le_bytes(), command).await?;
-            Ok((response, shard.acknowledged_index()))
+        let set = |shard: AnyShard| async move {
+            let outcome = shard.propose_once(number, Action::Set(number, delay));
+            Ok((outcome.await?, shard.acknowledged_index()))
         };
         let (first, index) = self.persist(&mut rng, set).await;
         lock(&self.timers).insert(number, false);
-        let is_set = move |it: &DurableRegisters| it.data.counts.contains_key(&number);
-        let read = |shard: Shard<_>| async move { shard.read_local(index, is_set).await };
+        let is_set = move |it: &Ledger| it.timers.contains_key(&number);
+        let read = |shard: AnyShard| async move { shard.read_local(index, is_set).await };
         let (is_set, reached) = self.persist(&mut rng, read).await;
         if !is_set || reached < index {
             self.violate(format!(
@@ -128,8 +158,8 @@ impl Client {
                 "request {number} got {first:?}, and then {second:?}"
             ));
         }
-        let fired = move |it: &DurableRegisters| (it.data.counts.get(&number)?.1 > 0).then_some(());
-        let wait = |shard: Shard<_>| async move { shard.wait_for(fired).await };
+        let has_fired = move |it: &Ledger| it.timers.get(&number).is_some_and(|it| it.fired > 0);
+        let wait = |shard: AnyShard| async move { shard.wait_for(has_fired).await };
         self.persist(&mut rng, wait).await;
         lock(&self.timers).insert(number, true);
     }
@@ -138,11 +168,11 @@ impl Client {
     async fn persist<T, F: Future<Output = Result<T, quicraft::Error>>>(
         &self,
         rng: &mut SmallRng,
-        request: impl Fn(Shard<DurableRegisters>) -> F,
+        request: impl Fn(AnyShard) -> F,
     ) -> T {
         loop {
-            if let Some((hosted, access)) = self.serving.choose(&self.group, rng)
-                && let Some(shard) = durable(hosted)
+            if let Some(access) = self.serving.any(rng)
+                && let Some(shard) = access.app.shard(&self.group)
                 && let Some(Ok(value)) = while_up(&access, request(shard)).await
             {
                 return value;
@@ -151,43 +181,24 @@ impl Client {
         }
     }
 
-    /// Checks that every timer was set once, has fired once, and was seen by its waiter.
-    async fn check(&self, cluster: &Cluster) {
+    /// Checks that every timer has fired once, and was seen by its waiter.
+    async fn check(&self) {
         let replicas = self.serving.hosting(&self.group);
-        let shard = replicas.first().and_then(|it| durable(it.0.clone()));
-        let Some(shard) = shard else {
+        let Some(shard) = replicas.first().and_then(|it| it.1.app.shard(&self.group)) else {
             return self.violate("no node runs the shard".to_owned());
         };
-        let counts = shard
-            .read(|it| it.data.counts.clone())
-            .await
-            .unwrap_or_default();
-        let timers = lock(&self.timers).clone();
-        for number in timers.keys().chain(counts.keys()) {
-            let (is_seen, (set, fired)) = (
-                timers.get(number),
-                counts.get(number).copied().unwrap_or_default(),
-            );
-            if (is_seen, set, fired) != (Some(&true), 1, 1) {
+        let mut stored = match shard.read(|it| it.timers.clone()).await {
+            Ok(stored) => stored,
+            Err(error) => return self.violate(format!("the timers cannot be read: {error}")),
+        };
+        let (stored, timers) = (stored.split_off(&self.first), lock(&self.timers).clone());
+        for number in timers.keys().chain(stored.keys()) {
+            let (is_seen, fired) = (timers.get(number), stored.get(number).map(|it| it.fired));
+            if (is_seen, fired) != (Some(&true), Some(1)) {
                 return self.violate(format!(
-                    "timer {number} was set {set} times and fired {fired} times; seen: {is_seen:?}"
+                    "timer {number} has fired {fired:?} times; seen: {is_seen:?}"
                 ));
             }
         }
-        let leads = |(hosted, access): &&(Hosted, ClientAccess)| hosted.leads(access.node);
-        let leaders: Vec<_> = replicas.iter().filter(leads).map(|it| it.1.node).collect();
-        if let Some(problem) = cluster.leaderships.problem(&self.group, &leaders) {
-            self.violate(problem);
-        }
-    }
-}
-
-fn durable(hosted: Hosted) -> Option<Shard<DurableRegisters>> {
-    match hosted {
-        Hosted::Api(it) => match it.shard {
-            AnyShard::Durable(shard) => Some(shard),
-            AnyShard::One(_) | AnyShard::Two(_) => None,
-        },
-        Hosted::One(_) | Hosted::Two(_) => None,
     }
 }

@@ -2,65 +2,21 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use quicraft::{Error, Shard, Simulation, StreamingStateMachine};
-use quicraft_manager::{
-    ClusterSpec, FactoryError, GroupName, GroupOperations, RaftManager, SessionLimits,
-};
+use quicraft::{NodeBuilder, Simulation};
+use quicraft_manager::{FactoryError, GroupName, GroupOperations, RaftManager, SessionLimits};
 
 use super::app::App;
+use super::features::Durability;
 use super::leaderships::Leaderships;
-use super::plan::FAMILY;
-use crate::kv::{
-    ApiRegisters, AuditedRegisters, Content, DurableCommand, DurableRegisters, DurableResponse,
-    KvCommand, KvResponse, Order, Surroundings, Version,
-};
+use super::lifecycle::Cluster;
+use super::plan::{CREATED, FAMILY, REPLICAS, RETIRED};
+use crate::disk::Storage;
+use crate::kv::Version;
+use crate::ledger::{AnyShard, InMemory, OnDisk, OnDiskSettings};
 
 /// The limits of the session tables. They are low, so that sessions are evicted in most runs.
 const SESSIONS: SessionLimits = SessionLimits::new(4, 1 << 16);
-/// The request timeout. It is longer than an election and shorter than many faults.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// A node's handle to a shard, in either release of the application.
-#[derive(Debug, Clone)]
-pub enum AnyShard {
-    /// A shard in release 1.
-    One(Shard<ApiRegisters>),
-    /// A shard in release 2.
-    Two(Shard<AuditedRegisters>),
-    /// A shard whose state is on disk.
-    Durable(Shard<DurableRegisters>),
-}
-
-impl AnyShard {
-    pub(super) async fn propose(&self, command: KvCommand<Order>) -> Result<KvResponse, Error> {
-        match self {
-            Self::One(shard) => shard.propose(command).await,
-            Self::Two(shard) => shard.propose(command).await,
-            Self::Durable(shard) => match shard.propose(DurableCommand::Change(command)).await? {
-                DurableResponse::Changed(response) => Ok(response),
-                other => panic!("a change got the response {other:?}"),
-            },
-        }
-    }
-
-    pub(super) async fn read<T>(&self, read: impl FnOnce(&Content) -> T) -> Result<T, Error> {
-        match self {
-            Self::One(shard) => shard.read(|state| read(&state.content)).await,
-            Self::Two(shard) => shard.read(|state| read(&state.content)).await,
-            Self::Durable(shard) => shard.read(|state| read(&state.data.content)).await,
-        }
-    }
-
-    /// Returns whether a read finds that the state has been migrated to release 2.
-    pub async fn is_migrated(&self) -> bool {
-        match self {
-            Self::One(_) | Self::Durable(_) => false,
-            Self::Two(shard) => shard.read(|it| it.audit != 0).await.unwrap_or(false),
-        }
-    }
-}
 
 /// A shard that runs on a node.
 #[derive(Clone)]
@@ -77,32 +33,64 @@ impl fmt::Debug for ApiShard {
     }
 }
 
-/// Starts the node that `cluster` describes. With `surroundings`, its states are durable, and it
-/// does work while it leads them.
+impl Cluster {
+    /// Returns the settings with which the node `id` starts on `storage`.
+    pub(super) fn builder(&self, id: u64, storage: &Storage) -> NodeBuilder {
+        let (spec, features, version) =
+            (self.cluster_spec(id), self.plan.features, self.version(id));
+        let members = spec.members.iter();
+        let (retention, bytes_max) = features.request_limits();
+        let directory = features.is_durable(id).then(|| storage.states.directory());
+        let mut builder = quicraft::Node::builder(directory.unwrap_or_default())
+            .members(members.map(|member| (member.node, &member.addresses[0])))
+            .release(version.number())
+            .session_limits(SESSIONS)
+            .remember_requests(retention, bytes_max);
+        let settings = OnDiskSettings {
+            files: storage.states.clone(),
+            power: storage.power.clone(),
+            version,
+            streams_digests: features.durability == Durability::Everywhere,
+        };
+        let other = if version == Version::One {
+            RETIRED
+        } else {
+            CREATED
+        };
+        let other = features.changes_shards.then_some((other, 1));
+        let count = u32::try_from(self.plan.groups.len()).unwrap_or(u32::MAX);
+        for (name, count) in other.into_iter().chain([(FAMILY, count)]) {
+            builder = match (features.is_durable(id), version) {
+                (true, _) => builder.durable_shards::<OnDisk>(name, count, settings.clone()),
+                (false, Version::One) => builder.shards::<InMemory<false>>(name, count),
+                (false, Version::Two) => builder.shards::<InMemory<true>>(name, count),
+            };
+        }
+        if features.has_factor {
+            builder = builder.replicas(FAMILY, REPLICAS);
+            if other == Some((RETIRED, 1)) {
+                builder = builder.replicas(RETIRED, REPLICAS);
+            }
+        }
+        if !features.has_rare_snapshots {
+            builder = builder.snapshot_after_bytes(4 << 10);
+        }
+        if let Some(zone) = spec.zone {
+            builder = builder.zone(zone);
+        }
+        let builder = builder.queries::<InMemory<false>>();
+        builder.queries::<InMemory<true>>().queries::<OnDisk>()
+    }
+}
+
+/// Starts a node, which then does work whenever it leads one of `groups`.
 pub(super) async fn start(
+    builder: NodeBuilder,
     manager: RaftManager,
-    cluster: ClusterSpec,
     app: &App,
-    surroundings: Option<Surroundings>,
+    groups: Vec<GroupName>,
     leaderships: &Leaderships,
 ) -> Result<(), FactoryError> {
-    let members = cluster.members.iter();
-    let directory = surroundings.as_ref().map(|it| it.files.directory());
-    let builder = quicraft::Node::builder(directory.unwrap_or_default())
-        .members(members.map(|member| (member.node, &member.addresses[0])))
-        .snapshot_after_bytes(2 << 10);
-    let count = u32::try_from(cluster.groups.len())?;
-    let mut builder = match (surroundings, app.version) {
-        (Some(it), _) => builder.durable_shards::<DurableRegisters>(FAMILY, count, it),
-        (None, Version::One) => builder.shards::<ApiRegisters>(FAMILY, count),
-        (None, Version::Two) => builder.shards::<AuditedRegisters>(FAMILY, count),
-    };
-    for (name, &replicas) in &cluster.replication {
-        builder = builder.replicas(name, replicas).queries::<ApiRegisters>();
-    }
-    if let Some(zone) = cluster.zone {
-        builder = builder.zone(zone);
-    }
     let started = builder.simulate(Simulation {
         manager,
         storage: app.storage.with_snapshot_files()?,
@@ -110,34 +98,23 @@ pub(super) async fn start(
         sessions: SESSIONS,
     });
     let node = started.await?;
-    if let Ok(shards) = node.shards::<DurableRegisters>(FAMILY) {
-        for shard in shards.iter() {
-            tokio::spawn(leaderships.clone().work(shard, node.manager().clone()));
+    for name in groups {
+        if let Some(shard) = AnyShard::of(&node, &name) {
+            tokio::spawn(
+                leaderships
+                    .clone()
+                    .work(name, shard, node.manager().clone()),
+            );
         }
     }
     drop(app.opened.api.set(node));
     Ok(())
 }
 
-/// Returns a node's handle to the shard `name`, whether or not the node has a replica of it.
-pub(super) fn shard(node: &quicraft::Node, name: &GroupName) -> Option<AnyShard> {
-    let one = typed_shard(node, name).map(AnyShard::One);
-    one.or_else(|| typed_shard(node, name).map(AnyShard::Two))
-        .or_else(|| typed_shard(node, name).map(AnyShard::Durable))
-}
-
-fn typed_shard<S: StreamingStateMachine>(
-    node: &quicraft::Node,
-    name: &GroupName,
-) -> Option<Shard<S>> {
-    let shard = node.shards(name.family()).ok()?.get(name.shard()?)?;
-    Some(shard.with_timeout(REQUEST_TIMEOUT))
-}
-
 /// Returns the shard `name` if it runs on `node`.
 pub(super) fn hosted(node: &quicraft::Node, name: &GroupName) -> Option<ApiShard> {
     Some(ApiShard {
-        shard: shard(node, name)?,
+        shard: AnyShard::of(node, name)?,
         group: node.manager().operations(name).ok()?,
     })
 }

@@ -19,6 +19,7 @@ use super::api;
 use super::hosted::{Hosted, HostedIn};
 use crate::disk::{GroupDisk, Image, ObservedLog, Storage};
 use crate::kv::{Version, hashed};
+use crate::ledger::AnyShard;
 
 /// The ID of the meta group.
 pub(super) const META: GroupId = GroupId::new(1);
@@ -101,6 +102,11 @@ impl App {
     /// Returns the node if it has started through the `quicraft` crate.
     pub fn api(&self) -> Option<&quicraft::Node> {
         self.opened.api.get()
+    }
+
+    /// Returns the node's handle to a shard, whether or not the node has a replica of it.
+    pub fn shard(&self, name: &GroupName) -> Option<AnyShard> {
+        AnyShard::of(self.api()?, name)
     }
 
     /// Returns the cluster state that the node has applied.

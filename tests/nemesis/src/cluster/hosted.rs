@@ -103,7 +103,7 @@ impl Hosted {
                 it.group.read(policy, deadline).await.ok()?;
                 Some(it.machine.registers().read(read))
             },
-            it => it.shard.read(read).await.ok()
+            it => it.shard.read(|it| read(&it.content)).await.ok()
         )
     }
 
@@ -112,8 +112,22 @@ impl Hosted {
         in_either!(
             self,
             it => Some(it.machine.registers().read(Content::clone)),
-            it => it.shard.read(Content::clone).await.ok()
+            it => it.shard.read(|it| it.content.clone()).await.ok()
         )
+    }
+
+    /// Returns the data that this node has applied, even if the group has no majority.
+    pub async fn local_content(&self) -> Option<Content> {
+        match self {
+            Self::Api(it) => Some(
+                it.shard
+                    .read_local(0, |it| it.content.clone())
+                    .await
+                    .ok()?
+                    .0,
+            ),
+            Self::One(_) | Self::Two(_) => self.content().await,
+        }
     }
 
     /// Returns the group's voters as known to this node.

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::{Arc, Mutex, Weak};
 
-use quicraft::Shard;
 use quicraft_manager::{GroupName, RaftManager};
 use quicraft_tests::lock;
+
+use crate::ledger::AnyShard;
 
 /// The work of all nodes. Clones share the same record.
 #[derive(Debug, Clone, Default)]
@@ -22,13 +23,13 @@ struct Record {
 
 impl Leaderships {
     /// Does the work of `shard` whenever the node of `manager` leads it, until that node stops.
-    pub(super) async fn work<S>(self, shard: Shard<S>, manager: RaftManager) {
+    pub(super) async fn work(self, name: GroupName, shard: AnyShard, manager: RaftManager) {
         let work = |token| {
-            let group = manager.operations(shard.name()).ok();
+            let group = manager.operations(&name).ok();
             let term = group.and_then(|group| group.status().term.parse().ok());
             let node = Arc::new(manager.transport().node_id().get());
             let mut records = lock(&self.0);
-            let record = records.entry(shard.name().clone()).or_default();
+            let record = records.entry(name.clone()).or_default();
             record.tokens.extend(term.map(|term| (term, token)));
             record.nodes.push(Arc::downgrade(&node));
             async move {
@@ -37,6 +38,11 @@ impl Leaderships {
             }
         };
         drop(shard.while_leading(work).await);
+    }
+
+    /// Forgets the terms, because a new cluster has replaced the old one.
+    pub fn start_over(&self) {
+        lock(&self.0).clear();
     }
 
     /// Describes what is wrong with the work of `group`, whose current leaders are `leaders`.

@@ -23,10 +23,11 @@ use super::app::App;
 use super::leaderships::Leaderships;
 use super::plan::{Plan, Preset};
 use super::recovery::OnlineBackup;
-use super::state::{Directory, Next, NodeState, fork, remembers, supersede};
+use super::state::{Directory, Next, NodeState, Protocol, fork, remembers, supersede};
 use super::wall::WallClocks;
 use crate::disk::Tail;
 use crate::kv::Version;
+use crate::ledger::Oracle;
 
 /// The average number of ticks between two flushes of the meta state, which is about 15 s.
 const FLUSH_TICKS: u32 = 200;
@@ -82,6 +83,9 @@ impl Cluster {
     pub fn new(plan: Plan) -> Self {
         let mut base = cluster::Cluster::new(plan.seed, plan.conditions.clone());
         base.uses_names = plan.has_names;
+        let (wall, problems, features) = (WallClocks::new(), Arc::default(), plan.features);
+        let (retention, is_old) = (features.request_limits().0, features.has_old_protocol);
+        Oracle::install(wall.clone(), retention, is_old, Arc::clone(&problems));
         Self {
             base,
             rng: SmallRng::seed_from_u64(plan.seed ^ 0x0068_6f75_7365),
@@ -92,10 +96,10 @@ impl Cluster {
             successors: BTreeMap::new(),
             boots: BTreeMap::new(),
             duplicates: BTreeMap::new(),
-            problems: Arc::default(),
+            problems,
             online_backups: Arc::default(),
             interrupted_snapshots: 0,
-            wall: WallClocks::new(),
+            wall,
             leaderships: Leaderships::default(),
         }
     }
@@ -140,6 +144,12 @@ impl Cluster {
         self.states
             .get(&id)
             .map_or_else(Version::default, |state| state.version)
+    }
+
+    /// Returns the protocol versions with which a node runs or will start next.
+    pub fn protocol(&self, id: u64) -> Protocol {
+        let state = self.states.get(&id);
+        state.map_or_else(Protocol::default, |state| state.protocol)
     }
 
     /// Returns whether all nodes use adaptive timing.

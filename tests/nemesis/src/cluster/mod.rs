@@ -5,6 +5,7 @@
 //! The `simulation` module decides which faults to inject.
 //!
 //! - [`Plan`]: the bootstrap nodes, the groups and their settings.
+//! - [`Features`]: what the nodes use of the `quicraft` crate, if they run through it.
 //! - [`Cluster`]: the nodes and the operations on them.
 //! - [`App`]: the application on a running [`Node`]. [`Hosted`] is one of its register groups.
 //! - [`Proposer`]: sends a client's commands.
@@ -14,6 +15,7 @@
 mod api;
 mod app;
 mod damage;
+mod features;
 mod hosted;
 mod leaderships;
 mod lifecycle;
@@ -24,13 +26,17 @@ mod start;
 mod state;
 mod wall;
 
-pub use self::api::{AnyShard, ApiShard, REQUEST_TIMEOUT};
+pub use self::api::ApiShard;
 pub use self::app::{App, ClientAccess, Node, Opened};
 pub use self::damage::Damage;
+pub use self::features::{Durability, Features};
 pub use self::hosted::{Hosted, HostedIn};
 pub use self::leaderships::Leaderships;
 pub use self::lifecycle::Cluster;
-pub use self::plan::{FAMILY, Plan, Preset, REPLICAS, begins_alone, scratch_group, zone_of};
+pub use self::plan::{
+    CREATED, FAMILY, Plan, Preset, REPLICAS, RETIRED, begins_alone, only_shard, scratch_group,
+    zone_of,
+};
 pub use self::proposer::Proposer;
 pub use self::recovery::{Contents, OnlineBackup, Source};
 pub use self::state::{Directory, Next, Protocol};

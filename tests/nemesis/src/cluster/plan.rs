@@ -14,10 +14,16 @@ use quicraft_transport::openraft_010::{NodeIds, RaftTiming};
 use quicraft_transport::{GroupId, TransportConfig};
 use serde::{Deserialize, Serialize};
 
+use super::features::Features;
 use super::state::Protocol;
 
 /// The family of all register groups.
 pub const FAMILY: &str = "orders";
+/// The set of one shard that only release 1 declares. It has a replication factor if [`FAMILY`] has
+/// one, and its name sorts later, so it gets the last group ID.
+pub const RETIRED: &str = "retired";
+/// The set of one shard that only release 2 declares.
+pub const CREATED: &str = "created";
 /// The initial replication factor, in runs that have one.
 pub const REPLICAS: usize = 3;
 
@@ -30,6 +36,12 @@ pub const fn begins_alone(group: u32) -> bool {
 /// Returns the name of the register group that operators create and delete during a run.
 pub fn scratch_group() -> GroupName {
     orders(99)
+}
+
+/// Returns the name of the shard in a set that has only one.
+pub fn only_shard(set: &str) -> GroupName {
+    let name = format!("{set}/0").parse();
+    name.unwrap_or_else(|error| panic!("{set}: {error}"))
 }
 
 /// Returns the zone of a node. There are three zones, which nodes join in turn.
@@ -122,12 +134,8 @@ pub struct Plan {
     pub has_zones: bool,
     /// Whether the nodes run through the `quicraft` crate, instead of using the manager directly.
     pub uses_api: bool,
-    /// Whether the cluster switches to a release once all nodes run it.
-    pub switches_releases: bool,
-    /// Whether the states are durable and have timers. This needs `uses_api`.
-    pub is_durable: bool,
-    /// Whether the groups have a replication factor.
-    pub rebalances: bool,
+    /// What the nodes use of that crate. No feature is switched on without `uses_api`.
+    pub features: Features,
     /// Whether the manager keeps its default intervals, instead of ones that suit a short run.
     pub has_defaults: bool,
 }
@@ -155,20 +163,22 @@ impl Plan {
             grows: true,
             has_zones: false,
             uses_api: false,
-            switches_releases: false,
-            is_durable: false,
-            rebalances: false,
+            features: Features::default(),
             has_defaults: false,
             protocol: Protocol::default(),
             managed: true,
-            // Switch every 20 seeds, so that each kind of run occurs with and without host names.
-            has_names: (seed / 20).is_multiple_of(2),
+            // Switch every 40 seeds, so that each kind of run occurs with and without host names.
+            has_names: (seed / 40).is_multiple_of(2),
         }
     }
 
-    /// Returns whether a node can read a group that it has no replica of.
-    pub const fn has_queries(&self) -> bool {
-        self.rebalances && self.uses_api
+    /// Returns the groups that are created or deleted during the run.
+    pub fn transient_groups(&self) -> Vec<GroupName> {
+        match (self.uses_api, self.features.changes_shards) {
+            (false, _) => vec![scratch_group()],
+            (true, false) => Vec::new(),
+            (true, true) => [RETIRED, CREATED].map(only_shard).to_vec(),
+        }
     }
 
     /// Returns the IDs of the meta group and of the groups that exist for the whole run.

@@ -10,13 +10,13 @@ use quicraft_manager::{
 use quicraft_transport::GroupId;
 use tokio::time::Instant;
 
-use super::api::{self, AnyShard};
 use super::app::ClientAccess;
 use super::hosted::Hosted;
 use crate::kv::{
     Command as _, Encoding, InSession, KvCommand, KvMachine, KvResponse, KvTypes, PricedTypes,
     Release, Request, SESSION_LIMITS, Version,
 };
+use crate::ledger::{Action, AnyShard, Outcome};
 
 /// Proposes commands to one group from one node.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ impl Proposer {
         let (id, route) = match (access.app.api(), access.app.version) {
             (Some(node), _) => {
                 let id = GroupId::new(node.cluster().groups.get(name)?.id);
-                (id, AnyRoute::Api(api::shard(node, name)?))
+                (id, AnyRoute::Api(AnyShard::of(node, name)?))
             }
             (None, Version::One) => {
                 let remote = access.manager.placed(name).ok()?;
@@ -100,7 +100,7 @@ impl Proposer {
     /// Queries a register. Returns `None` if that fails, or if the shard has no queries.
     pub async fn query(&self, register: u64) -> Option<Option<u64>> {
         match &self.route {
-            AnyRoute::Api(AnyShard::One(shard)) => shard.query(register).await.ok(),
+            AnyRoute::Api(shard) => shard.query(register).await.ok(),
             _ => None,
         }
     }
@@ -132,7 +132,13 @@ impl Proposer {
         match &self.route {
             AnyRoute::One(route) => Ok(route.propose(request, encoding, options).await?),
             AnyRoute::Two(route) => Ok(route.propose(request, encoding, options).await?),
-            AnyRoute::Api(shard) => shard.propose(KvCommand::new(request, encoding)).await,
+            AnyRoute::Api(shard) => {
+                let change = Action::Change(KvCommand::new(request, encoding));
+                match shard.propose(change).await? {
+                    Outcome::Changed(response) => Ok(response),
+                    other => panic!("a change got the response {other:?}"),
+                }
+            }
         }
     }
 }

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quicraft_manager::GroupSpec;
 use quicraft_manager::backup::BackupFile;
 use quicraft_manager::recovery::{Recovery, StoppedGroup, StoppedNode};
+use quicraft_manager::{ClusterSpec, GroupSpec};
 use quicraft_tests::cluster::CLUSTER_NAME;
 use quicraft_tests::lock;
 use quicraft_tests::managed::{MetaTypes, meta_name};
@@ -76,7 +76,7 @@ impl Cluster {
     ///
     /// If the export fails.
     pub async fn export(&mut self, id: u64) -> Outcome<Vec<u8>> {
-        let export = async |node: StoppedNode, _: &Storage| {
+        let export = async |node: StoppedNode, _, _: &Storage| {
             let mut bytes = Vec::new();
             node.export(CLUSTER_NAME, &mut bytes).await?;
             Ok(bytes)
@@ -85,6 +85,7 @@ impl Cluster {
     }
 
     /// Turns a stopped node into a new cluster, and returns the data that the cluster starts with.
+    /// That is empty for the `quicraft` crate, whose data can only be read from a running node.
     /// If `crash_after` is set, the power fails after that many crash points.
     ///
     /// # Errors
@@ -96,8 +97,9 @@ impl Cluster {
         source: Source<'_>,
         crash_after: Option<u32>,
     ) -> Outcome<Contents> {
-        let (spec, groups) = (self.cluster_spec(id), self.plan.permanent_ids());
-        let rebuild = async |node: StoppedNode, storage: &Storage| {
+        let mut groups = self.plan.permanent_ids();
+        groups.retain(|&group| group != META.get() && !self.plan.uses_api);
+        let rebuild = async |node: StoppedNode, spec, storage: &Storage| {
             let open = |path| BackupFile::open(path, |_, _| Ok(()));
             let recovery = match source {
                 Source::Backup(path) => Recovery::restore(spec, open(path).await?, CLUSTER_NAME),
@@ -111,8 +113,7 @@ impl Cluster {
                 let machine = KvMachine::<KvTypes>::new(storage.disk(GroupId::new(group)));
                 (group, machine.registers().read(Content::clone))
             };
-            let groups = groups.into_iter().filter(|&group| group != META.get());
-            Ok(groups.map(content).collect())
+            Ok(groups.into_iter().map(content).collect())
         };
         self.while_stopped(id, crash_after, rebuild).await
     }
@@ -122,15 +123,43 @@ impl Cluster {
         &mut self,
         id: u64,
         crash_after: Option<u32>,
-        work: impl AsyncFnOnce(StoppedNode, &Storage) -> Outcome<T>,
+        work: impl AsyncFnOnce(StoppedNode, ClusterSpec, &Storage) -> Outcome<T>,
     ) -> Outcome<T> {
         let (cut, power_is_off) = oneshot::channel::<()>();
         let power = Power::new(self.rng.random(), SyncTime::HEALTHY, || drop(cut));
-        let (raft, host) = (Arc::new(self.plan.preset.raft()), self.base.host(id));
-        let storage = Storage::open(&host.disk, power, self.plan.log)?;
+        let storage = Storage::open(&self.base.host(id).disk, power, self.plan.log)?;
         if let Some(points) = crash_after {
             storage.power.fail_after(points);
         }
+        let directory = self.base.host(id).directory.path().to_owned();
+        let working = with_real_files(async {
+            let (node, spec) = if self.plan.uses_api {
+                let (builder, files) = (self.builder(id, &storage), storage.with_snapshot_files()?);
+                builder.simulate_stopped(id, files, directory).await?
+            } else {
+                let node = self.open_registers(id, &storage, &directory).await?;
+                (node, self.cluster_spec(id))
+            };
+            work(node, spec, &storage).await
+        });
+        let result = tokio::select! {
+            biased;
+            _ = power_is_off => Err("the power failed".into()),
+            result = Box::pin(working) => result,
+        };
+        // The storage is not closed, because a finished operation must already be durable.
+        self.base.host(id).disk = storage.crash(Tail::Torn, self.rng.random());
+        result
+    }
+
+    /// Opens a stopped node that uses the manager directly.
+    async fn open_registers(
+        &self,
+        id: u64,
+        storage: &Storage,
+        directory: &Path,
+    ) -> Outcome<StoppedNode> {
+        let raft = Arc::new(self.plan.preset.raft());
         let (log, snapshots) = (storage.log::<MetaTypes>(META)?, MemorySnapshots::new());
         let (machine, config) = (storage.meta.clone(), Arc::clone(&raft));
         let meta = GroupSpec::new(meta_name(), META, config, log, machine, snapshots);
@@ -149,18 +178,6 @@ impl Cluster {
                 ))
             }
         };
-        let working = with_real_files(async {
-            let (directory, state) = (host.directory.path(), storage.meta.meta());
-            let node = StoppedNode::open(id, directory, state, meta, open).await?;
-            work(node, &storage).await
-        });
-        let result = tokio::select! {
-            biased;
-            _ = power_is_off => Err("the power failed".into()),
-            result = Box::pin(working) => result,
-        };
-        // The storage is not closed, because a finished operation must already be durable.
-        host.disk = storage.crash(Tail::Torn, self.rng.random());
-        result
+        Ok(StoppedNode::open(id, directory, storage.meta.meta(), meta, open).await?)
     }
 }

@@ -15,10 +15,10 @@ use rand::RngExt as _;
 use super::api;
 use super::app::{App, META, Opened};
 use super::lifecycle::Cluster;
-use super::plan::{FAMILY, REPLICAS, begins_alone, zone_of};
-use super::state::NodeState;
+use super::plan::{begins_alone, zone_of};
+use super::state::{NodeState, Protocol};
 use crate::disk::{Power, Storage, SyncTime};
-use crate::kv::{Surroundings, Version, demands_release_two};
+use crate::kv::{Version, demands_release_two};
 
 /// The ID of the first group in runs that start without a managed cluster.
 const FIRST_GROUP: u64 = 2;
@@ -53,11 +53,6 @@ impl Cluster {
                 spec.taking_over(NewGroup::new(name.clone(), voters), GroupId::new(id))
             });
         }
-        if self.plan.rebalances {
-            let (names, nodes) = (self.plan.groups.clone(), Vec::from_iter(members));
-            let spec = spec.with_groups(NewGroup::spread(names, &nodes, REPLICAS));
-            return spec.with_replication(FAMILY, REPLICAS);
-        }
         let groups = self.plan.groups.iter().zip(members.iter().cycle());
         let groups = (0..).zip(groups).map(|(number, (name, &founder))| {
             let has_one_voter = self.plan.grows && begins_alone(number);
@@ -72,7 +67,7 @@ impl Cluster {
     pub(super) fn node_config(&self, id: u64, socket: SocketOptions) -> NodeConfig {
         let state = &self.states[&id];
         let mut manager = state.preset().manager();
-        manager.activates_releases = self.plan.switches_releases || self.plan.is_durable;
+        manager.activates_releases = self.plan.uses_api;
         manager.balances_leaders = self.plan.uses_api;
         if !self.plan.has_defaults {
             manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
@@ -104,7 +99,11 @@ impl Cluster {
         }
         self.states.entry(id).or_insert_with(|| NodeState {
             preset: self.plan.preset,
-            protocol: self.plan.protocol,
+            // An old node could not join once the cluster has switched.
+            protocol: match self.plan.protocol {
+                Protocol::Previous if id > self.plan.nodes => Protocol::Current,
+                protocol => protocol,
+            },
             managed: self.plan.managed || id > self.plan.nodes,
             ..NodeState::default()
         });
@@ -124,22 +123,17 @@ impl Cluster {
             version: state.version,
             hides_committed: self.rng.random_ratio(3, 4),
         };
+        let builder = self.plan.uses_api.then(|| self.builder(id, &app.storage));
         let node = self.base.launch(process, &config, app.clone());
         node.manager.watch_disk(app.storage.watch());
         self.boots.insert(node.transport.boot(), state.disk);
-        let (managed, uses_api) = (state.managed, self.plan.uses_api);
+        let (managed, groups) = (state.managed, self.plan.groups.clone());
         let problems = Arc::clone(&self.problems);
         let (wall, leaderships) = (self.wall.clone(), self.leaderships.clone());
-        let surroundings = self.plan.is_durable.then(|| Surroundings {
-            files: app.storage.states.clone(),
-            power: app.storage.power.clone(),
-            clocks: wall.clone(),
-            problems: Arc::clone(&problems),
-        });
         node.manager.clock().set_source(move || wall.of(id));
         node.run(|manager| async move {
-            let begun = if uses_api {
-                api::start(manager, spec, &app, surroundings, &leaderships).await
+            let begun = if let Some(builder) = builder {
+                api::start(builder, manager, &app, groups, &leaderships).await
             } else if managed {
                 app.begin(&manager, spec).await
             } else {

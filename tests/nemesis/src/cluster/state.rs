@@ -30,6 +30,8 @@ pub enum Protocol {
     /// All versions that this build supports.
     #[default]
     Current,
+    /// All versions except the newest.
+    Previous,
     /// Only the oldest version that this build supports.
     Oldest,
 }
@@ -39,6 +41,7 @@ impl Protocol {
         let spoken = Versions::SPOKEN;
         match self {
             Self::Current => spoken,
+            Self::Previous => Versions::new(spoken.min(), spoken.max() - 1).unwrap_or(spoken),
             Self::Oldest => Versions::new(spoken.min(), spoken.min()).unwrap_or(spoken),
         }
     }

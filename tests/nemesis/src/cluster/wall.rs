@@ -14,7 +14,19 @@ const START: Duration = Duration::from_secs(1_900_000_000);
 #[derive(Debug, Clone)]
 pub struct WallClocks {
     started: Instant,
-    errors_ms: Arc<Mutex<BTreeMap<u64, i64>>>,
+    errors: Arc<Mutex<Errors>>,
+}
+
+/// The errors of the clocks, in milliseconds.
+#[derive(Debug, Default)]
+struct Errors {
+    /// The error that all clocks have in common.
+    common: i64,
+    of_nodes: BTreeMap<u64, i64>,
+    /// Whether the correct clocks have ever differed from each other.
+    has_skew: bool,
+    /// How often the clock of a node has changed.
+    changes: u32,
 }
 
 impl WallClocks {
@@ -24,7 +36,7 @@ impl WallClocks {
     pub(super) fn new() -> Self {
         Self {
             started: Instant::now(),
-            errors_ms: Arc::default(),
+            errors: Arc::default(),
         }
     }
 
@@ -35,16 +47,38 @@ impl WallClocks {
 
     /// Returns the latest time that a correct clock may show.
     pub fn latest(&self) -> SystemTime {
-        self.with_error(Self::SKEW_MAX_MS)
+        self.with_error(Self::SKEW_MAX_MS * i64::from(lock(&self.errors).has_skew))
     }
 
-    /// Makes a node's clock jump, so that it is `error_ms` milliseconds ahead of the true time.
+    /// Returns how far changes to single clocks may have moved the time of the majority. Each can
+    /// move it from the earliest correct clock to the latest one.
+    pub fn wander(&self) -> Duration {
+        let errors = lock(&self.errors);
+        let spread = Duration::from_millis(2 * Self::SKEW_MAX_MS.unsigned_abs());
+        spread * errors.changes * u32::from(errors.has_skew)
+    }
+
+    /// Makes a node's clock jump, so that it is `error_ms` milliseconds ahead of the others.
     pub fn set(&self, node: u64, error_ms: i64) {
-        lock(&self.errors_ms).insert(node, error_ms);
+        let mut errors = lock(&self.errors);
+        let previous = errors.of_nodes.insert(node, error_ms).unwrap_or(0);
+        errors.changes += u32::from(previous != error_ms);
+        errors.has_skew |= error_ms != 0 && error_ms.abs() <= Self::SKEW_MAX_MS;
+    }
+
+    /// Sets all clocks back by the same amount.
+    pub fn set_back(&self, milliseconds: u32) {
+        lock(&self.errors).common -= i64::from(milliseconds);
+    }
+
+    /// Undoes [`set_back`](Self::set_back).
+    pub fn set_right(&self) {
+        lock(&self.errors).common = 0;
     }
 
     pub(super) fn of(&self, node: u64) -> SystemTime {
-        self.with_error(lock(&self.errors_ms).get(&node).copied().unwrap_or(0))
+        let errors = lock(&self.errors);
+        self.with_error(errors.common + errors.of_nodes.get(&node).copied().unwrap_or(0))
     }
 
     fn with_error(&self, error_ms: i64) -> SystemTime {

@@ -15,10 +15,10 @@ use tempfile::TempDir;
 
 use super::lock;
 use super::power::Power;
-use crate::kv::Timed;
+use crate::ledger::Ledger;
 
 /// The data of a state, and its bookmarks.
-type Stored = (Timed, Vec<Arc<[u8]>>);
+type Stored = (Ledger, Vec<Arc<[u8]>>);
 
 /// The states of one incarnation or one image. Clones share the same files.
 #[derive(Debug, Clone, Default)]

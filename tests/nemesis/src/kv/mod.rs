@@ -8,19 +8,15 @@
 //! - [`KvMachine`]: the in-memory state machine, with its snapshot on disk. [`Registers`] holds its
 //!   data.
 
-mod api;
 mod command;
-mod durable;
 mod machine;
 mod registers;
 mod release;
 mod response;
 
-pub use self::api::{ApiRegisters, AuditedRegisters};
 pub use self::command::{
     Change, Encoding, Full, InSession, KvCommand, Order, PricedOrder, Request,
 };
-pub use self::durable::{DurableCommand, DurableRegisters, DurableResponse, Surroundings, Timed};
 pub use self::machine::KvMachine;
 pub use self::registers::{Content, Promotion, Registers, SESSION_LIMITS, Step};
 pub use self::release::{

@@ -12,9 +12,9 @@ use quicraft_manager::{CommandId, SessionLimits, SessionTable};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
-use super::command::{Change, Full, KvCommand, Request};
+use super::command::{Change, Full, KvCommand, Order, Request};
 use super::release::{EntryId, KvTypes};
-use super::response::hashed;
+use super::response::{KvResponse, hashed};
 
 /// The padding before a snapshot's content. It fills about fifty datagrams, so that faults can hit
 /// a transfer in flight.
@@ -116,6 +116,12 @@ impl Content {
     /// Returns how often an operation has been executed.
     pub fn executions(&self, operation: u64) -> u32 {
         self.executions.get(&operation).copied().unwrap_or(0)
+    }
+
+    /// Applies a command, and mixes `salt` into the digest that the checker compares.
+    pub fn change(&mut self, command: &KvCommand<Order>, salt: u64) -> KvResponse {
+        let took = self.apply(salt, Some(Decoded::of(command)));
+        KvResponse::to(command, took == Some(true))
     }
 
     /// Applies an entry. See [`Registers::apply`].

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Builder;
 
 use crate::cluster::{Plan, Preset, Protocol};
-use crate::simulation::{Kind, Report, Schedule, Simulation, SimulationSpec};
+use crate::simulation::{Kind, Report, Schedule, Simulation, SimulationSpec, round};
 
 /// Overrides that apply to all runs. The seed determines anything that is not set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,11 +25,9 @@ pub struct Settings {
 impl Settings {
     /// Returns the size and focus of the run for `seed`.
     pub fn spec(&self, seed: u64) -> SimulationSpec {
-        let default = SimulationSpec::of(self.kind.unwrap_or_else(|| Kind::of(seed)));
-        // A fourth node can leave groups while another node is damaged.
-        let spare = u64::from(default.kind.damages_disks() && (seed / 20) % 4 == 3);
+        let default = SimulationSpec::of(self.kind.unwrap_or_else(|| Kind::of(seed)), seed);
         SimulationSpec {
-            nodes: self.nodes.unwrap_or(default.nodes + spare),
+            nodes: self.nodes.unwrap_or(default.nodes),
             groups: self.groups.unwrap_or(default.groups),
             seconds: self.seconds.unwrap_or(default.seconds),
             ..default
@@ -41,9 +39,9 @@ impl Settings {
         let spec = self.spec(seed);
         // The `quicraft` crate always uses adaptive timing. So do three in five runs of most kinds.
         let is_adaptive = match spec.kind {
-            kind if kind.uses_api(seed) => true,
+            Kind::Node => true,
             Kind::Presets => false,
-            _ => (seed + seed / 20) % 5 < 3,
+            _ => (seed / 2 + round(seed)) % 5 < 3,
         };
         Case {
             seed,
@@ -85,13 +83,13 @@ impl Case {
             // A running node finds a damaged entry only if it reads that entry from the disk.
             plan.log.cache_bytes = 2 << 10;
         }
-        plan.uses_api = spec.kind.uses_api(seed);
-        plan.rebalances = spec.kind == Kind::Scaling;
-        plan.switches_releases = spec.kind == Kind::Releases;
-        plan.is_durable = spec.kind == Kind::Timers;
+        if spec.features.has_old_protocol {
+            plan.protocol = Protocol::Previous;
+        }
+        (plan.uses_api, plan.features) = (spec.kind == Kind::Node, spec.features);
         plan.preset = self.preset;
         plan.has_zones = spec.has_zones(seed);
-        plan.grows = !spec.kind.damages_disks() && spec.kind != Kind::Disasters && !plan.rebalances;
+        plan.grows = !spec.kind.damages_disks() && spec.kind != Kind::Disasters;
         Simulation {
             plan,
             spec,

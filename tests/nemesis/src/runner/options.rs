@@ -16,9 +16,9 @@ const USAGE: &str =
 
   --seeds    the seeds to run, such as 17, 1-50 or 1-50,99
   --fresh    also run this many random seeds
-  --kind     the focus of every run: whole, moves, restarts, upgrades, protocols, rollbacks,
-             takeovers, losses, restores, presets, commands, api, releases, timers or disasters;
-             by default the seed decides
+  --kind     the focus of every run: node, whole, moves, restarts, upgrades, protocols, rollbacks,
+             takeovers, losses, restores, presets, commands or disasters; by default the seed
+             decides
   --only     skip the seeds that select another kind of run
   --jobs     the number of seeds to run concurrently
   --state    a file that records the seeds that passed; they are skipped next time
@@ -165,15 +165,15 @@ mod tests {
         assert_eq!(options.seeds.len(), 5);
         let settings = options.settings;
         assert_eq!((settings.nodes, settings.groups), (Some(3), None));
-        assert_eq!(settings.spec(4).groups, 8);
+        assert_eq!(settings.spec(1).groups, 8);
         assert_eq!(options.faults, Some(BTreeSet::from([2, 4])));
         assert_eq!((options.jobs, options.attempts), (2, 40));
     }
 
     #[test]
     fn only_keeps_the_seeds_of_one_kind() {
-        let options = options("--only losses --seeds 1-30").unwrap();
-        assert_eq!(options.seeds, [2, 12, 22]);
+        let options = options("--only losses --seeds 1-50").unwrap();
+        assert_eq!(options.seeds, [5, 25, 45]);
     }
 
     #[test]

@@ -175,6 +175,11 @@ fn explain(seed: u64, options: &Options, report: &Report) -> String {
     if more > 0 {
         add(format_args!("  and {more} more"));
     }
+    let spec = options.settings.spec(seed);
+    add(format_args!(
+        "  kind: {}; features: [{}]",
+        spec.kind, spec.features
+    ));
     text.push_str("  replay: ");
     text.push_str(&command(seed, options.settings, options.faults.as_ref()));
     text

@@ -6,7 +6,7 @@ use super::injector::Promise;
 use super::observe::Observer;
 use super::report::Report;
 use crate::clients::{Proposal, Proposals};
-use crate::cluster::{Cluster, Contents, Hosted};
+use crate::cluster::{Cluster, Contents};
 
 /// Counts the outcomes in `history`, and checks that it is linearizable.
 pub(super) fn check_history(history: &History, report: &mut Report, observer: &mut Observer) {
@@ -36,27 +36,6 @@ pub(super) async fn check_proposals(
         }
     }
     check_contents(&contents, proposals, Proposal::is_acknowledged, observer);
-}
-
-/// Checks that the product itself finds all replicas equal, and that each one is migrated.
-pub(super) async fn check_replicas(cluster: &Cluster, observer: &mut Observer) {
-    let Some(node) = cluster.nodes().find_map(|node| node.api()) else {
-        return observer.violate("no node can compare the replicas");
-    };
-    for compared in node.compare_replicas().await {
-        match compared.result {
-            Ok(it) if it.is_match() && it.digests.len() == cluster.nodes().count() => {}
-            Ok(comparison) => observer.violate(format_args!("the product reports {comparison}")),
-            Err(error) => observer.violate(format_args!("a comparison has failed: {error}")),
-        }
-    }
-    for node in cluster.nodes().filter(|_| cluster.plan().switches_releases) {
-        for (name, hosted) in node.opened.all() {
-            if !matches!(hosted, Hosted::Api(it) if it.shard.is_migrated().await) {
-                observer.violate(format_args!("{name} is not migrated on node {}", node.id));
-            }
-        }
-    }
 }
 
 /// Checks that a new cluster has the commands that had to survive, and no refused command.

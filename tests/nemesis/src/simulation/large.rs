@@ -12,7 +12,8 @@ use quicraft::Shard;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, FAMILY, Plan, Preset, REPLICAS, Tail, zone_of};
-use crate::kv::{ApiRegisters, Change, Encoding, KvCommand, Request};
+use crate::kv::{Change, Encoding, KvCommand, Request};
+use crate::ledger::{Action, Command, InMemory};
 
 /// The time allowed for forming or balancing the cluster.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -33,7 +34,7 @@ pub async fn grow_and_lose_a_zone(
     mut report: impl FnMut(String),
 ) -> Result<(), String> {
     let mut plan = Plan::new(1, nodes / 2, shards);
-    (plan.uses_api, plan.has_zones, plan.rebalances) = (true, true, true);
+    (plan.uses_api, plan.has_zones, plan.features.has_factor) = (true, true, true);
     (plan.preset, plan.has_defaults) = (Preset::Adaptive, true);
     let mut cluster = Cluster::new(plan);
     let traffic = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
@@ -132,21 +133,20 @@ async fn balanced(cluster: &Cluster) -> Result<[BTreeSet<usize>; 2], String> {
 
 /// Writes `value` to every shard through node 1, after checking that the previous value is there.
 async fn serve(cluster: &Cluster, value: u64) -> Result<(), String> {
-    let shards = first_node(cluster)?.shards::<ApiRegisters>(FAMILY);
+    let shards = first_node(cluster)?.shards::<InMemory<false>>(FAMILY);
     let shards = shards.map_err(|error| error.to_string())?;
     let request = Request {
         operation: value,
         register: 0,
         change: Change::Write(value),
     };
-    let use_shard = async |shard: Shard<ApiRegisters>| {
+    let use_shard = async |shard: Shard<InMemory<false>>| {
         let found = shard.query(0).await.map_err(|error| format!("{error:#}"))?;
         if found.unwrap_or(0) != value - 1 {
             return Err(format!("{} holds {found:?}", shard.name()));
         }
-        let written = shard
-            .propose(KvCommand::new(request, Encoding::Plain))
-            .await;
+        let change = Action::Change(KvCommand::new(request, Encoding::Plain));
+        let written = shard.propose(Command::new(change)).await;
         written.map(drop).map_err(|error| format!("{error:#}"))
     };
     let results = stream::iter(shards.iter())

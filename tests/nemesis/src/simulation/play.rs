@@ -9,14 +9,14 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::injector::Injector;
-use super::judge::{check_history, check_proposals, check_replicas, check_survivors};
-use super::liveness;
+use super::judge::{check_history, check_proposals, check_survivors};
 use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
 use super::schedule::{Disaster, Schedule, Step};
-use super::spec::{Kind, SimulationSpec};
+use super::spec::{Kind, SimulationSpec, round};
+use super::{liveness, replicas};
 use crate::clients::{Clients, Pace, TimerClients, Workload};
-use crate::cluster::{Cluster, Node, Plan, Tail};
+use crate::cluster::{CREATED, Cluster, Node, Plan, Tail, only_shard};
 use crate::trace::{Datagram, Trace};
 
 /// The time allowed for bootstrapping the cluster.
@@ -81,12 +81,15 @@ impl Simulation {
             encodings: self.spec.kind.encodings(),
             // A node that is rolled back could not read a session's commands.
             has_sessions: self.spec.kind != Kind::Rollbacks,
-            has_queries: self.plan.has_queries(),
+            has_queries: self.plan.uses_api,
             // An application that does not wait stalls its old nodes, but must not lose writes.
-            waits_for_upgrade: (self.plan.seed / 40).is_multiple_of(2),
+            waits_for_upgrade: (round(self.plan.seed) / 2).is_multiple_of(2),
         };
         let mut clients = Clients::start(&cluster, workload, &trace);
-        let timers = self.plan.is_durable.then(|| TimerClients::start(&cluster));
+        let features = self.plan.features;
+        let mut timers = features
+            .has_timers
+            .then(|| TimerClients::start(&cluster, 0));
         let (mut injector, mut report) = (Injector::new(cluster), Report::default());
         let mut steps = VecDeque::from(self.schedule.steps());
         let mut played = Duration::ZERO;
@@ -95,7 +98,8 @@ impl Simulation {
             let faults = self.faults(&mut steps, &mut played, injector, observer, &trace);
             match faults.await {
                 Some(Step::Disaster(disaster)) => {
-                    if !survive(disaster, injector, &mut clients, observer, &mut report).await {
+                    let clients = (&mut clients, &mut timers);
+                    if !survive(disaster, injector, clients, observer, &mut report).await {
                         break Err(());
                     }
                 }
@@ -106,7 +110,7 @@ impl Simulation {
         let Ok(outage) = outage else {
             return finish(report, &trace, observer);
         };
-        if self.plan.switches_releases
+        if features.has_releases
             && injector
                 .cluster
                 .nodes()
@@ -114,9 +118,10 @@ impl Simulation {
         {
             injector.repairs.count("switched under faults");
         }
-        if matches!(self.spec.kind, Kind::Commands | Kind::Releases) {
+        if self.spec.kind == Kind::Commands || features.has_releases {
             injector.finish_upgrade();
         }
+        injector.finish_protocol_upgrade();
         if let Some(outage) = outage {
             let checked = liveness::check(outage, &mut injector, &clients, &mut observer, &trace);
             report.served_after = checked.await;
@@ -127,9 +132,13 @@ impl Simulation {
         trace.record("healed");
         let healed = Instant::now();
         observer.healed = Some(healed);
-        // Do this first: an interrupted change may have left a group without a voter that it needs.
+        // Members cannot change while a shard that no node runs is waiting to be retired.
+        if features.changes_shards {
+            switch_release(&mut injector, &mut observer).await;
+        }
+        // Do this early: an interrupted change may have left a group without a voter that it needs.
         self.members(&mut injector, &mut observer).await;
-        if self.plan.switches_releases {
+        if self.plan.uses_api {
             switch_release(&mut injector, &mut observer).await;
         }
         let settled = Instant::now();
@@ -166,14 +175,17 @@ impl Simulation {
         let mut timers_set = 0;
         if let Some(timers) = timers {
             let problems;
-            (problems, timers_set) = timers.finish(&injector.cluster).await;
+            (problems, timers_set) = timers.finish().await;
             problems.into_iter().for_each(|it| observer.violate(it));
         }
         self.equal(&mut injector, &mut observer).await;
-        if self.plan.uses_api {
-            check_replicas(&injector.cluster, &mut observer).await;
-        }
         check_proposals(&injector.cluster, &proposals, &mut observer).await;
+        if self.plan.uses_api {
+            replicas::check(&injector.cluster, &mut observer).await;
+            replicas::check_flaw(&injector.cluster, &mut observer).await;
+            let problems = injector.cluster.problems();
+            problems.into_iter().for_each(|it| observer.violate(it));
+        }
         let cluster = &mut injector.cluster;
         let counts = [
             ("snapshots interrupted", cluster.interrupted_snapshots),
@@ -305,8 +317,14 @@ impl Simulation {
 
     /// Describes the first group that differs between nodes or should be gone, if any.
     async fn unequal(&self, cluster: &Cluster) -> Option<String> {
-        let permanent = self.plan.permanent_ids();
         for node in cluster.nodes() {
+            let mut permanent = self.plan.permanent_ids();
+            let created = node
+                .cluster_state()
+                .groups
+                .get(&only_shard(CREATED))
+                .cloned();
+            permanent.extend(created.map(|it| it.id));
             let mut stored = node.storage.groups().into_iter();
             if let Some(group) = stored.find(|id| !permanent.contains(&id.get())) {
                 return Some(format!(
@@ -347,7 +365,7 @@ impl Simulation {
 async fn survive(
     disaster: Disaster,
     injector: &mut Injector,
-    clients: &mut Clients,
+    (clients, timers): (&mut Clients, &mut Option<TimerClients>),
     observer: &mut Observer,
     report: &mut Report,
 ) -> bool {
@@ -356,11 +374,17 @@ async fn survive(
     };
     let (history, proposals) = clients.finish().await;
     check_history(&history, report, observer);
+    let problems = timers.take().map(TimerClients::abort);
+    problems
+        .iter()
+        .flatten()
+        .for_each(|it| observer.violate(it));
     match injector.rebuild(disaster).await {
         Ok(contents) => {
             check_survivors(&contents, &proposals, &promise, observer);
             observer.start_over();
             clients.resume(&injector.cluster, &contents);
+            *timers = problems.map(|_| TimerClients::start(&injector.cluster, 1));
             true
         }
         Err(error) => {
@@ -370,12 +394,12 @@ async fn survive(
     }
 }
 
-/// Waits until all nodes have switched to release 2, which they all run by now.
+/// Waits until all nodes have switched to the release and the protocol that they all run by now.
 async fn switch_release(injector: &mut Injector, observer: &mut Observer) {
     let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
     while !injector.finish_switch() {
         if Instant::now() >= deadline {
-            return observer.violate("the cluster has not switched to release 2");
+            return observer.violate("the cluster has not finished its switch");
         }
         watch(injector, observer, Instant::now() + CHECK_INTERVAL).await;
     }
@@ -398,7 +422,8 @@ async fn watch(injector: &mut Injector, observer: &mut Observer, until: Instant)
 fn tick(injector: &mut Injector, observer: &mut Observer) {
     injector.cluster.tick();
     let mut problems = injector.repair();
-    if injector.cluster.plan().switches_releases {
+    problems.extend(injector.watch_protocol());
+    if injector.cluster.plan().features.has_releases {
         problems.extend(injector.watch_releases());
     }
     for problem in problems {

@@ -56,6 +56,8 @@ pub enum Step {
     Skew(u64, i64),
     /// Sets the error in milliseconds of the clock from which a node takes the time of commands.
     SetClock(u64, i64),
+    /// Sets all of those clocks back by this many milliseconds.
+    SetClocksBack(u32),
     /// Crashes a node, and deletes the files of its durable states.
     LoseStates(u64),
     /// Gives a node a new certificate.
@@ -103,6 +105,8 @@ pub enum Step {
     HoldRelease(u64),
     /// Switches the cluster to this node's release.
     ActivateRelease(u64),
+    /// Retires the shards of release 1 and creates those of release 2, if that is active.
+    ChangeShards(u64),
     /// Rebuilds a node's replica of a group.
     Rebuild(u32, u64),
     /// Shuts a node down gracefully and sets the protocol versions for its next start.

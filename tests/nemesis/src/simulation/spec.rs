@@ -7,14 +7,18 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::Schedule;
+use crate::cluster::Features;
 use crate::kv::Encoding;
 
 /// The focus of a run.
 ///
-/// A `Whole` run mixes all faults, so it rarely produces a specific sequence of them. Most
-/// seeds therefore get a short run that repeats a few kinds of fault.
+/// Most seeds run what users run, which is `Node`. The other kinds use the manager directly, so
+/// that logs and votes can be checked. A `Whole` run mixes all faults, so it rarely produces a
+/// specific sequence of them. The remaining kinds are short runs that repeat a few kinds of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
+    /// Nodes run through the `quicraft` crate, with a random subset of its [`Features`].
+    Node,
     /// All kinds of fault.
     Whole,
     /// Nodes leave groups and rejoin them.
@@ -37,36 +41,36 @@ pub enum Kind {
     Presets,
     /// Nodes are upgraded to a release with a new command, and nodes with the old release join.
     Commands,
-    /// Nodes run through the `quicraft` crate, and lose power while they write snapshots.
-    Api,
-    /// Nodes run through the `quicraft` crate, and are upgraded to a release whose `apply` differs.
-    Releases,
-    /// Nodes run through the `quicraft` crate with durable states, timers and wrong clocks.
-    Timers,
     /// The cluster is restored from an online backup, or recovered from a lost majority.
     Disasters,
-    /// The groups have a replication factor, which changes while nodes come and go.
-    Scaling,
+}
+
+/// Returns the position of `seed` in the cycle of kinds, from 0 to 19. Only odd seeds follow it.
+pub(super) const fn slot(seed: u64) -> u64 {
+    seed / 2 % 20
+}
+
+/// Returns how often that cycle has ended before `seed`. The variants of a kind take turns by it.
+pub const fn round(seed: u64) -> u64 {
+    seed / 40
 }
 
 impl Kind {
     /// Returns the kind of run for `seed`.
     pub const fn of(seed: u64) -> Self {
-        match seed % 20 {
-            1 if seed % 40 == 21 => Self::Timers,
+        match slot(seed) {
+            _ if seed.is_multiple_of(2) => Self::Node,
             1 | 7 | 11 => Self::Moves,
             2 | 12 => Self::Losses,
             3 | 13 => Self::Restarts,
             5 => Self::Upgrades,
             6 | 14 => Self::Restores,
-            8 if seed % 40 == 28 => Self::Releases,
             9 => Self::Protocols,
             10 => Self::Presets,
             15 => Self::Takeovers,
             16 => Self::Disasters,
             17 => Self::Commands,
-            18 => Self::Api,
-            19 if seed % 40 == 39 => Self::Scaling,
+            18 => Self::Node,
             19 => Self::Rollbacks,
             _ => Self::Whole,
         }
@@ -90,15 +94,6 @@ impl Kind {
         }
     }
 
-    /// Returns whether the nodes of the run for `seed` run through the `quicraft` crate.
-    pub const fn uses_api(self, seed: u64) -> bool {
-        match self {
-            Self::Api | Self::Releases | Self::Timers => true,
-            Self::Scaling => (seed / 40).is_multiple_of(2),
-            _ => false,
-        }
-    }
-
     /// Returns whether nodes lose data. Every group then keeps at least three voters, so that it
     /// survives the loss of one.
     pub const fn damages_disks(self) -> bool {
@@ -107,7 +102,7 @@ impl Kind {
 
     /// Returns whether the groups of the run for `seed` start without a managed cluster.
     pub const fn starts_unmanaged(self, seed: u64) -> bool {
-        matches!(self, Self::Takeovers) || (self.damages_disks() && (seed / 20) % 3 == 1)
+        matches!(self, Self::Takeovers) || (self.damages_disks() && round(seed) % 3 == 1)
     }
 
     /// Returns whether all nodes start with only the oldest supported protocol version.
@@ -118,7 +113,7 @@ impl Kind {
     /// Returns whether one node is never upgraded in the run for `seed`. A node that is stuck on an
     /// entry that it cannot decode would otherwise recover at its upgrade, which hides the bug.
     pub(super) const fn keeps_an_old_node(self, seed: u64) -> bool {
-        matches!(self, Self::Protocols) && (seed / 20) % 3 != 1
+        matches!(self, Self::Protocols) && round(seed) % 3 != 1
     }
 
     /// Returns the longest interval between the starts of two faults.
@@ -132,7 +127,8 @@ impl Kind {
 }
 
 /// The command-line name of each kind.
-const NAMES: [(&str, Kind); 16] = [
+const NAMES: [(&str, Kind); 13] = [
+    ("node", Kind::Node),
     ("whole", Kind::Whole),
     ("moves", Kind::Moves),
     ("restarts", Kind::Restarts),
@@ -144,11 +140,7 @@ const NAMES: [(&str, Kind); 16] = [
     ("restores", Kind::Restores),
     ("presets", Kind::Presets),
     ("commands", Kind::Commands),
-    ("api", Kind::Api),
-    ("releases", Kind::Releases),
-    ("timers", Kind::Timers),
     ("disasters", Kind::Disasters),
-    ("scaling", Kind::Scaling),
 ];
 
 impl FromStr for Kind {
@@ -181,15 +173,23 @@ pub struct SimulationSpec {
     pub groups: u32,
     /// The duration of the fault phase, in virtual seconds.
     pub seconds: u64,
+    /// The features of a `Node` run. None is switched on in the other kinds.
+    pub features: Features,
 }
 
 impl SimulationSpec {
-    /// Returns the default size for a kind of run.
-    pub const fn of(kind: Kind) -> Self {
+    /// Returns the default size and the features for a kind of run.
+    pub fn of(kind: Kind, seed: u64) -> Self {
+        let features = match kind {
+            Kind::Node => Features::of(seed),
+            _ => Features::default(),
+        };
         let (nodes, groups, seconds) = match kind {
             Kind::Whole => (5, 8, 60),
-            Kind::Api | Kind::Releases | Kind::Timers => (3, 2, 20),
-            Kind::Scaling => (4, 4, 20),
+            Kind::Node if features.has_factor => (4 + round(seed) % 2, 3, 25),
+            Kind::Node => (3, 2, 25),
+            // A fourth node can leave groups while another node is damaged.
+            _ if kind.damages_disks() && round(seed) % 4 == 3 => (4, 4, 30),
             // With three nodes, a single voter can decide the quorum.
             _ => (3, 4, 30),
         };
@@ -198,6 +198,7 @@ impl SimulationSpec {
             nodes,
             groups,
             seconds,
+            features,
         }
     }
 
@@ -209,12 +210,13 @@ impl SimulationSpec {
     /// Returns whether the nodes of the run for `seed` have zones.
     pub const fn has_zones(&self, seed: u64) -> bool {
         let is_possible = match self.kind {
-            Kind::Whole | Kind::Moves | Kind::Api | Kind::Scaling => true,
+            Kind::Node => return self.features.has_zones,
+            Kind::Whole | Kind::Moves => true,
             // A fourth node would become a standby, and a group could shrink to two voters.
             Kind::Losses | Kind::Restores => self.nodes == 3,
             _ => false,
         };
-        is_possible && (seed / 20) % 7 < 2
+        is_possible && round(seed) % 7 < 2
     }
 
     /// Generates the fault schedule for `seed`.

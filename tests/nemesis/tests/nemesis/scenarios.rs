@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quicraft_nemesis::cluster::{Damage, Preset, Tail};
+use quicraft_nemesis::cluster::{Damage, Features, Preset, Tail};
 use quicraft_nemesis::disk::FileDamage;
 use quicraft_nemesis::runner::{Case, Launcher};
 use quicraft_nemesis::simulation::{
@@ -30,6 +30,7 @@ fn case(kind: Kind, preset: Preset, steps: &[(u64, Step)]) -> Case {
             nodes: 3,
             groups: 1,
             seconds: last + 1,
+            features: Features::default(),
         },
         preset,
         schedule: Schedule {

@@ -22,7 +22,7 @@ fn holds(arguments: &str) {
 /// next test, these seeds select every kind of run.
 #[test]
 fn small_runs_have_no_violations() {
-    holds("--seeds 1,3,5-7,9-11,15,17,19,28,39");
+    holds("--seeds 2-4,6-8,11,13,19,21,31,35,39");
 }
 
 #[test]
@@ -37,10 +37,10 @@ fn cluster_in_three_zones_doubles_and_survives_the_loss_of_a_zone() {
     );
 }
 
-/// These seeds select the kinds `whole`, `timers`, `losses`, `disasters` and `api`, which between
-/// them use every source of randomness and every kind of blocking work.
+/// These seeds select the kinds `whole`, `losses`, `node` and `disasters`, which between them use
+/// every source of randomness and every kind of blocking work.
 #[test]
 #[cfg(target_os = "linux")]
 fn same_seed_gives_the_same_trace() {
-    holds("--seeds 60,61,62,76,78 --twice");
+    holds("--seeds 41,45,60,62,73 --twice");
 }

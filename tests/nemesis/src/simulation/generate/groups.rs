@@ -57,7 +57,9 @@ impl Generator {
     pub(super) fn members(&mut self) {
         let node = self.node();
         let may_go = self.removed.len() as u64 <= self.added && !self.removed.contains(&node);
-        if may_go && self.rng.random() {
+        // A second removal could make the wrong clocks a majority, or leave a shard with one replica.
+        let is_fragile = self.features.has_wrong_clocks || self.features.loses_states;
+        if may_go && (self.removed.is_empty() || !is_fragile) && self.rng.random() {
             self.removed.insert(node);
             self.step(Duration::ZERO, Step::Remove(node));
         } else {
@@ -126,7 +128,8 @@ impl Generator {
     }
 
     pub(super) fn change_factor(&mut self) {
-        let (by, replicas) = (self.node(), self.rng.random_range(1..=5));
+        let lowest = if self.features.loses_states { 3 } else { 1 };
+        let (by, replicas) = (self.node(), self.rng.random_range(lowest..=5));
         self.step(Duration::ZERO, Step::SetReplicas(by, replicas));
     }
 

@@ -8,7 +8,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use super::Generator as G;
-use crate::simulation::spec::Kind;
+use crate::cluster::Features;
+use crate::simulation::spec::{Kind, SimulationSpec};
 
 /// A kind of fault: its weight, and the function that generates one such fault.
 pub(super) type Weighted = (u32, fn(&mut G));
@@ -102,52 +103,7 @@ const fn faults(kind: Kind) -> (&'static [Weighted], &'static [Weighted]) {
             &[(6, G::change_preset), (12, G::isolate_new_leader)],
             &[(3, G::stop_and_start), (3, G::impairment)],
         ),
-        Kind::Api => (
-            &[(10, G::crash_in_snapshot)],
-            &[
-                (4, G::stop_and_start),
-                (2, G::power_cut),
-                (2, G::restart_of_a_leader),
-                (2, G::partition),
-                (2, G::impairment),
-                (2, G::members),
-                (2, G::leave_and_return),
-                (2, G::leaders),
-                (1, G::online_backup),
-            ],
-        ),
-        Kind::Releases => (
-            &[(12, G::switch_release)],
-            &[
-                (3, G::stop_and_start),
-                (2, G::crash_in_snapshot),
-                (2, G::power_cut),
-                (2, G::partition),
-                (2, G::impairment),
-                (2, G::members),
-                (2, G::rebuild_replica),
-                (2, G::leaders),
-            ],
-        ),
-        Kind::Timers => (
-            &[
-                (6, G::clock_jump),
-                (3, G::crash_in_snapshot),
-                (3, G::stop_and_start),
-            ],
-            &[
-                (3, G::power_cut),
-                (2, G::restart_of_a_leader),
-                (2, G::partition),
-                (2, G::impairment),
-                (2, G::members),
-                (2, G::rebuild_replica),
-                (2, G::lose_states),
-                (3, G::leaders),
-                (1, G::online_backup),
-            ],
-        ),
-        Kind::Scaling => (SCALING, BESIDES_SCALING),
+        Kind::Node => (&[], ON_NODE),
         Kind::Commands => (
             &[(12, G::upgrade_for_good), (3, G::add_node_late)],
             &[(3, G::leaders), (3, G::stop_and_start), (3, G::partition)],
@@ -165,24 +121,48 @@ const fn faults(kind: Kind) -> (&'static [Weighted], &'static [Weighted]) {
     }
 }
 
-/// The faults that make replicas move. A node that stays down loses its replicas in some runs.
-const SCALING: &[Weighted] = &[
-    (6, G::members),
-    (4, G::change_factor),
+/// The faults that a `Node` run may use with any features.
+const ON_NODE: &[Weighted] = &[
     (4, G::stop_and_start),
-];
-
-/// The faults that may accompany those moves.
-const BESIDES_SCALING: &[Weighted] = &[
-    (2, G::pause_rebalancing),
+    (3, G::crash_in_snapshot),
     (2, G::power_cut),
+    (2, G::staggered_start),
+    (1, G::rolling_restart),
     (2, G::restart_of_a_leader),
     (3, G::partition),
     (2, G::impairment),
-    (1, G::leave_and_return),
-    (2, G::leaders),
+    (2, G::late_responses),
+    (1, G::certificate),
+    (1, G::move_away),
+    (4, G::leaders),
+    (2, G::rebuild_replica),
     (1, G::online_backup),
 ];
+
+/// Returns the faults that `features` need, and the further ones that they allow.
+fn faults_of(features: Features) -> [Vec<Weighted>; 2] {
+    // The operator rebuilds a lost cluster from the first member list.
+    let changes_members = !features.has_disaster;
+    let required: [(bool, Weighted); 10] = [
+        (features.has_releases, (7, G::switch_release)),
+        (features.changes_shards, (3, G::change_shards)),
+        (features.has_old_protocol, (5, G::upgrade_protocol)),
+        (features.has_factor, (3, G::change_factor)),
+        (features.has_factor && changes_members, (3, G::members)),
+        (features.has_wrong_clocks, (4, G::wrong_clock)),
+        (features.has_wrong_clocks, (1, G::clocks_go_back)),
+        (features.has_skew, (2, G::skew_clock)),
+        (features.has_disaster, (2, G::online_backup)),
+        (features.loses_states, (2, G::lose_states)),
+    ];
+    let optional: [(bool, Weighted); 3] = [
+        (features.has_factor, (1, G::pause_rebalancing)),
+        (changes_members, (2, G::members)),
+        (!features.loses_states, (2, G::leave_and_return)),
+    ];
+    let enabled = |it: &(bool, Weighted)| it.0.then_some(it.1);
+    [&required[..], &optional].map(|faults| faults.iter().filter_map(enabled).collect())
+}
 
 /// The faults that may accompany a loss of data.
 const DAMAGED: &[Weighted] = &[
@@ -194,9 +174,16 @@ const DAMAGED: &[Weighted] = &[
 
 /// Returns the faults of one run. Of the optional ones, a quarter of the runs use exactly one, a
 /// quarter use all, and the other runs use about half.
-pub(super) fn choose(kind: Kind, rng: &mut StdRng) -> Vec<Weighted> {
-    let (required, optional) = faults(kind);
-    let optional = [optional, SLOW].concat();
+pub(super) fn choose(spec: &SimulationSpec, rng: &mut StdRng) -> Vec<Weighted> {
+    let (required, optional) = faults(spec.kind);
+    let [needed, allowed] = match spec.kind {
+        Kind::Node => faults_of(spec.features),
+        _ => Default::default(),
+    };
+    let (required, optional) = (
+        [required, &needed].concat(),
+        [optional, &allowed, SLOW].concat(),
+    );
     let count = match rng.random_range(0..4) {
         0 => 1,
         1 => optional.len(),

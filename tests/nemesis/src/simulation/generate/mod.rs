@@ -30,12 +30,14 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::schedule::{Fault, Schedule, Step};
-use super::spec::{Kind, SimulationSpec};
+use super::spec::{Kind, SimulationSpec, round, slot};
+use crate::cluster::Features;
 
 /// Generates faults in sequence. Two faults that would undo each other never overlap on one node.
 struct Generator {
     rng: StdRng,
     kind: Kind,
+    features: Features,
     nodes: u64,
     groups: u32,
     now: Duration,
@@ -55,7 +57,8 @@ struct Generator {
     is_taken_over: bool,
     /// The node that keeps the oldest protocol version for the whole run.
     never_upgraded: Option<u64>,
-    /// The one node whose clock may be years wrong, and which may lose its durable states.
+    /// The one node that may lose its durable states. Its clock may be years wrong, and in a cluster
+    /// of five so may that of the next node.
     unreliable: u64,
 }
 
@@ -65,6 +68,7 @@ impl Schedule {
         let mut generator = Generator {
             rng: StdRng::seed_from_u64(seed),
             kind: spec.kind,
+            features: spec.features,
             nodes: spec.nodes,
             groups: spec.groups,
             now: Duration::from_millis(500),
@@ -76,16 +80,14 @@ impl Schedule {
             removed: BTreeSet::new(),
             slow: (1..=spec.nodes).collect(),
             is_taken_over: spec.kind.starts_unmanaged(seed),
-            unreliable: 1 + seed % spec.nodes,
+            unreliable: 1 + seed / 2 % spec.nodes,
             never_upgraded: spec.kind.keeps_an_old_node(seed).then_some(1),
         };
         match spec.kind {
             Kind::Takeovers => {}
             _ if generator.is_taken_over => generator.take_over_all(),
-            Kind::Losses | Kind::Restores | Kind::Api | Kind::Timers => {}
-            Kind::Scaling => generator.add_node(),
-            Kind::Releases if (seed / 40) % 4 == 1 => generator.upgrade_without_one_node(),
-            Kind::Releases => generator.hold_release(),
+            Kind::Losses | Kind::Restores => {}
+            Kind::Node => generator.opening(round(seed), spec.lasts()),
             Kind::Disasters => generator.disaster(spec.lasts()),
             _ => generator.growth(),
         }
@@ -93,12 +95,12 @@ impl Schedule {
             generator.zone_preferences(spec.lasts());
         }
         generator.close_fault();
-        if spec.kind == Kind::Moves && seed % 20 == 11 {
+        if spec.kind == Kind::Moves && slot(seed) == 11 {
             generator.remove_behind_partition();
             generator.close_fault();
         }
-        let mix = mix::choose(spec.kind, &mut generator.rng);
-        let misses_replacement = spec.kind == Kind::Moves && seed % 20 == 7;
+        let mix = mix::choose(spec, &mut generator.rng);
+        let misses_replacement = spec.kind == Kind::Moves && slot(seed) == 7;
         // That outage needs every node to vote in every group, which other moves would undo.
         while !misses_replacement && generator.now < spec.lasts() {
             generator.fault(&mix);
@@ -124,6 +126,23 @@ impl Schedule {
 }
 
 impl Generator {
+    /// Generates the steps that the features of a `Node` run need once.
+    fn opening(&mut self, round: u64, lasts: Duration) {
+        if self.features.has_disaster {
+            self.online_backup();
+            self.disaster(lasts);
+            self.close_fault();
+        } else if self.features.has_factor {
+            self.add_node();
+            self.close_fault();
+        }
+        match self.features.has_releases {
+            true if round % 8 == 1 => self.upgrade_without_one_node(),
+            true => self.hold_release(),
+            false => {}
+        }
+    }
+
     /// Groups the steps generated since the last call into one fault. Returns the time at which it
     /// ends.
     fn close_fault(&mut self) -> Duration {
@@ -201,9 +220,14 @@ mod tests {
 
     #[test]
     fn seed_determines_the_schedule() {
-        let schedule = |seed| SimulationSpec::of(Kind::Whole).schedule(seed);
+        let schedule = |seed| SimulationSpec::of(Kind::Node, seed).schedule(seed);
         assert_eq!(schedule(7), schedule(7));
         assert_ne!(schedule(7), schedule(8));
+    }
+
+    #[test]
+    fn most_seeds_run_through_the_quicraft_crate() {
+        assert!((1..=40).filter(|&it| Kind::of(it) == Kind::Node).count() > 20);
     }
 
     const PLACE: Place = Place {
@@ -213,9 +237,9 @@ mod tests {
         by: 1,
     };
 
-    /// Two hundred runs cover every kind of fault that the simulator supports.
+    /// Four hundred runs cover every kind of fault that the simulator supports.
     #[test]
-    fn two_hundred_seeds_cover_every_kind_of_fault() {
+    fn four_hundred_seeds_cover_every_kind_of_fault() {
         let all = [
             Step::Cut(1, 2),
             Step::Split(1),
@@ -228,6 +252,8 @@ mod tests {
             Step::Stall(1, 1),
             Step::Skew(1, 1),
             Step::SetClock(1, 1),
+            Step::SetClocksBack(1),
+            Step::ChangeShards(1),
             Step::LoseStates(1),
             Step::Renew(1),
             Step::Expire(1, 1),
@@ -283,7 +309,8 @@ mod tests {
             Impairment::ShortQueue(1),
             Impairment::Mtu(1),
         ];
-        let schedules = (1..=200).map(|seed| SimulationSpec::of(Kind::of(seed)).schedule(seed));
+        let schedules =
+            (1..=400).map(|seed| SimulationSpec::of(Kind::of(seed), seed).schedule(seed));
         let steps: Vec<_> = schedules.flat_map(|schedule| schedule.steps()).collect();
         let generated: Vec<Discriminant<Step>> =
             steps.iter().map(|(_, step)| discriminant(step)).collect();

@@ -48,14 +48,37 @@ impl Generator {
         self.step(down + lasts, Step::Start(node));
     }
 
-    /// Makes a clock jump. It stays nearly correct, unless it belongs to the unreliable node.
-    pub(super) fn clock_jump(&mut self) {
-        let (node, largest) = match self.rng.random() {
-            true => (self.unreliable, 10_i64.pow(self.rng.random_range(3..=12))),
-            false => (self.node(), WallClocks::SKEW_MAX_MS),
-        };
+    /// Makes the clock of an unreliable node wrong, by between 2 s and 30 years.
+    pub(super) fn wrong_clock(&mut self) {
+        let offset = self.rng.random_range(0..(self.nodes - 1) / 2);
+        let node = 1 + (self.unreliable + offset - 1) % self.nodes;
+        let largest = 10_i64.pow(self.rng.random_range(4..=12));
+        let sign = if self.rng.random() { 1 } else { -1 };
+        let error = sign * self.rng.random_range(2_000..=largest);
+        self.step(Duration::ZERO, Step::SetClock(node, error));
+    }
+
+    /// Makes any clock jump, so that it is nearly correct.
+    pub(super) fn skew_clock(&mut self) {
+        let (node, largest) = (self.node(), WallClocks::SKEW_MAX_MS);
         let error = self.rng.random_range(-largest..=largest);
         self.step(Duration::ZERO, Step::SetClock(node, error));
+    }
+
+    pub(super) fn clocks_go_back(&mut self) {
+        let milliseconds = self.rng.random_range(2_000..=600_000);
+        self.step(Duration::ZERO, Step::SetClocksBack(milliseconds));
+    }
+
+    /// Crashes all nodes together, and starts them one by one in any order.
+    pub(super) fn staggered_start(&mut self) {
+        let down = self.milliseconds(0, 3_000);
+        for node in 1..=self.nodes {
+            let (lasts, tail) = (down + self.milliseconds(0, 7_000), self.tail());
+            if self.take_run(node, lasts) {
+                self.both(lasts, Step::Crash(node, tail), Step::Start(node));
+            }
+        }
     }
 
     pub(super) fn lose_states(&mut self) {

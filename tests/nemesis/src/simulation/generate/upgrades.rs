@@ -71,6 +71,11 @@ impl Generator {
         }
     }
 
+    pub(super) fn change_shards(&mut self) {
+        let node = self.node();
+        self.step(Duration::ZERO, Step::ChangeShards(node));
+    }
+
     pub(super) fn rebuild_replica(&mut self) {
         let (group, node) = (self.rng.random_range(0..self.groups), self.node());
         self.step(Duration::ZERO, Step::Rebuild(group, node));

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::time::Duration;
 
+use quicraft_manager::GroupRecord;
 use quicraft_tests::directory::new_directory;
-use tokio::time::{Instant, sleep_until};
+use quicraft_tests::managed::meta_name;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Injector, STOP};
 use crate::cluster::{Contents, Source};
@@ -13,6 +15,11 @@ use crate::simulation::schedule::{Disaster, Remedy};
 
 /// How long the survivors keep running before the operator stops them.
 const REACTION: Duration = Duration::from_secs(1);
+
+/// The pause between two attempts to read a new cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time within which a new cluster must serve its first reads.
+const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The writes that must survive a disaster.
 #[derive(Debug)]
@@ -24,8 +31,8 @@ pub(in crate::simulation) enum Promise {
 }
 
 impl Injector {
-    /// Stops all nodes, and erases those that `disaster` destroys. Returns `None`, and changes
-    /// nothing, if the disaster needs a backup and there is none.
+    /// Stops all nodes, and erases those that `disaster` destroys. Returns `None`, and destroys
+    /// nothing, if the data could not be brought back.
     pub(in crate::simulation) async fn destroy(&mut self, disaster: Disaster) -> Option<Promise> {
         let Remedy::Recover(other) = disaster.remedy else {
             let began = self.cluster.online_backups().pop()?.began;
@@ -34,6 +41,12 @@ impl Injector {
         };
         let survivors: BTreeSet<_> = other.into_iter().chain([disaster.node]).collect();
         self.heal();
+        if self.cluster.plan().uses_api {
+            sleep_until(self.drained + REACTION).await;
+            if !self.have_all_shards(&survivors) {
+                return None;
+            }
+        }
         for lost in (1..=self.nodes).filter(|node| !survivors.contains(node)) {
             self.cluster.erase(lost);
         }
@@ -43,7 +56,7 @@ impl Injector {
             let mut contents = Contents::new();
             let node = self.cluster.running(survivor);
             for (_, hosted) in node.map(|node| node.opened.all()).unwrap_or_default() {
-                contents.extend(hosted.content().await.map(|it| (hosted.id(), it)));
+                contents.extend(hosted.local_content().await.map(|it| (hosted.id(), it)));
             }
             applied.push(contents);
             self.cluster.stop(survivor, STOP).await;
@@ -51,11 +64,56 @@ impl Injector {
         Some(Promise::Applied(applied))
     }
 
+    /// Returns whether `nodes` vote in every shard, and are not about to give one of them up.
+    fn have_all_shards(&self, nodes: &BTreeSet<u64>) -> bool {
+        let running = || nodes.iter().filter_map(|&it| self.cluster.running(it));
+        let mut shards = running().flat_map(|it| it.cluster_state().groups.clone());
+        let is_kept = |(name, group): (_, GroupRecord)| {
+            let mut voters = running().filter(|it| group.voters.contains(&it.id));
+            voters.any(|it| {
+                it.opened
+                    .get(&name)
+                    .is_some_and(|own| own.voters().contains(&it.id))
+            }) || name == meta_name()
+        };
+        running().count() == nodes.len() && shards.all(is_kept)
+    }
+
+    /// Reads the shards of the new cluster on `node`, which has all of them until others have
+    /// joined.
+    async fn read_shards(&self, node: u64) -> Result<Contents, String> {
+        let deadline = Instant::now() + SERVE_TIMEOUT;
+        while Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            let Some(node) = self.cluster.running(node) else {
+                continue;
+            };
+            let (state, mut contents) = (node.cluster_state(), Contents::new());
+            let declared = state.groups.keys().filter(|it| node.shard(it).is_some());
+            let declared = Vec::from_iter(declared);
+            for hosted in declared.iter().filter_map(|it| node.opened.get(it)) {
+                contents.extend(hosted.content().await.map(|it| (hosted.id(), it)));
+            }
+            if !declared.is_empty() && contents.len() == declared.len() {
+                return Ok(contents);
+            }
+        }
+        Err(format!(
+            "node {node} does not serve the shards of the new cluster"
+        ))
+    }
+
     /// Builds and starts the new cluster after [`Self::destroy`]. Returns its initial data.
     pub(in crate::simulation) async fn rebuild(
         &mut self,
         disaster: Disaster,
     ) -> Result<Contents, Box<dyn Error + Send + Sync>> {
+        self.forget_switches();
+        self.cluster.leaderships.start_over();
+        // Fencing tokens keep rising only if the clocks of the new cluster are right.
+        self.cluster.wall.set_right();
+        (1..=self.nodes).for_each(|node| self.cluster.wall.set(node, 0));
+        sleep(REACTION).await;
         let directory = new_directory();
         let (node, path) = (disaster.node, directory.path().join("file"));
         let (source, bytes) = match disaster.remedy {
@@ -79,7 +137,11 @@ impl Injector {
             self.repairs.count("rebuilds interrupted");
             rebuilt = self.cluster.rebuild(node, source, None).await;
         }
-        let contents = rebuilt?;
+        let mut contents = rebuilt?;
+        if self.cluster.plan().uses_api {
+            self.start(node);
+            contents = self.read_shards(node).await?;
+        }
         match disaster.remedy {
             Remedy::Restore => self.repairs.count("cluster restored"),
             Remedy::Recover(other) => {

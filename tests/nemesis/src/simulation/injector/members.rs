@@ -191,7 +191,7 @@ impl Injector {
             is_member != self.members.contains(id)
         });
         // Replicas do not move in a group until an interrupted addition to it has been repeated.
-        let rebalances = self.cluster.plan().rebalances;
+        let rebalances = self.cluster.plan().features.has_factor;
         let wrong = wrong.min_by_key(|id| rebalances && !self.members.contains(id));
         if let Some(id) = wrong {
             self.change_member(id);
@@ -252,7 +252,7 @@ impl Injector {
         let views = self.repairs.pending().into_iter().chain(views);
         let moves = self
             .member_from(1)
-            .filter(|_| self.cluster.plan().rebalances);
+            .filter(|_| self.cluster.plan().features.has_factor);
         let moves = moves.map(|it| format!("{:?}", (it.manager.rebalancing(), it.cluster_state())));
         views.chain(moves).collect::<Vec<_>>().join("; ")
     }

@@ -25,7 +25,7 @@ use self::releases::Releases;
 use self::repair::Repairs;
 use super::impairment::Impairment;
 use super::schedule::Step;
-use crate::cluster::{Cluster, Directory, Next, Tail, zone_of};
+use crate::cluster::{Cluster, Directory, Next, Protocol, Tail, zone_of};
 use crate::disk::SyncTime;
 use crate::kv::Version;
 
@@ -114,6 +114,7 @@ impl Injector {
             }
             Step::Skew(node, seconds) => self.cluster.clocks.skew(node, seconds),
             Step::SetClock(node, error) => self.cluster.wall.set(node, error),
+            Step::SetClocksBack(milliseconds) => self.cluster.wall.set_back(milliseconds),
             Step::LoseStates(node) => {
                 self.cluster.crash(node, Tail::Kept);
                 self.cluster.host(node).disk.lose_states();
@@ -172,6 +173,7 @@ impl Injector {
             }
             Step::HoldRelease(node) => self.hold_release(node),
             Step::ActivateRelease(node) => self.activate_release(node),
+            Step::ChangeShards(by) => self.change_shards(by),
             Step::Rebuild(group, node) => self.rebuild_replica(group, node),
             Step::SetReplicas(by, replicas) => self.set_replicas(by, replicas.into()),
             Step::PauseRebalancing(by, is_paused) => self.pause_rebalancing(by, is_paused),
@@ -281,6 +283,18 @@ impl Injector {
             if self.cluster.version(node) == Version::One {
                 self.cluster.crash(node, Tail::Kept);
                 self.cluster.prepare(node, Next::Version(Version::Two));
+            }
+        }
+    }
+
+    /// Crashes the nodes that use the previous protocol version, and upgrades them for their next
+    /// start.
+    pub(super) fn finish_protocol_upgrade(&mut self) {
+        for node in 1..=self.nodes {
+            if self.cluster.protocol(node) == Protocol::Previous {
+                self.cluster.crash(node, Tail::Kept);
+                self.cluster
+                    .prepare(node, Next::Protocol(Protocol::Current));
             }
         }
     }

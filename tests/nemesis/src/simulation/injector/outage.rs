@@ -61,7 +61,7 @@ impl Majority {
     ) -> Vec<u64> {
         let newest = newest_replicas(self.running(cluster));
         let replica = newest.values().find(|it| it.status.name == *group);
-        let replica = replica.filter(|_| !cluster.plan().has_queries());
+        let replica = replica.filter(|_| !cluster.plan().uses_api);
         let votes = |id: &u64| replica.is_none_or(|it| it.status.voters.contains(id));
         self.nodes.iter().copied().filter(votes).collect()
     }
@@ -111,7 +111,7 @@ impl Injector {
     pub(in crate::simulation) async fn begin_outage(&mut self, outage: Outage) -> Option<Majority> {
         let groups = newest_replicas(self.cluster.nodes().filter(|node| !node.is_alone));
         let nodes = self.choose_majority(outage.node, &groups)?;
-        let moves_voters = self.cluster.plan().has_zones || self.cluster.plan().rebalances;
+        let moves_voters = self.cluster.plan().has_zones || self.cluster.plan().features.has_factor;
         let is_changing = self.cluster.nodes().any(Node::is_busy);
         let is_joint = groups.values().any(|group| group.voter_sets.len() > 1);
         // A node that is down may have a newer membership than any that runs.

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Injector;
 use super::members::CHANGE_TIMEOUT;
-use crate::cluster::{Next, Node, Tail};
+use crate::cluster::{CREATED, Next, Node, Protocol, RETIRED, Tail, only_shard};
 use crate::kv::Version;
 
 /// How long the operator leaves a node on release 1 after the switch.
@@ -54,15 +54,72 @@ impl Injector {
         }
     }
 
-    /// Ends a hold, and returns whether every running node has switched to release 2.
-    pub(in crate::simulation) fn finish_switch(&mut self) -> bool {
-        let is_held = |node: &Node| node.cluster_state().release.is_some_and(|it| it.is_held);
-        if self.cluster.nodes().any(is_held) && !self.cluster.nodes().any(Node::is_busy) {
-            self.activate_release(1);
+    /// Retires and creates shards through the node `by`, once it has switched to release 2.
+    pub(super) fn change_shards(&self, by: u64) {
+        let node = self.member_from(by);
+        let node =
+            node.filter(|it| it.version == Version::Two && it.manager.active_release() == NEW);
+        if let Some((node, api)) = node.and_then(|it| Some((it, it.api()?.clone()))) {
+            node.run(|_| async move {
+                drop(timeout(CHANGE_TIMEOUT, api.retire_shards(RETIRED)).await);
+                drop(timeout(CHANGE_TIMEOUT, api.create_shards(CREATED)).await);
+            });
         }
-        self.cluster
-            .nodes()
-            .all(|it| it.manager.active_release() == NEW)
+    }
+
+    /// Ends a hold, and changes the shards afterwards. Returns whether every member has finished
+    /// all switches of the run.
+    pub(in crate::simulation) fn finish_switch(&mut self) -> bool {
+        let features = self.cluster.plan().features;
+        let members = self
+            .members
+            .iter()
+            .filter_map(|&it| self.cluster.running(it));
+        // A node that has not been added yet has no cluster state.
+        let mut members = members.filter(|it| it.cluster_state().uid != 0);
+        let is_held = |node: &Node| node.cluster_state().release.is_some_and(|it| it.is_held);
+        let has_switched = |node: &Node| {
+            let has_release = !features.has_releases || node.manager.active_release() == NEW;
+            has_release && node.manager.active_protocol().is_some()
+        };
+        let has_shards = |node: &Node| {
+            let groups = &node.cluster_state().groups;
+            let has = |set| groups.contains_key(&only_shard(set));
+            !features.changes_shards || has(CREATED) && !has(RETIRED)
+        };
+        let (is_held, has_switched) = (
+            members.clone().any(is_held),
+            members.clone().all(has_switched),
+        );
+        let has_shards = members.all(has_shards);
+        if !self.cluster.nodes().any(Node::is_busy) {
+            match (is_held, has_shards) {
+                (true, _) => self.activate_release(1),
+                (false, false) => self.change_shards(1),
+                (false, true) => {}
+            }
+        }
+        has_switched && has_shards
+    }
+
+    /// Describes a switch of the protocol version that has locked a node out.
+    pub(in crate::simulation) fn watch_protocol(&self) -> Option<String> {
+        let mut nodes = self.cluster.nodes();
+        nodes.find(|it| it.manager.active_protocol().is_some())?;
+        let mut members = self.members.iter();
+        let old = members.find(|&&it| self.cluster.protocol(it) == Protocol::Previous)?;
+        Some(format!(
+            "the cluster has switched its protocol without node {old}"
+        ))
+    }
+
+    /// Forgets the switches of a lost cluster. Its successor may start from before them, but its
+    /// nodes must be able to read data from after them.
+    pub(super) fn forget_switches(&mut self) {
+        if !std::mem::take(&mut self.releases.switched).is_empty() {
+            self.finish_upgrade();
+        }
+        self.releases.is_held = Arc::default();
     }
 
     /// Checks the active release of every node, and upgrades the nodes that the switch has locked

@@ -1,0 +1,219 @@
+//! The replicated data of one shard, and the rules by which it changes.
+//!
+//! Release 2 applies commands differently, sets a timer when it is switched to, and adds a field to
+//! its responses even before that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use quicraft::Context;
+use serde::{Deserialize, Serialize};
+
+use super::oracle::{History, Oracle};
+use crate::kv::{Content, KvCommand, KvResponse, Order, Version, hashed};
+
+/// The number and the delay of the timer that the switch to release 2 sets.
+const SWITCH_TIMER: (u64, Duration) = (0, Duration::from_secs(1));
+
+/// How long after a backlog of timers others may still be delayed.
+const BACKLOG_ECHO: Duration = Duration::from_secs(1);
+
+/// A command, with the true time at which its client sent it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Command {
+    sent: SystemTime,
+    action: Action,
+}
+
+impl Command {
+    /// Creates a command that is about to be sent.
+    pub fn new(action: Action) -> Self {
+        let sent = Oracle::get().clocks.now();
+        Self { sent, action }
+    }
+}
+
+/// The change that a command makes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Action {
+    /// Changes a register.
+    Change(KvCommand<Order>),
+    /// Sets the timer with this number to fire after a delay. It is proposed under a request ID.
+    Set(u64, Duration),
+    /// Adds this many timers that are due immediately.
+    Backlog(u32),
+}
+
+/// The result of an [`Action`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The result of a change.
+    Changed(KvResponse),
+    /// The time at which the timer is due.
+    Set(SystemTime),
+    /// The backlog has been added.
+    Added,
+}
+
+/// The response to a [`Command`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Response {
+    /// The result.
+    pub outcome: Outcome,
+    /// The field that release 2 has added.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    served_by: Option<String>,
+}
+
+/// A timer that has been set.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Timer {
+    set: SystemTime,
+    due: SystemTime,
+    /// How often the timer has fired.
+    pub fired: u32,
+}
+
+/// Bytes that make a snapshot span several datagrams.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Padding(Bytes);
+
+impl Default for Padding {
+    fn default() -> Self {
+        Self(Bytes::from_static(&[b' '; 8 << 10]))
+    }
+}
+
+/// The registers and the timers of one shard.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Ledger {
+    padding: Padding,
+    /// The registers.
+    pub content: Content,
+    /// All timers that have been set, by number.
+    pub timers: BTreeMap<u64, Timer>,
+    /// The timers that have not fired, with the times at which they are due.
+    pending: BTreeSet<(SystemTime, u64)>,
+    /// The number of timers in the backlog, and the time at which one of them last fired.
+    backlog: (u32, Option<SystemTime>),
+    /// The log index of the switch to release 2.
+    pub switched_at: Option<u64>,
+    /// A hash of the state at that switch, and of the log index of every command since.
+    audit: u64,
+    history: History,
+    /// The index and the time of the latest call of `observe`.
+    #[serde(skip)]
+    observed: Option<(u64, SystemTime)>,
+    /// A value that only a simulated bug changes, from outside the state machine.
+    #[serde(with = "shared_number")]
+    pub flaw: Arc<AtomicU64>,
+}
+
+mod shared_number {
+    use serde::{Deserializer, Serializer};
+
+    use super::*;
+
+    pub(super) fn serialize<S: Serializer>(value: &AtomicU64, into: S) -> Result<S::Ok, S::Error> {
+        value.serialize(into)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Arc<AtomicU64>, D::Error> {
+        AtomicU64::deserialize(from).map(Arc::new)
+    }
+}
+
+impl Ledger {
+    pub(super) fn observe(&mut self, context: &Context) {
+        self.observed = Some((context.index(), context.time()));
+    }
+
+    pub(super) fn upgrade(&mut self, releases: RangeInclusive<u64>, context: &Context) {
+        let (oracle, time) = (Oracle::get(), context.time());
+        self.history.record_switch(context);
+        let is_observed = self.observed == Some((context.index(), time));
+        oracle.check(
+            is_observed || oracle.has_old_format,
+            "an upgrade has not observed its context",
+            context,
+        );
+        if releases.contains(&Version::Two.number()) {
+            self.audit = hashed(&format!("{:?}", self.content.summary()));
+            self.switched_at = Some(context.index());
+            self.set_timer(SWITCH_TIMER.0, SWITCH_TIMER.1, context);
+        }
+    }
+
+    /// Applies a command on a node that runs `version`.
+    pub(super) fn apply(
+        &mut self,
+        command: Command,
+        context: &Context,
+        version: Version,
+    ) -> Response {
+        let (oracle, time) = (Oracle::get(), context.time());
+        self.history.record(context, Some(command.sent));
+        let is_overdue = self.pending.first().is_some_and(|&(due, _)| due <= time);
+        let has_backlog = self.backlog.0 > 0 || self.backlog.1 > Some(time - BACKLOG_ECHO);
+        oracle.check(
+            !is_overdue || has_backlog,
+            "a command has overtaken a timer",
+            context,
+        );
+        if version == Version::Two && context.release() >= version.number() {
+            self.audit = hashed(&format!("{} {}", self.audit, context.index()));
+        }
+        let outcome = match command.action {
+            Action::Change(it) => Outcome::Changed(self.content.change(&it, self.audit)),
+            Action::Set(number, delay) => Outcome::Set(self.set_timer(number, delay, context)),
+            Action::Backlog(timers) => {
+                self.backlog.0 += timers;
+                Outcome::Added
+            }
+        };
+        let is_larger = version == Version::Two && !oracle.has_old_format;
+        let served_by = is_larger.then(|| "a node that runs release 2".to_owned());
+        Response { outcome, served_by }
+    }
+
+    /// Sets a timer unless it exists, and returns when it is due.
+    fn set_timer(&mut self, number: u64, delay: Duration, context: &Context) -> SystemTime {
+        let (oracle, set) = (Oracle::get(), context.time());
+        if let Some(timer) = self.timers.get(&number) {
+            let has_expired = set >= timer.set + oracle.retention;
+            oracle.check(has_expired, "a request ID was applied twice", context);
+            return timer.due;
+        }
+        let (due, fired) = (set + delay, 0);
+        self.timers.insert(number, Timer { set, due, fired });
+        self.pending.insert((due, number));
+        due
+    }
+
+    pub(super) fn next_timer(&self) -> Option<SystemTime> {
+        match self.backlog.0 {
+            0 => self.pending.first().map(|&(due, _)| due),
+            _ => Some(SystemTime::UNIX_EPOCH),
+        }
+    }
+
+    pub(super) fn on_timer(&mut self, context: &Context) {
+        if let Some(left) = self.backlog.0.checked_sub(1) {
+            self.backlog = (left, Some(context.time()));
+            return;
+        }
+        self.history.record(context, None);
+        let timer = self.pending.pop_first();
+        let is_due = timer.is_some_and(|(due, _)| due <= context.time());
+        Oracle::get().check(is_due, "a timer has fired early", context);
+        if let Some(timer) = timer.and_then(|(_, number)| self.timers.get_mut(&number)) {
+            timer.fired += 1;
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! The application that runs on the `quicraft` crate, and uses all of its features.
+//!
+//! - [`Ledger`]: the replicated data, which has the registers, timers and two releases.
+//! - [`InMemory`], [`OnDisk`]: the two kinds of state machine that hold a ledger.
+//! - [`AnyShard`]: a node's handle to a shard, whichever kind that node runs.
+//! - [`Oracle`]: compares each event with the true time and with the other replicas.
+
+mod data;
+mod in_memory;
+mod on_disk;
+mod oracle;
+mod shard;
+
+pub use self::data::{Action, Command, Ledger, Outcome, Response};
+pub use self::in_memory::InMemory;
+pub use self::on_disk::{OnDisk, OnDiskSettings};
+pub use self::oracle::Oracle;
+pub use self::shard::{AnyShard, REQUEST_TIMEOUT};

@@ -1,0 +1,147 @@
+//! Checks each event in a state machine against what no node can know: the true time, and what the
+//! other replicas have done.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use quicraft::Context;
+use quicraft_manager::GroupName;
+use quicraft_tests::lock;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::WallClocks;
+
+/// How far events that share an instant may move a shard's time: 10 ms for timers, and a microsecond
+/// for each command.
+const LEAD_MAX: Duration = Duration::from_millis(11);
+
+thread_local! {
+    /// A state in memory is created without arguments, so it cannot be given the oracle. A whole
+    /// simulation runs on one thread.
+    static ORACLE: RefCell<Option<Rc<Oracle>>> = const { RefCell::new(None) };
+}
+
+/// A shard, the time of its first event, and the time of its latest restore.
+type Era = (GroupName, Option<SystemTime>, Option<SystemTime>);
+
+/// The knowledge that all replicas of a run share.
+#[derive(Debug)]
+pub struct Oracle {
+    pub(super) clocks: WallClocks,
+    /// How long request IDs are remembered.
+    pub(super) retention: Duration,
+    /// Whether the cluster starts with entries in format 2, which keep fewer promises.
+    pub(super) has_old_format: bool,
+    problems: Arc<Mutex<Vec<String>>>,
+    /// The seed of each event, as the first replica has applied it.
+    seeds: RefCell<BTreeMap<Era, BTreeMap<u64, u64>>>,
+    /// The highest fencing token that each shard has ever given out.
+    tokens: RefCell<BTreeMap<GroupName, u64>>,
+}
+
+impl Oracle {
+    /// Makes the states on this thread report their violations to `problems`.
+    pub fn install(
+        clocks: WallClocks,
+        retention: Duration,
+        has_old_format: bool,
+        problems: Arc<Mutex<Vec<String>>>,
+    ) {
+        ORACLE.set(Some(Rc::new(Self {
+            clocks,
+            retention,
+            has_old_format,
+            problems,
+            seeds: RefCell::default(),
+            tokens: RefCell::default(),
+        })));
+    }
+
+    pub(super) fn get() -> Rc<Self> {
+        let oracle = ORACLE.with_borrow(Clone::clone);
+        oracle.unwrap_or_else(|| panic!("this thread runs no simulated cluster"))
+    }
+
+    pub(super) fn check(&self, holds: bool, problem: &str, context: &Context) {
+        if !holds {
+            let now = self.clocks.now();
+            lock(&self.problems).push(format!("{problem} at {now:?}: {context:?}"));
+        }
+    }
+}
+
+/// What a replica remembers of its events. It is part of the replicated state.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct History {
+    events: u64,
+    first: Option<SystemTime>,
+    restored_at: Option<SystemTime>,
+    /// The time and the fencing token of the latest event.
+    latest: Option<(SystemTime, u64)>,
+    /// The true time at which a command was sent, and the time that it got. It is the command whose
+    /// lease would be the first to end early.
+    strictest: Option<(SystemTime, SystemTime)>,
+}
+
+impl History {
+    /// Records a release switch, which is an event of its own only in format 3.
+    pub(super) fn record_switch(&mut self, context: &Context) {
+        if !Oracle::get().has_old_format {
+            self.record(context, None);
+        }
+    }
+
+    /// Records and checks an event. A command has the true time at which it was `sent`.
+    pub(super) fn record(&mut self, context: &Context, sent: Option<SystemTime>) {
+        let (oracle, time, token) = (Oracle::get(), context.time(), context.fencing_token());
+        let earlier = self.latest.replace((time, token));
+        let has_advanced = earlier.is_none_or(|it| it.0 < time && it.1 < token);
+        oracle.check(has_advanced, "the time has not advanced", context);
+        let is_past = time <= oracle.clocks.latest() + LEAD_MAX;
+        oracle.check(is_past, "the time is ahead of every correct clock", context);
+        if std::mem::replace(&mut self.restored_at, context.restored_at()) != self.restored_at {
+            self.strictest = None;
+        }
+        self.check_pace(&oracle, context, sent);
+        self.compare(&oracle, context);
+    }
+
+    /// Checks that the time has passed at most 1 % faster than real time, since any earlier command.
+    fn check_pace(&mut self, oracle: &Oracle, context: &Context, sent: Option<SystemTime>) {
+        let time = context.time();
+        let allowed_at = |now: SystemTime| {
+            let (sent, got) = self.strictest?;
+            Some(got + now.duration_since(sent).unwrap_or_default().mul_f64(1.01))
+        };
+        let slack = LEAD_MAX + oracle.clocks.wander();
+        let early = allowed_at(oracle.clocks.now()).and_then(|it| time.duration_since(it).ok());
+        if let Some(early) = early.filter(|&it| it > slack) {
+            let problem = format!("a lease would end {} ms early", early.as_millis());
+            oracle.check(false, &problem, context);
+        }
+        if let Some(sent) = sent.filter(|&sent| allowed_at(sent).is_none_or(|it| time < it)) {
+            self.strictest = Some((sent, time));
+        }
+    }
+
+    /// Checks that every replica has the same events, and that a new event has the highest token.
+    fn compare(&mut self, oracle: &Oracle, context: &Context) {
+        self.events += 1;
+        self.first.get_or_insert(context.time());
+        let (shard, seed) = (context.shard(), context.seed());
+        let mut seeds = oracle.seeds.borrow_mut();
+        let era = (shard.clone(), self.first, self.restored_at);
+        match seeds.entry(era).or_default().insert(self.events, seed) {
+            Some(other) => oracle.check(other == seed, "replicas have different events", context),
+            None => {
+                let mut tokens = oracle.tokens.borrow_mut();
+                let earlier = tokens.insert(shard.clone(), context.fencing_token());
+                let has_risen = earlier < Some(context.fencing_token());
+                oracle.check(has_risen, "a fencing token has fallen", context);
+            }
+        }
+    }
+}
