@@ -43,7 +43,7 @@ CLUSTER := cargo run --quiet --release --locked -p quicraft-examples --bin kv-cl
 soak: ## Load five nodes for MINUTES (default 30) with mild faults; report to target/soak.
 	$(CLUSTER) soak --minutes $(MINUTES) --seed $(SEED) --json
 
-FROM ?= 25a1ee9 b5741c3 8b4b7db
+FROM ?= 25a1ee9 b5741c3 8b4b7db 29a3414
 
 # The releases share one build directory. It starts as a copy of ours, so that the dependencies that
 # have not changed are compiled only once.
@@ -121,7 +121,7 @@ seeds: ## Run N randomized fault simulations (default 2000), skipping seeds that
 sabotage: ## Break one guarantee at a time, and check that a test catches each.
 	tests/sabotage/run
 
-planted: ## Plant one bug at a time, and check that the nemesis finds each within SEEDS (default 200).
+planted: ## Plant one bug at a time, and check that the nemesis finds each within SEEDS (default 300).
 	tests/sabotage/run tests/nemesis/planted
 
 mutants: ## Run mutation tests (e.g. PARTS="frame connection_state"; needs cargo-mutants).
