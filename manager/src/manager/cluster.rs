@@ -129,6 +129,23 @@ impl RaftManager {
         self.directory().state().ok_or(ClusterError::NotStarted)
     }
 
+    /// Returns a cluster state that includes every change that was recorded before this call.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this node is not in a cluster, or if the meta group does not confirm the
+    /// state by `deadline`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn current_cluster_state(
+        &self,
+        deadline: Instant,
+    ) -> Result<Arc<MetaState>, ClusterError> {
+        self.runtime()?.cluster.current_state(deadline).await
+    }
+
     /// Returns the progress of cluster formation for each node and group, as seen by this node.
     ///
     /// # Errors

@@ -64,11 +64,11 @@ impl Node {
             return refused("this node uses them; first run a release that does not declare them");
         }
         let (manager, deadline) = (self.manager(), options().deadline);
-        manager.wait_for_cluster_formation(CHANGE_TIMEOUT).await?;
+        // Do not wait for formation, because no node can finish joining until the shards are gone.
+        let cluster = manager.current_cluster_state(deadline).await?;
         if self.active_release() < self.transport().release() {
             return refused("an earlier release may still need them; call activate_release first");
         }
-        let cluster = self.cluster();
         let shards = cluster.groups.keys().filter(|it| it.family() == name);
         let mut shards: Vec<_> = shards.cloned().collect();
         // The last shard goes last, because its number tells other nodes how many there are.

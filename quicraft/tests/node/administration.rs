@@ -1,11 +1,12 @@
 //! Membership changes, new shards, zones, backups and recovery.
 
 use std::fs;
+use std::net::UdpSocket;
 
 use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
 use quicraft::manager::zones::Zone;
-use quicraft::manager::{ChangeOptions, GroupAction, GroupSelection};
+use quicraft::manager::{ChangeOptions, GroupAction, GroupSelection, NodeRecord};
 use quicraft::testing::TestCluster;
 use tokio::time::{Instant, timeout};
 
@@ -231,7 +232,17 @@ async fn undeclared_shards_are_kept_until_they_are_retired() {
         .await
         .unwrap();
     cluster.node(1).activate_release().await.unwrap();
-    assert_eq!(cluster.node(1).retire_shards("file").await.unwrap(), 3);
+    // An addition that was interrupted cannot be repeated or undone until the shards are retired.
+    let (node, absent) = (cluster.node(1), UdpSocket::bind("127.0.0.1:0").unwrap());
+    let record = NodeRecord::new(9, [absent.local_addr().unwrap().to_string()]);
+    let options = ChangeOptions::until(Instant::now() + PATIENCE);
+    tokio::select! {
+        added = node.manager().add_node(record, GroupSelection::All, &options) => panic!("{added:?}"),
+        () = eventually(|| node.cluster().standing(9).is_some()) => {}
+    }
+    let retired = timeout(PATIENCE, node.retire_shards("file")).await;
+    assert_eq!(retired.unwrap().unwrap(), 3);
+    node.remove_node(9).await.unwrap();
     let is_empty = |id| {
         fs::read_dir(cluster.directory(id).join("state"))
             .unwrap()
