@@ -790,9 +790,8 @@ fn refusals_of_the_meta_group_have_golden_bytes() {
     ]);
 }
 
-/// The snapshots of the `meta` group have a fixed encoding.
-#[test]
-fn states_have_golden_bytes() {
+/// Returns a state that has none of the optional parts.
+fn plain_state() -> MetaState {
     let entry = NodeEntry {
         record: node(),
         standing: NodeStanding::Member,
@@ -805,7 +804,7 @@ fn states_have_golden_bytes() {
         founder: 2,
         founded: true,
     };
-    let state = MetaState {
+    MetaState {
         uid: 7,
         nodes: BTreeMap::from([(4, entry)]),
         groups: BTreeMap::from([(name("a/1"), record)]),
@@ -816,7 +815,13 @@ fn states_have_golden_bytes() {
         is_restored: false,
         replication: None,
         protocol: None,
-    };
+    }
+}
+
+/// The snapshots of the `meta` group have a fixed encoding.
+#[test]
+fn states_have_golden_bytes() {
+    let state = plain_state();
     let released = "07 01 04 04 01 03 613a31 00 00 01 01 \
                     01 03 612f31 09 02 01 02 01 04 02 01 01 04 6d657461";
     has_bytes(&state, &format!("{released} 01 08"));

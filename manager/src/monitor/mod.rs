@@ -265,9 +265,7 @@ impl Monitor {
             true => Some(Reason::Stopping),
             false => membership(&self.directory, samples.len() + counts.resting),
         };
-        let other_cluster = self.directory.cluster();
-        let other_cluster =
-            other_cluster.and_then(|it| other_cluster::reason(&local.transport, &it.configured));
+        let other_cluster = other_cluster::reason(&self.directory);
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
         let pending = match (&of_node, formed_at) {

@@ -4,20 +4,22 @@
 //! Both sides then serve, so a load balancer would show clients two histories. The smaller side is
 //! only taken out of service. It keeps running, and is ready again once the refusals end.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quicraft_transport::NodeId;
 use quicraft_transport::close::CloseCode;
-use quicraft_transport::{NodeId, TransportHandle};
 
+use crate::directory::Directory;
 use crate::health::Reason;
 
 /// How long a refused handshake counts. Nodes dial again about a second after such a refusal.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Returns the reason why this node must not serve, if most of the `configured` members have
+/// Returns the reason why this node must not serve, if most of its configured members have
 /// recently turned out to belong to another cluster.
-pub(super) fn reason(transport: &TransportHandle, configured: &BTreeSet<u64>) -> Option<Reason> {
+pub(super) fn reason(directory: &Directory) -> Option<Reason> {
+    let (transport, cluster) = (&directory.local.transport, directory.cluster()?);
+    let configured = &cluster.configured;
     let (me, members) = (transport.node_id(), transport.roster().members());
     let is_foreign = |&node: &NodeId| {
         let peer = members.contains(&node).then(|| transport.peer(node));
