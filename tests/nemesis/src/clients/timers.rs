@@ -50,6 +50,8 @@ struct Client {
     has_backlogs: bool,
     /// The timers that have been acknowledged, and whether a waiter has seen each of them fire.
     timers: Arc<Mutex<BTreeMap<u64, bool>>>,
+    /// When the latest timer was acknowledged.
+    last_set: Arc<Mutex<Instant>>,
 }
 
 impl TimerClients {
@@ -66,6 +68,7 @@ impl TimerClients {
                 // In format 2, a backlog moves the time forward.
                 has_backlogs: !cluster.plan().features.has_old_protocol,
                 timers: Arc::default(),
+                last_set: Arc::new(Mutex::new(Instant::now())),
             };
             let running = client
                 .clone()
@@ -91,8 +94,12 @@ impl TimerClients {
         self.stop.send_replace(true);
         let finish = async |(client, task): (Client, JoinHandle<Waiters>)| {
             let mut waiters = task.await.unwrap_or_else(|error| panic!("{error}"));
-            let deadline = Instant::now() + LONG + LATE_MAX;
-            while let Ok(Some(_)) = timeout_at(deadline, waiters.join_next()).await {}
+            let stopped = Instant::now();
+            // A full table of request IDs may refuse a timer until long after the clients stopped.
+            let deadline = || stopped.max(*lock(&client.last_set)) + LONG + LATE_MAX;
+            while !waiters.is_empty() && Instant::now() < deadline() {
+                drop(timeout_at(deadline(), waiters.join_next()).await);
+            }
             client.check().await;
             let problems = std::mem::take(&mut *lock(&client.problems));
             (problems, lock(&client.timers).len())
@@ -143,6 +150,7 @@ impl Client {
         };
         let (first, index) = self.persist(&mut rng, set).await;
         lock(&self.timers).insert(number, false);
+        *lock(&self.last_set) = Instant::now();
         let is_set = move |it: &Ledger| it.timers.contains_key(&number);
         let read = |shard: AnyShard| async move { shard.read_local(index, is_set).await };
         let (is_set, reached) = self.persist(&mut rng, read).await;

@@ -15,9 +15,6 @@ use crate::disk::Storage;
 use crate::kv::Version;
 use crate::ledger::{AnyShard, InMemory, OnDisk, OnDiskSettings};
 
-/// The limits of the session tables. They are low, so that sessions are evicted in most runs.
-const SESSIONS: SessionLimits = SessionLimits::new(4, 1 << 16);
-
 /// A shard that runs on a node.
 #[derive(Clone)]
 pub struct ApiShard {
@@ -44,7 +41,7 @@ impl Cluster {
         let mut builder = quicraft::Node::builder(directory.unwrap_or_default())
             .members(members.map(|member| (member.node, &member.addresses[0])))
             .release(version.number())
-            .session_limits(SESSIONS)
+            .session_limits(features.session_limits())
             .remember_requests(retention, bytes_max);
         let settings = OnDiskSettings {
             files: storage.states.clone(),
@@ -89,13 +86,14 @@ pub(super) async fn start(
     manager: RaftManager,
     app: &App,
     groups: Vec<GroupName>,
+    sessions: SessionLimits,
     leaderships: &Leaderships,
 ) -> Result<(), FactoryError> {
     let started = builder.simulate(Simulation {
         manager,
         storage: app.storage.with_snapshot_files()?,
         entries_kept: 20,
-        sessions: SESSIONS,
+        sessions,
     });
     let node = started.await?;
     for name in groups {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use quicraft_manager::SessionLimits;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,8 @@ pub struct Features {
     pub loses_states: bool,
     /// Whether snapshots are as rare as they are by default.
     pub has_rare_snapshots: bool,
+    /// Whether a session table has room for so few nodes that it often evicts one that is running.
+    pub has_few_sessions: bool,
 }
 
 impl Features {
@@ -80,6 +83,7 @@ impl Features {
             // After a disaster, one node briefly has the only copy of every shard.
             loses_states: durability != Durability::Nowhere && !has_disaster && percent(33),
             has_rare_snapshots: percent(20),
+            has_few_sessions: percent(50),
         }
     }
 
@@ -90,6 +94,11 @@ impl Features {
             Durability::OddNodes => node % 2 == 1,
             Durability::Everywhere => true,
         }
+    }
+
+    /// Returns the limits of the session tables. Even the higher one is reached after some restarts.
+    pub const fn session_limits(&self) -> SessionLimits {
+        SessionLimits::new(if self.has_few_sessions { 4 } else { 12 }, 1 << 16)
     }
 
     /// Returns how long request IDs are remembered, and the size of their table in bytes.
@@ -119,6 +128,7 @@ impl fmt::Display for Features {
             (self.has_disaster, "disaster"),
             (self.loses_states, "lost states"),
             (self.has_rare_snapshots, "rare snapshots"),
+            (self.has_few_sessions, "few sessions"),
         ];
         let names = named.into_iter().filter_map(|it| it.0.then_some(it.1));
         f.write_str(&Vec::from_iter(names).join(", "))

@@ -131,9 +131,10 @@ impl Cluster {
         let problems = Arc::clone(&self.problems);
         let (wall, leaderships) = (self.wall.clone(), self.leaderships.clone());
         node.manager.clock().set_source(move || wall.of(id));
+        let sessions = self.plan.features.session_limits();
         node.run(|manager| async move {
             let begun = if let Some(builder) = builder {
-                api::start(builder, manager, &app, groups, &leaderships).await
+                api::start(builder, manager, &app, groups, sessions, &leaderships).await
             } else if managed {
                 app.begin(&manager, spec).await
             } else {

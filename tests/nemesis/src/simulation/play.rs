@@ -134,12 +134,12 @@ impl Simulation {
         observer.healed = Some(healed);
         // Members cannot change while a shard that no node runs is waiting to be retired.
         if features.changes_shards {
-            switch_release(&mut injector, &mut observer).await;
+            switch_release(&mut injector, &mut observer, false).await;
         }
         // Do this early: an interrupted change may have left a group without a voter that it needs.
         self.members(&mut injector, &mut observer).await;
         if self.plan.uses_api {
-            switch_release(&mut injector, &mut observer).await;
+            switch_release(&mut injector, &mut observer, true).await;
         }
         let settled = Instant::now();
         let rested = (settled + LOAD_AFTER_FAULTS).max(healed + LINK_TIMEOUT + CHECK_INTERVAL);
@@ -395,9 +395,9 @@ async fn survive(
 }
 
 /// Waits until all nodes have switched to the release and the protocol that they all run by now.
-async fn switch_release(injector: &mut Injector, observer: &mut Observer) {
+async fn switch_release(injector: &mut Injector, observer: &mut Observer, is_settled: bool) {
     let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
-    while !injector.finish_switch() {
+    while !injector.finish_switch(is_settled) {
         if Instant::now() >= deadline {
             return observer.violate("the cluster has not finished its switch");
         }

@@ -218,8 +218,10 @@ impl Injector {
                 LastingFault::DrillCopy => self.cluster.start_drill_copy(id),
             }
             // Fixed timing keeps a leader that reaches a quorum, however badly it reaches the rest.
+            // A table of few sessions evicts a node that is far from the leader before it can write.
+            let needs_good_paths = !is_adaptive || self.cluster.plan().features.has_few_sessions;
             let mut ends = self.impairment.iter().flat_map(|&(from, to, _)| [from, to]);
-            if !is_adaptive && ends.any(|end| self.cluster.current(end) == id) {
+            if needs_good_paths && ends.any(|end| self.cluster.current(end) == id) {
                 self.cluster.crash(id, Tail::Torn);
             }
         }

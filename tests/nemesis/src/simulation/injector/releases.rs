@@ -68,8 +68,8 @@ impl Injector {
     }
 
     /// Ends a hold, and changes the shards afterwards. Returns whether every member has finished
-    /// all switches of the run.
-    pub(in crate::simulation) fn finish_switch(&mut self) -> bool {
+    /// all switches of the run. New shards count only once the membership `is_settled`.
+    pub(in crate::simulation) fn finish_switch(&mut self, is_settled: bool) -> bool {
         let features = self.cluster.plan().features;
         let members = self
             .members
@@ -77,6 +77,9 @@ impl Injector {
             .filter_map(|&it| self.cluster.running(it));
         // A node that has not been added yet has no cluster state.
         let mut members = members.filter(|it| it.cluster_state().uid != 0);
+        if members.clone().next().is_none() {
+            return false;
+        }
         let is_held = |node: &Node| node.cluster_state().release.is_some_and(|it| it.is_held);
         let has_switched = |node: &Node| {
             let has_release = !features.has_releases || node.manager.active_release() == NEW;
@@ -85,7 +88,7 @@ impl Injector {
         let has_shards = |node: &Node| {
             let groups = &node.cluster_state().groups;
             let has = |set| groups.contains_key(&only_shard(set));
-            !features.changes_shards || has(CREATED) && !has(RETIRED)
+            !features.changes_shards || !has(RETIRED) && (has(CREATED) || !is_settled)
         };
         let (is_held, has_switched) = (
             members.clone().any(is_held),
