@@ -75,8 +75,8 @@ pub(super) fn are_enough(samples: &[Sample], nodes: usize) -> bool {
     Range::of_majority(samples, nodes).is_some_and(|it| it.width() <= tolerance)
 }
 
-/// Returns the range to use from now on, or `None` if this node has none yet and `samples` do not
-/// provide one.
+/// Returns the range to use from now on, or `None` if the `samples` neither support a known range
+/// nor come from a majority.
 ///
 /// The `current` range changes only as far as a majority demands, so two nodes whose clocks disagree
 /// keep the time that they had. A node without a range continues with the time of its peers. Either
@@ -92,7 +92,7 @@ pub(super) fn correct(current: Option<Range>, samples: &[Sample], nodes: usize) 
     let known = known.or_else(suggested);
     match Range::of_majority(samples, nodes) {
         Some(bounds) => Some(known.map_or(bounds, |it| it.within(bounds))),
-        None => current.or(known),
+        None => known,
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
             assert_eq!(corrected(None, &[wrong, NOW, NOW], 3), EXACT);
             assert_eq!(corrected(Some(NOW), &[wrong, NOW], 3), EXACT);
             assert_eq!(corrected(None, &[wrong, wrong, NOW, NOW, NOW], 5), EXACT);
-            assert_eq!(corrected(Some(NOW), &[wrong, wrong], 4), EXACT);
+            assert_eq!(corrected(Some(NOW), &[wrong, wrong, NOW], 6), EXACT);
             assert_eq!(corrected(None, &[wrong, wrong], 4), None);
         }
     }
@@ -149,6 +149,7 @@ mod tests {
     fn time_that_no_clock_supports_is_given_up() {
         let set_back = corrected(Some(NOW), &[NOW - YEAR, NOW + YEAR], 3);
         assert_eq!(set_back, Some(range(NOW - YEAR, NOW + YEAR + 10)));
+        assert_eq!(corrected(Some(NOW), &[NOW - YEAR], 3), None);
     }
 
     #[test]

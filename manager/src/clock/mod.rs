@@ -161,7 +161,9 @@ impl ClusterClock {
         self.offset.send_if_modified(|offset| {
             let current = offset.filter(|it| it.is_agreed).map(|it| it.range);
             let Some(range) = agreement::correct(current, &samples, nodes.len()) else {
-                return false;
+                // The time keeps running, but no longer proves anything.
+                let own = offset.as_mut();
+                return own.is_some_and(|it| std::mem::take(&mut it.is_agreed));
             };
             if range.is_doubtful() && !current.is_some_and(Range::is_doubtful) {
                 self.warn_of_doubt(&samples, nodes.len());
@@ -209,8 +211,8 @@ impl ClusterClock {
 
     /// Returns a reading, unless there is none or the clocks have not been compared `after` an
     /// instant.
-    pub(crate) fn read_if_compared(&self, after: Option<Instant>) -> Option<ClockReading> {
-        let is_recent = after.is_none() || *lock(&self.compared) >= after;
+    pub(crate) fn read_if_compared(&self, after: Instant) -> Option<ClockReading> {
+        let is_recent = *lock(&self.compared) >= Some(after);
         self.read().filter(|_| is_recent)
     }
 
@@ -220,7 +222,7 @@ impl ClusterClock {
     pub(crate) async fn establish(
         &self,
         voters: BTreeSet<u64>,
-        after: Option<Instant>,
+        after: Instant,
         deadline: Instant,
     ) -> Option<ClockReading> {
         let _turn = timeout_at(deadline, self.turn.lock()).await.ok()?;

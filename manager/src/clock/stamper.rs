@@ -2,8 +2,6 @@
 
 use std::time::{Duration, SystemTime};
 
-use tokio::time::Instant;
-
 /// Writes the time into a group's commands, on the leader. See
 /// [`RaftManager::start_stamped_group`](crate::RaftManager::start_stamped_group).
 pub trait Stamper<D>: Send + Sync + 'static {
@@ -23,12 +21,6 @@ pub trait Stamper<D>: Send + Sync + 'static {
     fn stamp_reading(&self, command: D, reading: ClockReading) -> D {
         self.stamp(command, reading.time)
     }
-
-    /// Returns an instant after which the nodes' clocks must have been compared for the next stamp.
-    /// A newer comparison delays the command by a round trip. Defaults to `None`.
-    fn compared_after(&self) -> Option<Instant> {
-        None
-    }
 }
 
 /// A reading of the [cluster's clock](crate::ClusterClock), together with its limits.
@@ -40,8 +32,8 @@ pub struct ClockReading {
     /// How far the correct clocks may be ahead of `time`. This is usually one round trip. It is
     /// larger while the nodes that respond disagree, and the others are down.
     pub uncertainty: Duration,
-    /// Whether `time` comes from a majority of the cluster. Otherwise it comes only from the voters
-    /// of one group, and all of their clocks may be wrong.
+    /// Whether `time` comes from a majority of the cluster. Otherwise it may be wrong, because it
+    /// comes only from the voters of one group, or because no clock that responds supports it.
     pub is_agreed: bool,
     /// A random ID of the monotonic clock that `uptime` comes from. It changes at every start.
     pub clock_id: u64,

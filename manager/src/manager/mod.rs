@@ -246,8 +246,8 @@ impl RaftManager {
     /// Starts a group like [`RaftManager::start_group`]. Whenever this node leads the group,
     /// `stamper` writes the [cluster's time](RaftManager::clock) into the proposed commands.
     ///
-    /// The node must be part of a cluster. Its first such command may wait for one round trip, or
-    /// until 5 s after the node started if most nodes of the cluster are down.
+    /// The node must be part of a cluster. The first such command of each term waits for one round
+    /// trip, or until 5 s after the node started if most nodes of the cluster are down.
     ///
     /// # Errors
     ///

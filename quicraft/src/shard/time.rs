@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use quicraft_manager::{ClockReading, Meta, MetaState, Stamper};
-use tokio::time::Instant;
 
 use super::entry::{Command, Parts, Stamp, Time};
 use super::pace::{Reading, SLEW};
@@ -143,11 +142,5 @@ impl Stamper<Command> for ShardStamper {
             }
             _ => self.stamp(command, reading.time),
         }
-    }
-
-    /// The previous leader may have noticed that the clocks were set back. An older reading would
-    /// then look as if they had jumped forward again.
-    fn compared_after(&self) -> Option<Instant> {
-        self.0.is_inherited().then(|| self.0.state.latest().at)
     }
 }

@@ -16,8 +16,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _};
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::storage::RaftStateMachine;
+use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{Raft, RaftTypeConfig};
 use quicraft_transport::openraft_010::compat::CallWithDefault as _;
 use quicraft_transport::{NodeId, batch};
@@ -48,6 +50,8 @@ pub(super) struct Writer<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     /// Whether this node was the leader for the last batch, and that batch had several proposals.
     is_busy: AtomicBool,
     stamping: Option<Stamping<C::D>>,
+    /// The latest term in which a command has needed a stamp, and when that first happened.
+    stamping_since: Mutex<Option<(C::Term, Instant)>>,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
@@ -63,6 +67,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             patience: Mutex::default(),
             is_busy: AtomicBool::new(false),
             stamping,
+            stamping_since: Mutex::default(),
         }
     }
 
@@ -98,7 +103,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         if let Some(Stamping { stamper, clock }) = &self.stamping
             && stamper.wants_time(&command)
         {
-            let after = stamper.compared_after();
+            let after = self.stamping_since();
             let reading = match clock.read_if_compared(after) {
                 Some(reading) => reading,
                 // Boxed to keep the future of every later proposal small.
@@ -131,11 +136,28 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         response.unwrap_or_else(|_| Err(stopped()))
     }
 
+    /// Returns an instant that is later than all stamps from earlier terms in the log.
+    ///
+    /// An earlier leader may have noticed that the clocks were set back. A reading from before that
+    /// would look as if they had jumped forward again.
+    fn stamping_since(&self) -> Instant {
+        let term = self
+            .raft
+            .server_now
+            .borrow_watched()
+            .vote
+            .leader_id()
+            .term();
+        let mut since = lock(&self.stamping_since);
+        since.take_if(|it| it.0 != term);
+        since.get_or_insert_with(|| (term, Instant::now())).1
+    }
+
     /// Waits until this node knows the cluster's time, from a comparison `after` the given instant.
     async fn ask_time(
         &self,
         clock: &ClusterClock,
-        after: Option<Instant>,
+        after: Instant,
         deadline: Instant,
     ) -> Result<ClockReading, MemberError> {
         let (me, leader) = (self.raft.origin.me(), self.raft.live_leader());
