@@ -28,9 +28,10 @@ pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long two ends may disagree about their link. It covers the longest pause or partition, plus
 /// the time that the silent end takes to time out.
 const LINK_GRACE: Duration = Duration::from_secs(20);
-/// The limit on a node's peer streams, calls in flight and queued frames. It is far above what this
-/// load needs and far below the transport's own limits, so that leaks are detected.
-const HELD_MAX: u64 = 2_000;
+/// The limit on a node's peer streams, calls in flight and queued frames. It allows 500 for each
+/// of six peers, because appends to a dead peer stay in flight until they time out. That is far below
+/// the transport's own limits, so that leaks are detected.
+const HELD_MAX: u64 = 3_000;
 /// The corresponding limit once the faults have been over for a while.
 const HELD_AT_REST: u64 = 500;
 
