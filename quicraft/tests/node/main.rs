@@ -21,7 +21,7 @@ mod waiting;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quicraft::manager::GroupAction;
+use quicraft::manager::{GroupAction, GroupName};
 use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, Shard, StateMachine, StreamingStateMachine};
 use serde::{Deserialize, Serialize};
@@ -113,6 +113,16 @@ fn assert_error(error: &quicraft::Error, kind: quicraft::ErrorKind, text: &str) 
         error.kind() == kind && format!("{error:#}").contains(text),
         "expected {kind:?} with {text:?}, but got: {error:?}"
     );
+}
+
+/// Makes the node `to` the leader of `group`. A leader refuses that until it has heard from a node
+/// that has just started.
+async fn transfer(node: &Node, group: &GroupName, to: u64) {
+    let deadline = Instant::now() + PATIENCE;
+    while let Err(error) = node.manager().transfer(group, to, deadline).await {
+        assert!(error.is_retryable() && Instant::now() < deadline, "{error}");
+        sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Waits until `condition` holds, for changes that raise no event.

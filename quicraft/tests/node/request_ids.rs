@@ -6,9 +6,8 @@ use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{Error, ErrorKind, Node, NodeBuilder, StateMachine};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
-use crate::{PATIENCE, assert_error, cluster, count, counters, shard};
+use crate::{PATIENCE, assert_error, cluster, count, counters, shard, transfer};
 
 async fn once(node: &Node, id: &str) -> Result<u64, Error> {
     shard(node, "a").propose_once(id, "a".to_owned()).await
@@ -77,9 +76,8 @@ async fn releases_with_responses_of_different_sizes_refuse_the_same_ids() {
         cluster.node(2).wait_until_ready(PATIENCE).await.unwrap();
         let old = cluster.node(1).shards::<Receipts<1>>("receipts").unwrap();
         let new = cluster.node(2).shards::<Receipts<2>>("receipts").unwrap();
-        let (old, manager) = (old.for_key(""), cluster.node(1).manager());
-        let transferred = manager.transfer(old.name(), leader, Instant::now() + PATIENCE);
-        transferred.await.unwrap();
+        let old = old.for_key("");
+        transfer(cluster.node(1), old.name(), leader).await;
         let mut accepted = 0_u64;
         let error = loop {
             match old.propose_once(accepted.to_le_bytes(), ()).await {

@@ -7,9 +7,8 @@ use futures_util::future::join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, NodeBuilder, Queryable, Shard};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use super::{Counters, PATIENCE, assert_error, eventually};
+use super::{Counters, PATIENCE, assert_error, eventually, transfer};
 
 const SHARDS: u32 = 6;
 
@@ -280,8 +279,7 @@ async fn factor_in_the_settings_of_one_node_deletes_no_replica() {
     cluster.restart(2).await.unwrap();
     let (node, meta) = (cluster.node(2), "meta".parse().unwrap());
     node.wait_until_ready(PATIENCE).await.unwrap();
-    let transferred = node.manager().transfer(&meta, 2, Instant::now() + PATIENCE);
-    transferred.await.unwrap();
+    transfer(node, &meta, 2).await;
     eventually(|| node.cluster().replication.is_some()).await;
     let factors = node.cluster().replication.clone().unwrap().factors;
     assert_eq!(factors, [("later".to_owned(), 1)].into());

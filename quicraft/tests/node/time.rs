@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::{PATIENCE, assert_error, leader_of};
+use crate::{PATIENCE, assert_error, leader_of, transfer};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
@@ -179,10 +179,7 @@ async fn time_keeps_its_pace_across_transfers_after_all_clocks_were_set_back() {
     compare_clocks(&cluster).await;
     for (count, to) in (1..).zip([1, 2, 1, 3]) {
         let (sent, earlier) = (Instant::now(), set(node, Duration::from_millis(300)).await);
-        let transferred = node
-            .manager()
-            .transfer(&name, to, Instant::now() + PATIENCE);
-        transferred.await.unwrap();
+        transfer(node, &name, to).await;
         fired(node, count).await;
         assert_paced(node, &earlier, sent).await;
     }
