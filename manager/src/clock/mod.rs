@@ -209,8 +209,8 @@ impl ClusterClock {
         self.following.call_once(|| spawn(Box::pin(follow)));
     }
 
-    /// Returns a reading, unless there is none or the clocks have not been compared `after` an
-    /// instant.
+    /// Returns a reading if this node knows the time, and has completed a comparison of the clocks
+    /// that began no earlier than `after`.
     pub(crate) fn read_if_compared(&self, after: Instant) -> Option<ClockReading> {
         let is_recent = *lock(&self.compared) >= Some(after);
         self.read().filter(|_| is_recent)

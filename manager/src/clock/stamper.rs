@@ -29,8 +29,8 @@ pub trait Stamper<D>: Send + Sync + 'static {
 pub struct ClockReading {
     /// The time. If it [is agreed](Self::is_agreed), at least one correct clock has reached it.
     pub time: SystemTime,
-    /// How far the correct clocks may be ahead of `time`. This is usually one round trip. It is
-    /// larger while the nodes that respond disagree, and the others are down.
+    /// The amount by which the correct clocks may be ahead of `time`. This is usually one round
+    /// trip. It is larger while the nodes that respond disagree, and the others are down.
     pub uncertainty: Duration,
     /// Whether `time` comes from a majority of the cluster. Otherwise it may be wrong, because it
     /// comes only from the voters of one group, or because no clock that responds supports it.

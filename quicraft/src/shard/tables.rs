@@ -31,7 +31,7 @@ pub(super) struct Header {
     /// slightly ahead of `pace`.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) time: u64,
-    /// The time that the leaders' clocks have proven, once the shard has had an entry in format 3.
+    /// The time derived from the leaders' stamps, or `None` before the first entry in format 3.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) pace: Option<Pace>,
     /// The restored cluster that the shard has last been part of.

@@ -169,7 +169,7 @@ impl ShardState {
         let previous = mem::replace(&mut self.tables.header.release, release);
         self.update_context();
         let application = self.application.as_mut().ok_or_else(not_open)?;
-        // In format 2, a switch is no event of its own, and a replay must not make it one.
+        // In format 2, a switch neither called `observe` nor moved the time. A replay must match.
         if self.tables.header.pace.is_some() {
             application.observe(&self.context);
             self.tables.header.tick();

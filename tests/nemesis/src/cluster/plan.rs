@@ -134,7 +134,7 @@ pub struct Plan {
     pub has_zones: bool,
     /// Whether the nodes run through the `quicraft` crate, instead of using the manager directly.
     pub uses_api: bool,
-    /// What the nodes use of that crate. No feature is switched on without `uses_api`.
+    /// The features of that crate that the nodes use. All are off unless `uses_api` is set.
     pub features: Features,
     /// Whether the manager keeps its default intervals, instead of ones that suit a short run.
     pub has_defaults: bool,

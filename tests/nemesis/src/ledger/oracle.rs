@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::WallClocks;
 
-/// How far events that share an instant may move a shard's time: 10 ms for timers, and a microsecond
-/// for each command.
+/// The limit on how far simultaneous events may move a shard's time: 10 ms for timers, and a
+/// microsecond for each command.
 const LEAD_MAX: Duration = Duration::from_millis(11);
 
 thread_local! {
@@ -73,7 +73,7 @@ impl Oracle {
     }
 }
 
-/// What a replica remembers of its events. It is part of the replicated state.
+/// A summary of a replica's events. It is part of the replicated state.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct History {
     events: u64,
