@@ -312,8 +312,8 @@ impl fmt::Display for Reason {
             Self::OtherCluster { nodes } => write!(
                 f,
                 "nodes {nodes:?} of the member list belong to another cluster; if this node was \
-                 restored or recovered, stop them and empty their data directories, and otherwise \
-                 correct the member list"
+                 restored or recovered, stop all of them before you empty their data directories, \
+                 and otherwise correct the member list"
             ),
         }
     }

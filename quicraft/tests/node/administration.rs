@@ -168,9 +168,12 @@ async fn restored_or_recovered_node_is_not_ready_next_to_the_old_majority() {
         assert!(!node.health().is_ready() && node.health().is_live());
         eventually(|| (2..=3).all(|id| cluster.node(id).health().is_ready())).await;
         if is_restore {
+            // A node of the old cluster would tell an empty peer that it has lost its disk.
             for id in 2..=3 {
                 cluster.stop(id).await.unwrap();
                 fs::remove_dir_all(cluster.directory(id)).unwrap();
+            }
+            for id in 2..=3 {
                 cluster.restart(id).await.unwrap();
             }
             eventually(|| cluster.nodes().all(|node| node.health().is_ready())).await;
