@@ -1,7 +1,7 @@
 //! The goals, steps and results of membership changes and leadership transfers. The node that wants
 //! a change exchanges them with the group's leader, and reports them to the application.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -38,6 +38,15 @@ impl GroupGoal {
         self.dry = true;
         self
     }
+}
+
+/// A request to exchange a group's voters in one joint change. The new voters must already be
+/// members, and the former ones become learners.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JointChange {
+    /// The voters from which the change was planned. It is refused if the group has others.
+    pub(crate) from: BTreeSet<u64>,
+    pub(crate) to: BTreeSet<u64>,
 }
 
 /// One step of a group towards a [`GroupGoal`].

@@ -20,6 +20,9 @@ use crate::{GroupName, MetaRefusal};
 /// The reserved group ID that addresses a node's control service.
 pub(crate) const CONTROL: GroupId = GroupId::new(u64::MAX);
 
+/// The first protocol version with conditions, sizes and joint changes.
+const CONTROLLER_SINCE: u16 = 7;
+
 /// The methods of a node's control service.
 pub(crate) mod method {
     /// Asks a node which cluster it belongs to, and what that cluster knows about the caller. The
@@ -46,8 +49,12 @@ pub(crate) mod method {
     pub(crate) const LINKS: u16 = 8;
     /// Asks for the node's time. Returns a [`Reading`](crate::clock::Reading).
     pub(crate) const CLOCK: u16 = 9;
+    /// Asks for the size in bytes of each of the node's replicas, by group ID.
+    pub(crate) const SIZES: u16 = 10;
     /// Asks for the node's health and for the groups that it leads with a quorum.
     pub(crate) const HEALTH: u16 = 16;
+    /// Like [`HEALTH`], but the response also has the node's [`Condition`](crate::peers::Condition).
+    pub(crate) const CONDITION: u16 = 17;
 }
 
 /// The response to an identity request: which cluster the responding node belongs to, and what it
@@ -120,6 +127,14 @@ where
     let peer = handle.peer(node);
     let reply = peer.call(CallLane::Call, request, deadline).await?;
     Ok(RaftCodec::decode(&reply)?)
+}
+
+/// Returns whether `node` is known to use an earlier protocol version than 7, which added the
+/// requests of the controller.
+pub(crate) fn is_outdated(handle: &TransportHandle, node: u64) -> bool {
+    let peer = NodeId::new(node).ok().filter(|&it| it != handle.node_id());
+    let version = peer.and_then(|it| handle.peer(it).version());
+    version.is_some_and(|it| it < CONTROLLER_SINCE)
 }
 
 /// Returns `deadline`, shortened if necessary so that it is at most `limit` from now.

@@ -20,7 +20,7 @@ use quicraft_transport::openraft_010::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::change::{Changed, GroupProgress, Transferred};
+use crate::change::{Changed, GroupProgress, JointChange, Transferred};
 use crate::cluster::GroupActed;
 use crate::cluster::broadcast::Act;
 use crate::compare::Step;
@@ -28,6 +28,8 @@ use crate::control::{CONTROL, Close, Identity, Links, Neighbours, Seated};
 use crate::forward::Answer;
 use crate::group::ActionOutcome;
 use crate::meta::{GroupRecord, NodeEntry};
+use crate::operations::{Intent, Operation, OperationCommand, Operations, Outcome, Stage};
+use crate::peers::{Condition, Trouble};
 use crate::raft_config::{TimingWarning, UnsafeTiming};
 use crate::replication::{MoveStage, MoveStep, ReplicaMove, Replication, ReplicationCommand};
 use crate::watch::{FollowerReport, GroupReport, HostFacts, LinkReport, NodeReport};
@@ -255,7 +257,10 @@ fn rows_of_comparisons() -> Vec<Row> {
             Step::Conclude(comparison.clone()),
             "02 03 612f31 07 02 01 02 01 01 02 09 01 02 01 62",
         ),
+        (Step::Trust { node: 2 }, "03 02"),
     ]);
+    let (from, to) = (BTreeSet::from([1]), BTreeSet::from([1, 2]));
+    let promoted: Result<_, GroupRefusal> = Ok(GroupStep::Promote);
     let collected: Result<_, String> = Ok(Some((7_u64, digest)));
     vec![
         (
@@ -279,6 +284,13 @@ fn rows_of_comparisons() -> Vec<Row> {
             (b"a".to_vec(), "61"),
             (done(bytes::Bytes::from_static(b"b")), "00 01 62"),
         ),
+        (
+            "SET_VOTERS",
+            0x10a,
+            (encoded(&JointChange { from, to }), "01 01 02 01 02"),
+            (done(promoted), "00 00 04"),
+        ),
+        ("TRUST", 0x10b, (encoded(&2_u64), "02"), (done(()), "00")),
     ]
 }
 
@@ -346,6 +358,19 @@ fn rows_of_nodes() -> Vec<Row> {
 
 fn rows_of_nodes_since_version_5() -> Vec<Row> {
     let links = Links::from([(2, Some(Duration::new(5, 6))), (3, None)]);
+    let condition = Condition {
+        is_out: true,
+        room: Some(-2),
+        troubles: BTreeMap::from([(7, Trouble::Stuck)]),
+        operations: BTreeMap::from([(2, "a".to_owned())]),
+    };
+    all_variants(&[
+        (Trouble::Behind, "00"),
+        (Trouble::Stuck, "01"),
+        (Trouble::Outvoted, "02"),
+        (Trouble::Full, "03"),
+        (Trouble::Failed, "04"),
+    ]);
     vec![
         (
             "SNAPSHOT",
@@ -378,12 +403,27 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             ),
         ),
         (
+            "SIZES",
+            10,
+            (encoded(&()), ""),
+            (encoded(&BTreeMap::from([(7_u64, 9_u64)])), "01 07 09"),
+        ),
+        (
             "HEALTH",
             16,
             (encoded(&()), ""),
             (
                 encoded(&crate::monitor::PeerReport::default()),
                 "00 00 00 00",
+            ),
+        ),
+        (
+            "CONDITION",
+            17,
+            (encoded(&()), ""),
+            (
+                encoded(&(crate::monitor::PeerReport::default(), condition)),
+                "00 00 00 00 01 01 03 01 07 01 01 02 01 61",
             ),
         ),
     ]
@@ -573,6 +613,10 @@ fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
         ),
         (MetaCommand::Reset(Box::default()), "0d 00 00 00 00 00"),
         (MetaCommand::Protocol(7), "10 07"),
+        (
+            MetaCommand::Operation(OperationCommand::Retire(Vec::new())),
+            "11 04 00",
+        ),
         (MetaCommand::Release(ReleaseCommand::Hold), "0e 00"),
         (MetaCommand::Release(ReleaseCommand::Offer(2)), "0e 01 02"),
         (
@@ -626,6 +670,102 @@ fn replication_has_golden_bytes() {
     };
     let marker = "fdfcffffffffffffff".repeat(2);
     let stored = "01 01 01 61 03 01 01 04 01 03 612f31 01 01 00 02";
+    has_bytes(
+        &(state, 9_u8),
+        &format!("00 00 00 00 02 {marker} 01 {stored} 09"),
+    );
+}
+
+/// Protocol rule M16: the intents, stages and outcomes of operations have a fixed encoding.
+#[test]
+fn intents_have_golden_bytes() {
+    let (record, groups, role) = (node(), GroupSelection::All, GroupRole::Learner);
+    let (family, intent) = (|| "a".to_owned(), Intent::Remove { node: 4 });
+    let rebuild = Intent::Rebuild {
+        group: name("a/1"),
+        node: 4,
+        role,
+        source: 2,
+        is_trusted: true,
+    };
+    all_variants(&[
+        (
+            Intent::Add {
+                record,
+                groups,
+                role,
+            },
+            "00 04 01 03 613a31 00 00 00 01",
+        ),
+        (intent, "01 04"),
+        (
+            Intent::Replace {
+                old: 3,
+                new: node(),
+            },
+            "02 03 04 01 03 613a31 00 00",
+        ),
+        (rebuild, "03 03 612f31 04 01 02 01"),
+        (Intent::Drain { node: 4, boot: 9 }, "04 04 09"),
+        (Intent::Create { family: family() }, "05 01 61"),
+        (Intent::Retire { family: family() }, "06 01 61"),
+    ]);
+    all_variants(&[
+        (Stage::Begun, "00"),
+        (Stage::Deleting, "01"),
+        (Stage::Copying, "02"),
+        (Stage::Leaving, "03"),
+    ]);
+    all_variants(&[
+        (Outcome::Done, "00"),
+        (Outcome::Cancelled, "01"),
+        (Outcome::Failed(family()), "02 01 61"),
+    ]);
+}
+
+/// Protocol rule M16: the commands of operations, and the state that they produce, have a fixed
+/// encoding.
+#[test]
+fn operations_have_golden_bytes() {
+    let (id, stage, outcome) = (7, Stage::Leaving, Outcome::Cancelled);
+    let intent = Intent::Remove { node: 4 };
+    let operation = Operation {
+        id,
+        intent: intent.clone(),
+        stage,
+    };
+    all_variants(&[
+        (OperationCommand::Begin { seen: 6, intent }, "00 06 01 04"),
+        (
+            OperationCommand::Advance {
+                id,
+                from: Stage::Begun,
+                to: stage,
+            },
+            "01 07 00 03",
+        ),
+        (OperationCommand::End { id, outcome }, "02 07 01"),
+        (
+            OperationCommand::Create(vec![NewGroup::new(name("a/1"), [2])]),
+            "03 01 03 612f31 00 01 02 00 02",
+        ),
+        (
+            OperationCommand::Retire(vec![(name("a/1"), 9)]),
+            "04 01 03 612f31 09",
+        ),
+    ]);
+    let state = MetaState {
+        operations: Operations {
+            last_id: id,
+            running: vec![operation.clone()],
+            ended: [(operation, Outcome::Done)].into(),
+        },
+        ..MetaState::default()
+    };
+    let (marker, stored) = (
+        "fdfaffffffffffffff".repeat(2),
+        "07 01 07 01 04 03 01 07 01 04 03 00",
+    );
     has_bytes(
         &(state, 9_u8),
         &format!("00 00 00 00 02 {marker} {stored} 09"),
@@ -815,6 +955,7 @@ fn plain_state() -> MetaState {
         is_restored: false,
         replication: None,
         protocol: None,
+        operations: Operations::default(),
     }
 }
 

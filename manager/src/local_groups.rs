@@ -1,7 +1,7 @@
 //! The groups that run on this node, and the services that they share. This layer does not know
 //! whether the node is part of a cluster.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use quicraft_transport::{GroupId, Registration, TransportHandle};
 
@@ -11,6 +11,7 @@ use crate::forward::{Concerns, GroupClient, Origin};
 use crate::group::{Cycles, Services};
 use crate::group_table::GroupTable;
 use crate::lock::lock;
+use crate::peers::Peers;
 use crate::timing::Probes;
 use crate::watch::{Event, Watcher};
 use crate::{GroupName, GroupOperations, InvalidConfig, OperationError, RaftManagerConfig};
@@ -23,6 +24,7 @@ pub(crate) struct LocalGroups {
     pub(crate) watcher: Watcher,
     pub(crate) concerns: Concerns,
     pub(crate) findings: Arc<Findings>,
+    pub(crate) peers: Arc<Peers>,
     cycles: Arc<Cycles>,
     /// The probes of adaptive timing, which peers can reach until the manager shuts down.
     probes: Mutex<Option<(Arc<Probes>, Registration)>>,
@@ -39,13 +41,25 @@ impl LocalGroups {
             let registration = registration.map_err(|_| InvalidConfig::ProbesTaken)?;
             Ok((probes, registration))
         });
+        let (probes, config) = (probes.transpose()?, Arc::new(config));
+        let findings = Arc::new(Findings::load(transport.clone()));
+        let timing = probes
+            .as_ref()
+            .map_or_else(Weak::new, |it| Arc::downgrade(&it.0));
+        let peers = Peers::new(
+            transport.clone(),
+            Arc::clone(&config),
+            timing,
+            Arc::clone(&findings),
+        );
         Ok(Self {
-            probes: Mutex::new(probes.transpose()?),
+            probes: Mutex::new(probes),
             watcher: Watcher::new(&transport),
-            findings: Arc::new(Findings::load(transport.clone())),
+            findings,
+            peers: Arc::new(peers),
             cycles: Arc::new(Cycles::new(transport.runtime().clone())),
             transport,
-            config: Arc::new(config),
+            config,
             table: GroupTable::default(),
             concerns: Concerns::default(),
         })
@@ -67,12 +81,13 @@ impl LocalGroups {
         Services {
             probes: self.probes(),
             findings: &self.findings,
+            peers: Arc::clone(&self.peers),
             cycles: Arc::clone(&self.cycles),
         }
     }
 
     /// Returns the probes, if timing is adaptive.
-    pub(crate) fn probes(&self) -> Option<Arc<Probes>> {
+    fn probes(&self) -> Option<Arc<Probes>> {
         lock(&self.probes).as_ref().map(|it| Arc::clone(&it.0))
     }
 

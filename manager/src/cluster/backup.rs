@@ -15,6 +15,7 @@ use crate::backup::{
     BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupHead, GroupSnapshot,
     LEADER_WAIT, Writer,
 };
+use crate::peers::Fitness;
 use crate::{ClusterError, GroupName, GroupRecord};
 
 /// Writes a backup of the whole cluster to `output`. If `is_partial` is `true`, a group that no
@@ -71,8 +72,8 @@ pub(crate) async fn write_backup(
     writer.finish().await
 }
 
-/// Opens an up-to-date snapshot of a group on the first member that can provide one. This node is
-/// tried first.
+/// Opens an up-to-date snapshot of a group on the first member that can provide one. Among the
+/// members that work, this node is tried first.
 async fn snapshot(
     cluster: &Cluster,
     name: &GroupName,
@@ -87,8 +88,12 @@ async fn snapshot(
     // A replica that is being moved may still be empty, or may soon be deleted.
     let moving = state.replica_move(name).map(|it| [it.from, it.to]);
     let is_moving = |node| moving.is_some_and(|it| it.contains(&Some(node)));
+    let table = cluster.peers().table();
     members.sort_by_key(|&node| {
+        // Each of these replicas would hold the request until its timeout.
+        let is_late = !table.is_up(node) || table.fitness(node, record.id) >= Fitness::Lagging;
         (
+            is_late,
             state.is_arriving(name, node),
             is_moving(node),
             node != cluster.me(),

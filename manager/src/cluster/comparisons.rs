@@ -41,7 +41,7 @@ pub(super) async fn compare_periodically(local: Arc<LocalGroups>) {
 /// Returns the group that has waited longest, among those that have changed since they last
 /// matched.
 fn next_group(local: &LocalGroups) -> Option<(GroupId, GroupClient)> {
-    let mut replicas = local.findings.replicas();
+    let (mut replicas, cluster) = (local.findings.replicas(), local.peers.cluster());
     // Each node breaks ties in its own way, so that the nodes start with different groups.
     let order = |id: GroupId| shard_hash(&[id.get(), local.me()].map(u64::to_le_bytes).concat());
     replicas.sort_by_cached_key(|(id, replica)| (replica.tried, order(*id)));
@@ -49,6 +49,8 @@ fn next_group(local: &LocalGroups) -> Option<(GroupId, GroupClient)> {
         let (group, client) = local.hosted(&replica.name).ok()?;
         let status = group.status();
         let is_due = status.failure.is_none() && status.applied_index > replica.matched;
-        is_due.then_some((id, client))
+        // A verdict could keep the source of a rebuild from sending its state.
+        let is_rebuilding = cluster.operations.rebuild_in(&replica.name).is_some();
+        (is_due && !is_rebuilding).then_some((id, client))
     })
 }

@@ -7,8 +7,8 @@
 //! Every other group is bootstrapped by one of its own voters, together with all voters that have
 //! registered, so leaders are spread out from the start.
 //!
-//! This module does not handle a node that is added through an API call. The caller completes that
-//! change, because it may want to observe each step.
+//! This module does not handle a node that is added through an API call. That is an
+//! [operation](crate::operations), whose caller may want to observe each step.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,8 +18,7 @@ use tokio::time::Instant;
 
 use super::change::ChangeOptions;
 use super::membership::Membership;
-use super::rebalance::factors;
-use super::{Cluster, MetaGroup, releases};
+use super::{Cluster, MetaGroup, factors, releases};
 use crate::meta::{MetaState, NodeStanding};
 
 /// Bootstraps the cluster and adds its configured members.
@@ -102,7 +101,8 @@ impl Formation {
         let joining = state.nodes.values().filter(|entry| {
             let node = entry.record.node;
             let configured = self.cluster.spec.members.iter().any(|it| it.node == node);
-            entry.standing == NodeStanding::Joining && configured
+            let has_operation = state.operations.adds(node) || state.operations.removes(node);
+            entry.standing == NodeStanding::Joining && configured && !has_operation
         });
         let (registered, absent): (Vec<_>, Vec<_>) = joining.partition(|entry| entry.seated);
         for entry in absent {

@@ -1,48 +1,78 @@
-//! Adds, moves and removes nodes and groups, as sequences of steps from the `change` module.
+//! Adds, moves and removes nodes, as sequences of steps from the `change` module.
 //!
-//! Every call in this module can be repeated on any node, and resumes where the previous call
-//! stopped.
+//! Each operation has one method that accepts a request, and one that carries the operation out from
+//! wherever it has got to. Several nodes may run the second one concurrently.
 
 use std::sync::Arc;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
-use super::change::{Change, ChangeOptions, ChangeReport, Spreader};
+use super::Cluster;
+use super::change::{Change, ChangeOptions, ChangeReport, supervise};
+use super::planner::Planner;
 use super::replicas::Replicas;
-use super::spec::check_group_id;
-use super::{Cluster, broadcast};
+use super::{drain, rebuild};
 use crate::change::ChangeStep;
-use crate::control::at_most;
 use crate::error::ClusterError;
-use crate::meta::{
-    GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NewGroup, NodeRecord,
-    NodeStanding,
-};
-use crate::{GroupAction, GroupName, compare};
+use crate::meta::{GroupRole, GroupSelection, MetaCommand, MetaState, NodeRecord, NodeStanding};
+use crate::operations::{Intent, Operation, Stage};
 
-/// Adds, moves and removes the cluster's nodes and groups.
+/// Adds, moves and removes the cluster's nodes.
 pub(crate) struct Membership {
-    cluster: Arc<Cluster>,
+    pub(super) cluster: Arc<Cluster>,
     replicas: Arc<Replicas>,
-    pub(super) spreader: Spreader,
+    planner: Arc<Planner>,
 }
 
 impl Membership {
-    pub(super) fn new(cluster: &Arc<Cluster>, replicas: &Arc<Replicas>) -> Self {
-        let spreader = Spreader {
-            cluster: Arc::clone(cluster),
-            replicas: Arc::clone(replicas),
-        };
+    pub(super) fn new(
+        cluster: &Arc<Cluster>,
+        replicas: &Arc<Replicas>,
+        planner: &Arc<Planner>,
+    ) -> Self {
         Self {
             cluster: Arc::clone(cluster),
             replicas: Arc::clone(replicas),
-            spreader,
+            planner: Arc::clone(planner),
         }
     }
 
     /// Begins a change to the membership of `node`.
     pub(super) fn change<'a>(&'a self, node: u64, options: &'a ChangeOptions) -> Change<'a> {
         Change::new(&self.cluster, &self.replicas, node, options)
+    }
+
+    /// Carries out an operation that no caller waits for.
+    pub(super) async fn resume(
+        &self,
+        id: u64,
+        options: &ChangeOptions,
+    ) -> Result<(), ClusterError> {
+        let state = self.cluster.current_state(options.deadline).await?;
+        let Some(Operation { intent, .. }) = state.operations.get(id).cloned() else {
+            return Ok(());
+        };
+        drop(state);
+        let change = |node| {
+            let mut change = self.change(node, options);
+            change.operation = Some(id);
+            change
+        };
+        let work = async {
+            match intent {
+                Intent::Add { ref record, .. } => change(record.node).add_to_groups().await,
+                Intent::Remove { node } => self.carry_out_removal(&mut change(node), &intent).await,
+                Intent::Replace { old, ref new } => {
+                    let replaced = self.carry_out_replacement(change(new.node), old, &intent);
+                    replaced.await.map(drop)
+                }
+                Intent::Rebuild { node, .. } => rebuild::carry_out(change(node), &intent).await,
+                Intent::Drain { node, boot } => drain::await_restart(&change(node), boot).await,
+                // The groups are bootstrapped and deleted by their own nodes.
+                Intent::Create { .. } | Intent::Retire { .. } => std::future::pending().await,
+            }
+        };
+        supervise(&self.cluster, Some(id), work).await
     }
 
     /// Adds a node to the cluster, with the role `role` in `groups`.
@@ -54,8 +84,14 @@ impl Membership {
         options: &ChangeOptions,
     ) -> Result<ChangeReport, ClusterError> {
         let mut change = self.change(record.node, options);
-        admit(&change, record, groups, role).await?;
-        change.add_to_groups().await?;
+        change
+            .begin(&Intent::Add {
+                record,
+                groups,
+                role,
+            })
+            .await?;
+        supervise(&self.cluster, change.operation, change.add_to_groups()).await?;
         Ok(change.into_report())
     }
 
@@ -77,55 +113,8 @@ impl Membership {
             change.demote(&groups, &place).await?;
         }
         change.record(ChangeStep::NotePlace, place).await?;
-        change.settle(|name, _| groups.has(name)).await?;
+        change.settle_now(|name, _| groups.has(name)).await?;
         Ok(change.into_report())
-    }
-
-    /// Replaces the replica of `group` on `node` with a copy of the leader's state.
-    pub(crate) async fn rebuild(
-        &self,
-        group: &GroupName,
-        node: u64,
-        options: &ChangeOptions,
-    ) -> Result<(), ClusterError> {
-        let (cluster, deadline) = (&self.cluster, options.deadline);
-        let failed = |reason: &str| ClusterError::NotRebuilt {
-            node,
-            group: group.clone(),
-            reason: reason.to_owned(),
-        };
-        let only = || GroupSelection::Some([group.clone()].into());
-        let state = cluster.current_state(deadline).await?;
-        let role = state.groups.get(group).and_then(|it| it.role(node));
-        let (groups, role) = (only(), role.or(Some(GroupRole::Voter)));
-        state.check(&MetaCommand::Place {
-            node,
-            groups,
-            role: None,
-        })?;
-        // A node that is down would keep its data, and could not be added again.
-        if !cluster.responds(node, deadline).await {
-            return Err(failed("the node does not respond; start it"));
-        }
-        self.place(node, only(), None, options).await?;
-        // The node must get a snapshot, because replaying the log may be what made it differ. If
-        // this fails, the comparison below shows whether that mattered.
-        let client = cluster.directory.placed(group);
-        let client = client.map_err(|error| failed(&error.to_string()))?;
-        if let Ok(progress) = client.progress(deadline).await {
-            for action in [GroupAction::Snapshot, GroupAction::Purge { upto: 1 }] {
-                let leader = Some([progress.leader].into());
-                broadcast::act(cluster, leader, only(), action, deadline).await;
-            }
-        }
-        self.place(node, only(), role, options).await?;
-        let compared = compare::request(&client, deadline).await;
-        if compared.is_ok_and(|it| it.outvoted().contains(&node)) {
-            return Err(failed(
-                "it differs again; check that the state machine is deterministic",
-            ));
-        }
-        Ok(())
     }
 
     /// Removes a node from all groups and from the cluster.
@@ -134,25 +123,40 @@ impl Membership {
         node: u64,
         options: &ChangeOptions,
     ) -> Result<ChangeReport, ClusterError> {
-        let mut change = self.change(node, options);
+        let (mut change, intent) = (self.change(node, options), Intent::Remove { node });
+        change.check_removal().await?;
+        change.begin(&intent).await?;
+        let id = change.operation;
+        supervise(
+            &self.cluster,
+            id,
+            self.carry_out_removal(&mut change, &intent),
+        )
+        .await?;
+        Ok(change.into_report())
+    }
+
+    async fn carry_out_removal(
+        &self,
+        change: &mut Change<'_>,
+        intent: &Intent,
+    ) -> Result<(), ClusterError> {
+        let (node, options) = (change.node, change.options);
         let removed = async {
             change.evacuate().await?;
-            self.spreader.add_substitutes(&change).await?;
-            change.fill_meta_voters().await?;
+            change.add_substitutes(&self.planner).await?;
             let leave = MetaCommand::Leave { node };
             change.demote(&GroupSelection::All, &leave).await?;
-            change.record(ChangeStep::NoteLeaving, leave).await?;
+            change.advance(intent, Stage::Leaving).await?;
             change.remove_from_groups().await
         };
-        match removed.await {
-            Ok(()) => {}
-            Err(error @ ClusterError::Refused(_)) => return Err(error),
+        match Box::pin(removed).await {
+            Err(error @ ClusterError::Refused(_)) => Err(error),
             // Peers disconnect a node as soon as it is removed, so a node that removes itself may
             // get an error although it has succeeded.
-            Err(_) if node == self.cluster.me() && self.learns_of_removal(options).await => {}
-            Err(error) => return Err(error),
+            Err(_) if node == self.cluster.me() && self.learns_of_removal(options).await => Ok(()),
+            result => result,
         }
-        Ok(change.into_report())
     }
 
     /// Waits briefly for a peer to report that this node was removed, and returns whether one did.
@@ -170,16 +174,34 @@ impl Membership {
         new: NodeRecord,
         options: &ChangeOptions,
     ) -> Result<(ChangeReport, ChangeReport), ClusterError> {
-        let (cluster, deadline) = (&self.cluster, options.deadline);
-        let mut change = self.change(new.node, options);
-        copy_roles(&mut change, old, &new).await?;
+        let (mut change, intent) = (self.change(new.node, options), Intent::Replace { old, new });
+        change.begin(&intent).await?;
+        let id = change.operation;
+        supervise(
+            &self.cluster,
+            id,
+            self.carry_out_replacement(change, old, &intent),
+        )
+        .await
+    }
+
+    async fn carry_out_replacement(
+        &self,
+        mut adding: Change<'_>,
+        old: u64,
+        intent: &Intent,
+    ) -> Result<(ChangeReport, ChangeReport), ClusterError> {
+        adding.add_to_groups().await?;
         // Copying the data takes time, during which the old node may be assigned another group.
-        while has_more(&*cluster.current_state(deadline).await?, old, new.node) {
-            copy_roles(&mut change, old, &new).await?;
+        while has_more(&*adding.current_state().await?, old, adding.node) {
+            adding.advance(intent, Stage::Copying).await?;
+            adding.add_to_groups().await?;
         }
-        let added = change.into_report();
-        let left = self.remove(old, options).await?;
-        Ok((added, left))
+        let mut removing = self.change(old, adding.options);
+        removing.operation = adding.operation;
+        let added = adding.into_report();
+        self.carry_out_removal(&mut removing, intent).await?;
+        Ok((added, removing.into_report()))
     }
 
     /// Changes a node's addresses in the meta state and in its groups.
@@ -195,139 +217,12 @@ impl Membership {
         change.settle(|_, group| group.role(node).is_some()).await?;
         Ok(change.into_report())
     }
-
-    /// Creates a group, and waits until it is bootstrapped.
-    pub(crate) async fn create_group(
-        &self,
-        mut group: NewGroup,
-        deadline: Instant,
-    ) -> Result<(), ClusterError> {
-        let cluster = &self.cluster;
-        check_group_id(&group)?;
-        let (name, started) = (group.name.clone(), Instant::now());
-        group.founder = self.bootstrap_node(&group, deadline).await;
-        let created = MetaCommand::CreateGroup(group);
-        cluster.record(created, deadline).await?;
-        let is_ready = |state: &MetaState| state.groups.get(&name).is_some_and(|it| it.founded);
-        let ready = cluster.wait_until(deadline, is_ready).await;
-        ready
-            .map(drop)
-            .ok_or_else(|| cluster.progress.not_formed(started))
-    }
-
-    /// Returns the voter that should bootstrap `group`. This is the requested node, unless that is
-    /// down and another voter is up. Once the choice is recorded, no other node may take over.
-    async fn bootstrap_node(&self, group: &NewGroup, deadline: Instant) -> u64 {
-        let (voters, requested) = (&group.voters, group.founder);
-        // The meta group refuses a request for a node that is not a voter.
-        if voters.len() > 1 && voters.contains(&requested) {
-            for &node in voters.range(requested..).chain(voters.range(..requested)) {
-                let half = deadline.saturating_duration_since(Instant::now()) / 2;
-                if self.cluster.responds(node, at_most(deadline, half)).await {
-                    return node;
-                }
-            }
-        }
-        requested
-    }
-
-    /// Records that the group with this name is deleted.
-    pub(crate) async fn delete_group(
-        &self,
-        group: &GroupName,
-        deadline: Instant,
-    ) -> Result<(), ClusterError> {
-        let cluster = &self.cluster;
-        let state = cluster.current_state(deadline).await?;
-        let Some(record) = state.groups.get(group) else {
-            return Ok(());
-        };
-        // Include the ID: after a lost response, the command may be applied again once the name
-        // belongs to another group.
-        let removed = MetaCommand::RemoveGroup {
-            group: group.clone(),
-            id: record.id,
-        };
-        cluster.record(removed, deadline).await.map(drop)
-    }
-}
-
-/// Returns the roles of `node` that its replacement inherits. A role that is being moved ends up
-/// elsewhere.
-fn inherited(state: &MetaState, node: u64) -> impl Iterator<Item = (&GroupName, GroupRole)> {
-    let is_moving = move |name| {
-        state
-            .replica_move(name)
-            .is_some_and(|it| it.from == Some(node))
-    };
-    state.groups_of(node).filter(move |it| !is_moving(it.0))
 }
 
 /// Returns whether `other` has yet to inherit a role from `node`.
 fn has_more(state: &MetaState, node: u64, other: u64) -> bool {
-    let mut groups = inherited(state, node).filter_map(|it| state.groups.get(it.0));
+    let mut groups = state
+        .inherited_from(node)
+        .filter_map(|it| state.groups.get(it.0));
     groups.any(|group| group.role(other).is_none())
-}
-
-/// Admits a node and assigns it to `groups`. A node that is still joining takes the addresses in
-/// `record`, because a mistyped address is a common reason why a node has not joined.
-async fn admit(
-    change: &Change<'_>,
-    record: NodeRecord,
-    groups: GroupSelection,
-    role: GroupRole,
-) -> Result<(), ClusterError> {
-    let (node, addresses) = (record.node, record.addresses.clone());
-    let join = MetaCommand::Join {
-        record,
-        groups,
-        role,
-    };
-    let joined = change.record(ChangeStep::NoteJoining, join.clone()).await;
-    if !matches!(
-        joined,
-        Err(ClusterError::Refused(MetaRefusal::OtherAddress { .. }))
-    ) {
-        return joined;
-    }
-    let state = change.current_state().await?;
-    if state.standing(node) != Some(NodeStanding::Joining) {
-        return joined;
-    }
-    let moved = MetaCommand::Move { node, addresses };
-    change.record(ChangeStep::NoteMove, moved).await?;
-    change.record(ChangeStep::NoteJoining, join).await
-}
-
-/// Adds the node `new` to every group of the node `old`, with the same role in each group.
-async fn copy_roles(
-    change: &mut Change<'_>,
-    old: u64,
-    new: &NodeRecord,
-) -> Result<(), ClusterError> {
-    // Read the current state, because a group missing from a stale state would lose a voter.
-    let state = change.current_state().await?;
-    let standing = state.standing(old);
-    let standing = standing.ok_or(MetaRefusal::UnknownNode { node: old })?;
-    // If the old node is already leaving, an earlier call has recorded its groups for the new
-    // node.
-    if matches!(standing, NodeStanding::Joining | NodeStanding::Member) {
-        let of = |role| {
-            let roles = inherited(&state, old).filter(|it| it.1 == role);
-            GroupSelection::Some(roles.map(|it| it.0.clone()).collect())
-        };
-        let learner = GroupRole::Learner;
-        admit(change, new.clone(), of(learner), learner).await?;
-        // A joining node is already in `meta`, so only `Place` can give it the old node's vote
-        // there.
-        let votes = MetaCommand::Place {
-            node: new.node,
-            groups: of(GroupRole::Voter),
-            role: Some(GroupRole::Voter),
-        };
-        change.record(ChangeStep::NotePlace, votes).await?;
-        change.record_evacuation(old).await?;
-        change.record_vacating(old, Some(new.node)).await?;
-    }
-    change.add_to_groups().await
 }

@@ -7,13 +7,14 @@
 //! | --- | --- |
 //! | `runtime` | Builds the other parts and starts their tasks. |
 //! | `formation`, `roster`, `removed_peers`, `own_address` | Keep the cluster's members and their addresses up to date. |
-//! | `rebalance` | Spreads replicas and leaders evenly over the nodes. |
-//! | `membership`, `change` | Add, move and remove nodes and groups. |
+//! | `controller` | Finishes operations, and moves replicas and leaders, on the leader of the meta group. |
+//! | `rebuild`, `drain`, `groups`, `operations` | Rebuild a replica, drain a node, create and delete groups, and list and cancel all of these. |
+//! | `membership`, `change`, `planner` | Add, move and remove nodes. |
 //! | `placement`, `removal`, `releases` | React to changes in what the cluster assigns to this node or requires of it. |
 //! | `replicas`, `group_bootstrap`, `catch_up`, `restore` | Open, bootstrap, catch up and delete replicas. |
 //! | `join`, `admission`, `second_cluster` | Decide whether this node or a peer may enter the cluster. |
 //! | `backup`, `exports`, `comparisons`, `broadcast` | Take backups, compare replicas, and query all nodes. |
-//! | `inventory`, `journal`, `zones` | Record the local groups, the latest recovery, and zones. |
+//! | `inventory`, `journal`, `zones`, `factors` | Record the local groups, the latest recovery, zones and replication factors. |
 //! | [`Cluster`] | Gives access to the meta group and to peers, and runs tasks. |
 
 pub(crate) mod admission;
@@ -22,19 +23,25 @@ pub(crate) mod broadcast;
 mod catch_up;
 mod change;
 mod comparisons;
+mod controller;
+pub(crate) mod drain;
 pub(crate) mod exports;
+pub(crate) mod factors;
 mod files;
 mod formation;
 mod group_bootstrap;
+pub(crate) mod groups;
 mod identity;
 mod inventory;
 mod join;
 mod journal;
 mod membership;
 mod meta_group;
+pub(crate) mod operations;
 mod own_address;
 mod placement;
-pub(crate) mod rebalance;
+mod planner;
+pub(crate) mod rebuild;
 pub(crate) mod releases;
 mod removal;
 mod removed_peers;
@@ -59,12 +66,14 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::control::{Identity, at_most, method};
+use crate::control::at_most;
 use crate::directory::{Directory, Phase, Progress};
 use crate::error::ClusterError;
 use crate::local_groups::LocalGroups;
 use crate::many::{Scan, pause_after_scan};
 use crate::meta::{Meta, MetaCommand, MetaReply, MetaState};
+use crate::monitor::Monitor;
+use crate::peers::Peers;
 use crate::watch::FormationReport;
 use crate::{GroupName, RaftManagerConfig, control};
 
@@ -88,6 +97,7 @@ pub(crate) struct Cluster {
     pub(crate) directory: Directory,
     pub(crate) progress: Arc<Progress>,
     pub(crate) meta: Meta,
+    monitor: Arc<Monitor>,
     meta_name: GroupName,
     spec: ClusterSpec,
     group: OnceLock<Arc<dyn MetaGroup>>,
@@ -102,6 +112,7 @@ impl Cluster {
         meta: Meta,
         meta_name: GroupName,
         factory: Arc<dyn ReplicaFactory>,
+        monitor: Arc<Monitor>,
     ) -> Self {
         let local = Arc::clone(&directory.local);
         Self {
@@ -109,11 +120,12 @@ impl Cluster {
                 Arc::clone(&local),
                 spec.configured(),
                 meta.clone(),
-                move |name| factory.runs(name),
+                factory,
             )),
             local,
             directory,
             meta,
+            monitor,
             meta_name,
             spec,
             group: OnceLock::new(),
@@ -136,6 +148,10 @@ impl Cluster {
 
     pub(crate) fn transport(&self) -> &TransportHandle {
         &self.local.transport
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.local.peers
     }
 
     fn config(&self) -> &RaftManagerConfig {
@@ -236,13 +252,6 @@ impl Cluster {
     ) -> Result<A, String> {
         let response = control::ask(self.transport(), node, method, request, deadline);
         response.await.map_err(|error| error.to_string())
-    }
-
-    /// Returns whether `node` is this node, or responds to a control request by `deadline`.
-    async fn responds(&self, node: u64, deadline: Instant) -> bool {
-        let soon = at_most(deadline, self.config().ask_timeout);
-        let asked = self.ask::<Identity>(node, method::IDENTITY, &(), soon);
-        node == self.me() || asked.await.is_ok()
     }
 
     /// Sends a control request concurrently to every node in `nodes` except the local node, and

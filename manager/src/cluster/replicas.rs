@@ -27,17 +27,17 @@ use super::Cluster;
 use super::inventory::Inventory;
 use crate::change::{GroupGoal, GroupStep};
 use crate::control::Close;
+use crate::directory::Declared;
 use crate::group::Left;
-use crate::meta::NodeStanding;
 use crate::{FactoryError, GroupName, OperationError};
 
 /// Opens and deletes replicas for the cluster. The methods are those of the application's
 /// [`GroupFactory`](crate::GroupFactory), without the manager that the application needs.
-pub(crate) trait ReplicaFactory: Send + Sync {
+pub(crate) trait ReplicaFactory: Declared {
     fn open(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, Result<(), FactoryError>>;
     fn destroy(&self, name: GroupName, id: GroupId)
     -> BoxFuture<'static, Result<(), FactoryError>>;
-    fn runs(&self, name: &GroupName) -> bool;
+    fn size(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, u64>;
 }
 
 /// Opens and deletes this node's replicas, and keeps the two from overlapping for one group name.
@@ -45,7 +45,6 @@ pub(crate) struct Replicas {
     cluster: Arc<Cluster>,
     inventory: Arc<Inventory>,
     factory: Arc<dyn ReplicaFactory>,
-    /// The handle that the factory starts its groups on.
     /// The groups that the application's factory is currently opening.
     opening: watch::Sender<BTreeSet<GroupName>>,
     /// Limits how many groups the factory opens concurrently.
@@ -79,6 +78,16 @@ impl Replicas {
     /// Subscribes to the groups that are being deleted, by ID.
     pub(super) fn watch_deleting(&self) -> watch::Receiver<BTreeMap<u64, GroupName>> {
         self.deleting.subscribe()
+    }
+
+    /// Returns the size in bytes of each running replica whose size is known, by group ID.
+    pub(crate) async fn sizes(&self) -> BTreeMap<u64, u64> {
+        let mut sizes = BTreeMap::new();
+        for group in self.cluster.local.running() {
+            let size = self.factory.size(group.name().clone(), group.id()).await;
+            sizes.extend((size > 0).then_some((group.id().get(), size)));
+        }
+        sizes
     }
 
     /// Records that the groups are stored on this node, and starts opening them in the given order.
@@ -126,7 +135,9 @@ impl Replicas {
     fn spawn_open(self: &Arc<Self>, name: GroupName, id: u64, permit: OwnedSemaphorePermit) {
         let this = Arc::clone(self);
         self.cluster.spawn(async move {
-            if let Err(why) = this.open_with_factory(&name, id, permit).await {
+            let opened = this.open_with_factory(&name, id, permit).await;
+            this.cluster.peers().record_opening(id, opened.is_err());
+            if let Err(why) = opened {
                 this.cluster.set_problem(&name, Some(why));
                 this.cluster.pause().await;
             }
@@ -252,8 +263,7 @@ impl Replicas {
         loop {
             let state = cluster.meta.state();
             let known = state.groups.get(name).is_some_and(|group| group.id == id);
-            let stays = [NodeStanding::Joining, NodeStanding::Member].map(Some);
-            if !known || !stays.contains(&state.standing(cluster.me())) {
+            if !known || !state.stays(cluster.me()) {
                 // This node never rejoins, but after a restart it may replay a state in which the
                 // group exists and it still has a role, and open the group with an empty log.
                 self.inventory.record_left(cluster, id, name, "").await;
@@ -345,6 +355,7 @@ impl Replicas {
             report(error.to_string());
             cluster.pause().await;
         }
+        cluster.peers().record_opening(id, false);
         cluster.local.findings.forget(GroupId::new(id)).await;
         // If this fails, the next incarnation deletes the group again.
         let forgotten = self.inventory.update(|it| drop(it.stored.remove(&id)));

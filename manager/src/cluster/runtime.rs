@@ -9,13 +9,14 @@ use quicraft_transport::{GroupId, Registration};
 
 use super::catch_up::{CatchUp, in_cluster};
 use super::comparisons::compare_periodically;
+use super::controller::Controller;
 use super::formation::Formation;
 use super::inventory::Inventory;
 use super::join::{MetaStartup, join};
 use super::membership::Membership;
 use super::own_address::announce_address;
 use super::placement::Placement;
-use super::rebalance::Rebalancer;
+use super::planner::Planner;
 use super::releases::Switches;
 use super::replicas::Replicas;
 use super::restore::finish_restore;
@@ -49,7 +50,7 @@ pub(crate) struct ClusterRuntime {
     pub(crate) roster: Arc<RosterSync>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) membership: Arc<Membership>,
-    pub(crate) rebalancer: Arc<Rebalancer>,
+    pub(crate) planner: Arc<Planner>,
     inventory: Arc<Inventory>,
     switches: Switches,
     registration: Mutex<Option<Registration>>,
@@ -86,12 +87,14 @@ impl ClusterRuntime {
         let inventory = Inventory::open(transport, startup.blank);
         let inventory = Arc::new(inventory.map_err(ClusterError::GroupNotes)?);
         directory.local.watcher.follow(&meta);
+        directory.local.peers.follow(&meta);
         let cluster = Arc::new(Cluster::new(
             directory,
             spec,
             meta,
             meta_name,
             Arc::clone(&factory),
+            monitor,
         ));
         let replicas = Arc::new(Replicas::new(
             Arc::clone(&cluster),
@@ -103,12 +106,13 @@ impl ClusterRuntime {
             inventory: Arc::clone(&inventory),
             replicas: Arc::clone(&replicas),
         });
+        let planner = Arc::new(Planner::new(&cluster, &replicas));
         let runtime = Arc::new(Self {
             cluster: Arc::clone(&cluster),
             roster: Arc::new(RosterSync::new(Arc::clone(&cluster))),
             replicas: Arc::clone(&replicas),
-            membership: Arc::new(Membership::new(&cluster, &replicas)),
-            rebalancer: Arc::new(Rebalancer::new(&cluster, &replicas, monitor)),
+            membership: Arc::new(Membership::new(&cluster, &replicas, &planner)),
+            planner,
             inventory,
             switches,
             registration: Mutex::default(),
@@ -146,8 +150,13 @@ impl ClusterRuntime {
         cluster.spawn(Arc::clone(&self.roster).run(Arc::clone(group), floor));
         cluster.spawn(announce_address(shared(), membership(), former));
         cluster.spawn(announce_zone(shared()));
-        cluster.spawn(self.membership.spreader.clone().run(Arc::clone(group)));
-        cluster.spawn(Arc::clone(&self.rebalancer).run(Arc::clone(group)));
+        let controller = Controller {
+            cluster: shared(),
+            replicas: Arc::clone(&self.replicas),
+            planner: Arc::clone(&self.planner),
+            membership: membership(),
+        };
+        cluster.spawn(controller.run(Arc::clone(group)));
         let (directory, meta) = (cluster.directory.clone(), cluster.meta.clone());
         cluster.spawn(steer_leaders(directory, meta));
         cluster.spawn(placement.delete_left_groups());

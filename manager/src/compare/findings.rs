@@ -191,14 +191,24 @@ impl Findings {
         mismatch.map(|it| it.outvoted.clone()).unwrap_or_default()
     }
 
-    /// Returns the groups in which this node is outvoted.
-    pub(crate) fn outvoted_here(&self) -> Vec<GroupName> {
+    /// Returns the group ID and the node of every replica that is known to be outvoted.
+    pub(crate) fn outvoted(&self) -> BTreeSet<(u64, u64)> {
         let state = lock(&self.state);
-        let mismatches = state
-            .outvoted
-            .iter()
-            .filter_map(|id| state.mismatches.get(id));
-        mismatches.map(|it| it.name.clone()).collect()
+        let groups = state.mismatches.iter();
+        let replicas = groups.flat_map(|(id, it)| it.outvoted.iter().map(|&node| (id.get(), node)));
+        replicas.collect()
+    }
+
+    /// Withdraws the verdict that the replica on `node` is outvoted. The replicas still count as
+    /// different. Call [`Findings::store`] afterwards.
+    pub(crate) fn trust(&self, id: GroupId, node: u64) {
+        let mut state = lock(&self.state);
+        if let Some(mismatch) = state.mismatches.get_mut(&id) {
+            mismatch.outvoted.remove(&node);
+        }
+        if node == self.me() {
+            state.outvoted.remove(&id);
+        }
     }
 
     /// Returns the reason for the health report, if any replicas differ.

@@ -37,6 +37,8 @@ pub(crate) enum Step {
     Collect,
     /// Act on the result.
     Conclude(Comparison),
+    /// Stop treating this node as outvoted, because an operator has found its state to be right.
+    Trust { node: u64 },
 }
 
 /// A member's response to a [`Step`], or the reason why the member cannot take part. Only
@@ -129,6 +131,20 @@ impl Participant {
         Ok(comparison)
     }
 
+    /// Tells `members` that the replica on `node` is right. Fails unless `node` has learned that.
+    pub(crate) async fn trust(
+        &self,
+        members: &BTreeSet<u64>,
+        node: u64,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
+        let (step, mut missed) = (Step::Trust { node }, BTreeMap::new());
+        let deadline = deadline.min(Instant::now() + self.origin.config.ask_timeout);
+        self.ask_all(members, &step, deadline, &mut missed).await;
+        let why = missed.get(&node).map(|why| format!("node {node}: {why}"));
+        why.map_or(Ok(()), |why| Err(MemberError::NotNow(why)))
+    }
+
     /// Sends `step` to `nodes` concurrently. Returns the values, and adds the errors to `skipped`.
     async fn ask_all(
         &self,
@@ -203,6 +219,15 @@ impl Participant {
                     self.set_outvoted(self.findings.record(self.origin.id, comparison));
                     self.findings.store().await;
                 }
+                Ok(None)
+            }
+            &Step::Trust { node } => {
+                let _concluded = self.concluded.lock().await;
+                self.findings.trust(self.origin.id, node);
+                if node == self.origin.me() {
+                    self.set_outvoted(false);
+                }
+                self.findings.store().await;
                 Ok(None)
             }
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use quicraft_transport::GroupId;
 
-pub(crate) use self::progress::{Phase, Progress};
+pub(crate) use self::progress::{Declared, Phase, Progress};
 use crate::forward::{GroupClient, Members, TimedOut, reaches};
 use crate::local_groups::LocalGroups;
 use crate::{GroupName, MetaState, OperationError};

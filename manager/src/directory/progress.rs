@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::GroupName;
-use crate::error::ClusterError;
+use crate::error::{ClusterError, FactoryError};
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::meta::{GroupRecord, Meta, MetaState, NodeStanding};
@@ -40,13 +40,19 @@ pub(crate) enum Phase {
     Failed(ClusterError),
 }
 
+/// The application's view of the cluster's groups. The methods are those of its
+/// [`GroupFactory`](crate::GroupFactory).
+pub(crate) trait Declared: Send + Sync {
+    fn runs(&self, name: &GroupName) -> bool;
+    fn check(&self, state: &MetaState) -> Result<(), FactoryError>;
+}
+
 /// The state of this node in its cluster. The cluster's tasks update it, and the formation and
 /// health reports read it.
 pub(crate) struct Progress {
     local: Arc<LocalGroups>,
     pub(crate) meta: Meta,
-    /// Returns whether this release of the application runs a group.
-    runs: Box<dyn Fn(&GroupName) -> bool + Send + Sync>,
+    declared: Arc<dyn Declared>,
     me: u64,
     /// The members in this node's settings.
     pub(crate) configured: BTreeSet<u64>,
@@ -64,12 +70,12 @@ impl Progress {
         local: Arc<LocalGroups>,
         configured: BTreeSet<u64>,
         meta: Meta,
-        runs: impl Fn(&GroupName) -> bool + Send + Sync + 'static,
+        declared: Arc<dyn Declared>,
     ) -> Self {
         Self {
             me: local.me(),
             local,
-            runs: Box::new(runs),
+            declared,
             meta,
             configured,
             phase: watch::Sender::new(Phase::Asking(BTreeMap::new())),
@@ -88,7 +94,18 @@ impl Progress {
 
     /// Returns whether the application no longer runs the group `name` of the cluster `state`.
     pub(crate) fn is_unused(&self, state: &MetaState, name: &GroupName) -> bool {
-        state.meta.as_ref() != Some(name) && !(self.runs)(name)
+        state.meta.as_ref() != Some(name) && !self.declared.runs(name)
+    }
+
+    /// Returns the reason why the application cannot serve the cluster's groups, if there is one.
+    pub(crate) fn misfit(&self) -> Option<String> {
+        let checked = self.declared.check(&self.meta.state());
+        checked.err().map(|error| error.to_string())
+    }
+
+    /// Returns whether this node takes part in the cluster.
+    pub(crate) fn is_running(&self) -> bool {
+        matches!(*self.phase.borrow(), Phase::Running)
     }
 
     /// Returns whether this node has learned that it was removed.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quicraft_transport::AlreadyRegistered;
 
+use crate::meta::operations::Outcome;
 use crate::meta::zones::ZONES_SINCE;
 use crate::meta::{InvalidNode, NodeStanding};
 use crate::{GroupName, InvalidGroupName, MetaRefusal, OperationError, RequestError};
@@ -218,7 +219,8 @@ pub enum ClusterError {
     /// keep moving in the background.
     #[error(
         "node {node} still has {remaining} replicas to move{}; call it again, and if the number \
-         does not fall, start or remove the nodes that are down or have not finished joining",
+         does not fall, start or remove the nodes that are down or have not finished joining, and \
+         check that the others have room",
         group.as_ref().map_or_else(String::new, |it| format!(", including group {it}"))
     )]
     NotEvacuated {
@@ -228,6 +230,43 @@ pub enum ClusterError {
         remaining: usize,
         /// The first of their groups.
         group: Option<GroupName>,
+    },
+    /// The [operation](crate::operations) that the call waited for was cancelled, or has failed on
+    /// another node.
+    #[error("operation {id} {outcome}")]
+    Aborted {
+        /// The operation's ID.
+        id: u64,
+        /// The way in which the operation has ended.
+        outcome: Outcome,
+    },
+    /// No [operation](crate::operations) with this ID is in progress.
+    #[error("no operation with the ID {id} is in progress")]
+    UnknownOperation {
+        /// The requested ID.
+        id: u64,
+    },
+    /// A node was not drained, because stopping it would cost some groups their majority.
+    #[error(
+        "stopping node {node} would cost {count} groups their majority, including {group}; first \
+         start or repair their other voters and end other drains, or force the drain"
+    )]
+    Indispensable {
+        /// The node's ID.
+        node: u64,
+        /// The number of groups that depend on the node.
+        count: usize,
+        /// The first of those groups.
+        group: GroupName,
+    },
+    /// No group was created, because one of them would have had no majority.
+    #[error(
+        "the new groups would have no majority, because the nodes {nodes:?} are unavailable; start \
+         or remove those nodes first"
+    )]
+    NoMajority {
+        /// The IDs of the unavailable nodes.
+        nodes: Vec<u64>,
     },
 }
 

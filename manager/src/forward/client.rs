@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::route::{Route, Step};
 use super::{Answer, Guide, MemberError, Origin, encoded, method};
+use crate::change::JointChange;
 use crate::{
     Changed, GroupGoal, GroupName, GroupProgress, GroupRefusal, GroupStep, OperationError,
     RequestError, Transferred,
@@ -94,6 +95,16 @@ impl GroupClient {
             self.request(method::CHANGE, &goal, deadline, is_step)
                 .await?,
         )
+    }
+
+    /// Asks the group's leader to take one step of a joint change.
+    pub(crate) async fn set_voters(
+        &self,
+        change: &JointChange,
+        deadline: Instant,
+    ) -> Result<GroupStep, OperationError> {
+        let response = self.request(method::SET_VOTERS, change, deadline, |_| true);
+        self.accepted(response.await?)
     }
 
     /// Returns the group's membership and replication progress, as seen by its leader. See

@@ -56,6 +56,11 @@ impl CommandMeter {
     /// Starts measuring a request. If the returned value is dropped before its `end` method is
     /// called, the request is counted with the outcome `dropped`.
     pub(crate) fn begin(&self, method: u16) -> Measure<'_> {
+        let method = match method {
+            method::SET_VOTERS => method::CHANGE,
+            method::TRUST => method::COMPARE,
+            other => other,
+        };
         let known = OPERATIONS.iter().position(|&(known, _)| known == method);
         Measure {
             meter: self,

@@ -43,6 +43,11 @@ pub(crate) mod method {
     pub(crate) const DIGEST: u16 = 0x108;
     /// Asks the leader to respond to an application's query. Both bodies are opaque bytes.
     pub(crate) const QUERY: u16 = 0x109;
+    /// Asks the leader to change several votes in one joint change. The response is the step taken,
+    /// or a refusal.
+    pub(crate) const SET_VOTERS: u16 = 0x10a;
+    /// Asks the leader to tell the members that an outvoted replica is right.
+    pub(crate) const TRUST: u16 = 0x10b;
 
     /// Returns the method number to use instead of `method` when application types are encoded in
     /// `form`.

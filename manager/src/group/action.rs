@@ -25,7 +25,7 @@ pub enum GroupAction {
     /// Starts an election. A pre-vote runs first, so a healthy leader is not displaced. To move
     /// leadership, use a leadership transfer instead.
     Elect,
-    /// Transfers this node's leadership to the voter with the least replication lag.
+    /// Transfers this node's leadership to the fittest voter with the least replication lag.
     StepDown,
 }
 

@@ -12,15 +12,16 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::VoteOf;
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{ChangeMembers, RaftTypeConfig, ReadPolicy};
+use quicraft_transport::openraft_010::compat::MembershipTypes;
 use tokio::time::{Instant, timeout_at};
 
 use super::errors;
 use super::leader::LeaderState;
 use super::local_raft::{LocalRaft, matched};
-use super::plan::{Aim, View, next_step};
+use super::plan::{Aim, View, joint_step, next_step};
 use super::reads::Reader;
 use super::transfer::Transfer;
-use crate::change::{Changed, GroupGoal, GroupRefusal, GroupStep};
+use crate::change::{Changed, GroupGoal, GroupRefusal, GroupStep, JointChange};
 use crate::forward::MemberError;
 use crate::meta::ClusterNode;
 
@@ -54,9 +55,68 @@ where
             let reason = invalid.to_string();
             return Err(GroupRefusal::InvalidNode { reason }.into());
         }
-        let late = || MemberError::Unknown("the step was not done before the deadline".to_owned());
-        let changed = timeout_at(deadline, self.step(reader, goal, deadline)).await;
-        changed.unwrap_or_else(|_| Err(late()))
+        in_time(deadline, self.step(reader, goal, deadline)).await
+    }
+
+    /// Protocol rule M15: takes the next step of a joint change, if this node is the leader.
+    pub(super) async fn set_voters(
+        &self,
+        change: JointChange,
+        deadline: Instant,
+    ) -> Result<GroupStep, MemberError> {
+        in_time(deadline, self.joint_step(&change, deadline)).await
+    }
+
+    async fn joint_step(
+        &self,
+        change: &JointChange,
+        deadline: Instant,
+    ) -> Result<GroupStep, MemberError> {
+        let raft = &*self.raft;
+        let state = LeaderState::of(raft)?;
+        let (view, plan) = (state.view(), |view: &View| joint_step(view, change));
+        let step = match plan(&view)? {
+            GroupStep::Settle => GroupStep::Settle,
+            _ => self.confirm_demotion(&view, plan, deadline).await?,
+        };
+        if let GroupStep::MoveLeader { to } = step {
+            return self.move_leader(to, deadline).await.map(|()| step);
+        }
+        let ids = change.to.iter().map(|&node| raft.id_of(node));
+        let ids = ids.collect::<Result<_, _>>();
+        let ids = ids.map_err(|reason| GroupRefusal::InvalidNode { reason })?;
+        let members = match step {
+            GroupStep::Settle => ChangeMembers::AddVoterIds(BTreeSet::new()),
+            _ => ChangeMembers::ReplaceAllVoters(ids),
+        };
+        self.write(members, true, &state.metrics).await?;
+        Ok(step)
+    }
+
+    /// Changes the membership, if it is still the one in `planned`. `retain` is whether removed
+    /// voters stay as learners. Returns the new membership.
+    async fn write(
+        &self,
+        members: ChangeMembers<C::NodeId, C::Node>,
+        retain: bool,
+        planned: &RaftMetrics<C>,
+    ) -> Result<Option<<C as MembershipTypes>::Stored>, MemberError> {
+        let raft = &*self.raft;
+        raft.timers.check_quorum()?;
+        let seen = Precondition::LastMembershipLogId {
+            last_membership_log_id: planned.membership_config.log_id().clone(),
+        };
+        let members = raft.standard.edit(members);
+        let written = raft.change_membership_if(members, retain, [seen]).await;
+        Ok(written.map_err(|it| errors::of_write(raft, it))?.membership)
+    }
+
+    /// Transfers leadership so that this node can lose its vote. If the transfer fails, the leader
+    /// at that time decides the next step.
+    async fn move_leader(&self, to: u64, deadline: Instant) -> Result<(), MemberError> {
+        let moved = Transfer::new(&self.raft, deadline).execute(to).await;
+        let moved = moved.map_err(|refusal| MemberError::NotNow(refusal.to_string()));
+        moved.map(drop)
     }
 
     async fn step(
@@ -86,28 +146,19 @@ where
             GroupStep::Demote | GroupStep::Remove | GroupStep::MoveLeader { .. }
                 if votes && !goal.dry =>
             {
-                self.confirm_demotion(&view, aim, deadline).await?
+                let plan = |view: &View| next_step(view, aim);
+                self.confirm_demotion(&view, plan, deadline).await?
             }
             step => step,
         };
         let (mut leader, mut changed) = (view.me, None);
         let change = change_of(step, id, votes, node).filter(|_| !goal.dry);
         if let Some((members, retain)) = change {
-            raft.timers.check_quorum()?;
-            // Apply the change only if the membership is still the one that it was planned on.
-            let seen = Precondition::LastMembershipLogId {
-                last_membership_log_id: metrics.membership_config.log_id().clone(),
-            };
-            let members = raft.standard.edit(members);
-            let written = raft.change_membership_if(members, retain, [seen]).await;
-            changed = written.map_err(|it| errors::of_write(raft, it))?.membership;
+            changed = self.write(members, retain, metrics).await?;
         } else if let GroupStep::MoveLeader { to } = step
             && !goal.dry
         {
-            // Transfer leadership so that this node can lose its vote. If the transfer fails, the
-            // leader at that time decides the next step.
-            let moved = Transfer::new(raft, deadline).execute(to).await;
-            moved.map_err(|refusal| MemberError::NotNow(refusal.to_string()))?;
+            self.move_leader(to, deadline).await?;
             leader = to;
         } else {
             // There is nothing to change. Confirm that this node is still the leader, because a
@@ -167,17 +218,17 @@ where
     async fn confirm_demotion(
         &self,
         planned: &View,
-        aim: Aim,
+        plan: impl Fn(&View) -> Result<GroupStep, MemberError> + Copy,
         deadline: Instant,
     ) -> Result<GroupStep, MemberError> {
         let (raft, until) = (&*self.raft, catch_up_by(deadline));
         // A step that is repeated while a disk hangs must not write another entry each time.
         let last = raft.now.borrow_watched().last_log_index;
-        self.plan_once_stored(last, planned, aim, until).await?;
+        self.plan_once_stored(last, planned, plan, until).await?;
         raft.timers.check_quorum()?;
         let written = raft.write_blank().await;
         let blank = written.map_err(|it| errors::of_write(raft, it))?.log_id;
-        self.plan_once_stored(Some(blank.index()), planned, aim, until)
+        self.plan_once_stored(Some(blank.index()), planned, plan, until)
             .await
     }
 
@@ -187,7 +238,7 @@ where
         &self,
         index: Option<u64>,
         planned: &View,
-        aim: Aim,
+        plan: impl Fn(&View) -> Result<GroupStep, MemberError>,
         until: Instant,
     ) -> Result<GroupStep, MemberError> {
         let (raft, mut changes) = (&*self.raft, self.raft.metrics());
@@ -201,12 +252,21 @@ where
             let mut view = planned.clone();
             view.lag
                 .retain(|&node, _| raft.id_of(node).is_ok_and(has_entry));
-            let step = next_step(&view, aim);
+            let step = plan(&view);
             if step.is_ok() || !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(()))) {
                 return step;
             }
         }
     }
+}
+
+async fn in_time<T>(
+    deadline: Instant,
+    step: impl Future<Output = Result<T, MemberError>>,
+) -> Result<T, MemberError> {
+    let late = || MemberError::Unknown("the step was not done before the deadline".to_owned());
+    let result = timeout_at(deadline, step).await;
+    result.unwrap_or_else(|_| Err(late()))
 }
 
 /// Returns the time until which a step waits for members to store entries. This leaves half of the

@@ -116,6 +116,13 @@ where
                 let change = self.membership.change(&self.reader, goal, deadline).boxed();
                 or_refusal(change.await).encode()
             }
+            method::SET_VOTERS => {
+                let change = self.membership.set_voters(decoded(&body)?, deadline);
+                or_refusal(change.boxed().await).encode()
+            }
+            method::TRUST => {
+                Answer::from(self.trust(decoded(&body)?, deadline).boxed().await).encode()
+            }
             method::PROGRESS => {
                 let () = decoded(&body)?;
                 let progress = LeaderState::of(&self.raft).map(|state| state.progress());
@@ -166,6 +173,12 @@ where
         raft.participant
             .lead(&progress, write_blank.boxed(), deadline)
             .await
+    }
+
+    async fn trust(&self, node: u64, deadline: Instant) -> Result<(), MemberError> {
+        let progress = LeaderState::of(&self.raft)?.progress();
+        let members = progress.lag.into_keys().collect();
+        self.raft.participant.trust(&members, node, deadline).await
     }
 
     /// Checks that nodes on an older protocol version can decode a forwarded command. The sender

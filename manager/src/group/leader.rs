@@ -10,6 +10,7 @@ use super::plan::View;
 use crate::FollowerSample;
 use crate::change::GroupProgress;
 use crate::forward::{MemberError, reaches};
+use crate::plan::rank::{Connectivity, Rank};
 
 /// A copy of the Raft metrics from a moment at which this node was the leader.
 pub(super) struct LeaderState<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -40,6 +41,9 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> LeaderState<'a, C, SM> {
         let progress = self.progress();
         let known = progress.lag.iter().zip(progress.since_acked.values());
         let heard = known.filter(|(_, since)| since.is_some_and(|since| since <= raft.silence()));
+        let (cluster, table) = (raft.peers.cluster(), raft.peers.table());
+        let (group, links) = ((&raft.origin.name, raft.origin.id), Connectivity::default());
+        let rank = |&node: &u64| (node, Rank::of(&cluster, &table, &links, group, node));
         View {
             me: progress.leader,
             configs: raft.voter_sets(effective.membership()),
@@ -50,6 +54,7 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> LeaderState<'a, C, SM> {
                 .filter_map(|((&node, &lag), _)| Some((node, lag?)))
                 .collect(),
             lag_max: raft.origin.config.promote_lag_max,
+            ranks: progress.voters.iter().map(rank).collect(),
         }
     }
 

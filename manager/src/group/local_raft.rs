@@ -27,6 +27,7 @@ use super::returning::Restrictions;
 use super::timers::Timers;
 use crate::compare::Participant;
 use crate::forward::{MemberError, Origin};
+use crate::peers::Peers;
 use crate::{FollowerSample, GroupStatus};
 
 /// The local member of a group. It reports the state of the Raft, and decides whose messages the
@@ -45,6 +46,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) restrictions: Arc<Restrictions<C>>,
     pub(super) timers: Timers,
     pub(super) participant: Participant,
+    pub(super) peers: Arc<Peers>,
     pub(super) commit_waiters: CommitWaiters,
     /// The errors of the state machines on this group's disk, if the application has named it.
     pub(super) snapshot_errors: Option<SnapshotErrors>,

@@ -64,6 +64,7 @@ use crate::clock::Stamping;
 use crate::compare::{Findings, Participant};
 use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::health::LogSizes;
+use crate::peers::Peers;
 use crate::raft_config::staggered;
 use crate::timing::Probes;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
@@ -146,6 +147,7 @@ pub(crate) struct Services<'a> {
     /// The probes, if timing is adaptive.
     pub(crate) probes: Option<Arc<Probes>>,
     pub(crate) findings: &'a Arc<Findings>,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) cycles: Arc<Cycles>,
 }
 
@@ -265,8 +267,7 @@ where
         L: RaftLogStorage<C>,
         S: SnapshotIo<Data = SM::SnapshotData> + Clone,
     {
-        let (handle, id) = (&origin.handle.clone(), spec.id);
-        let origin = Arc::new(origin);
+        let (handle, id, origin) = (&origin.handle.clone(), spec.id, Arc::new(origin));
         let name = || origin.name.clone();
         let failed = |reason: String| StartGroupError::Raft {
             group: name(),
@@ -305,6 +306,7 @@ where
             restrictions,
             timers,
             participant,
+            peers: services.peers,
             commit_waiters: CommitWaiters::new(in_cluster.is_meta),
             snapshot_errors: disk.map(|disk| disk.snapshot_errors().clone()),
         });

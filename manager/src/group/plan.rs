@@ -13,9 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::change::{GroupRefusal, GroupStep};
+use crate::change::{GroupRefusal, GroupStep, JointChange};
 use crate::forward::MemberError;
 use crate::meta::GroupRole;
+use crate::plan::leaders::successor;
+use crate::plan::rank::Rank;
 
 /// The leader's view of its group.
 #[derive(Clone, Debug)]
@@ -32,6 +34,8 @@ pub(crate) struct View {
     pub(crate) lag: BTreeMap<u64, u64>,
     /// The maximum lag, in entries, at which a node may become a voter or the leader.
     pub(crate) lag_max: u64,
+    /// The rank of each voter as the next leader.
+    pub(crate) ranks: BTreeMap<u64, Rank>,
 }
 
 /// The desired role of one node.
@@ -60,18 +64,25 @@ impl View {
         }
     }
 
-    /// Returns the voter with the least lag, other than the leader. Returns an error if there is no
-    /// other voter, or if that voter is too far behind to lead.
+    /// Returns the best voter other than the leader. Returns an error if there is no other voter, or
+    /// if all of them are too far behind to lead.
     pub(crate) fn successor(&self) -> Result<u64, GroupRefusal> {
-        let voters = self.configs.last().into_iter().flatten().copied();
-        let others = voters.filter(|&node| node != self.me);
-        // Prefer caught-up voters, then lagging ones, then unresponsive ones.
-        let first = others.min_by_key(|&node| match self.close(node) {
-            Ok(lag) => (0, lag, node),
-            Err(Some(lag)) => (1, lag, node),
-            Err(None) => (2, 0, node),
-        });
-        let node = first.ok_or(GroupRefusal::LastVoter { node: self.me })?;
+        self.successor_among(self.configs.last().into_iter().flatten())
+    }
+
+    fn successor_among<'a>(
+        &self,
+        voters: impl Iterator<Item = &'a u64> + Clone,
+    ) -> Result<u64, GroupRefusal> {
+        let others = voters.copied().filter(|&node| node != self.me);
+        let rank = |node| self.ranks.get(&node).copied().unwrap_or_default();
+        let close = others
+            .clone()
+            .filter_map(|it| Some((it, rank(it), self.close(it).ok()?)));
+        // Name a lagging voter in the error rather than an unresponsive one.
+        let closest = || others.min_by_key(|it| self.lag.get(it).copied().unwrap_or(u64::MAX));
+        let node = successor(close, 0).or_else(closest);
+        let node = node.ok_or(GroupRefusal::LastVoter { node: self.me })?;
         self.may_lead(node).map(|()| node)
     }
 
@@ -85,21 +96,52 @@ impl View {
     }
 }
 
-/// Returns the next step that moves the group towards `aim`.
-pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError> {
+/// Returns the step that has to come before any change, if there is one.
+fn preparation(view: &View) -> Result<Option<GroupStep>, MemberError> {
     if !view.committed {
         return Err(not_now("its membership is not committed yet"));
     }
     if view.configs.len() > 1 {
-        return Ok(GroupStep::Settle);
+        return Ok(Some(GroupStep::Settle));
     }
     // A removed leader is about to step down, and openraft asserts that it changes no membership.
     if !view.members.contains(&view.me) {
         return Err(not_now("its leader has been removed and is stepping down"));
     }
     // A leader loses its vote if it completes a joint configuration that drops it.
-    if !view.votes(view.me) {
-        return move_leader(view);
+    let has_vote = view.votes(view.me);
+    (!has_vote)
+        .then(|| move_leader(view.successor()))
+        .transpose()
+}
+
+/// Returns the next step of a joint change. [`GroupStep::Promote`] stands for the change itself.
+pub(crate) fn joint_step(view: &View, change: &JointChange) -> Result<GroupStep, MemberError> {
+    let JointChange { from, to } = change;
+    if let Some(step) = preparation(view)? {
+        return Ok(step);
+    }
+    if view.configs.first() != Some(from) {
+        return Err(not_now("its voters have changed"));
+    }
+    if let Some(node) = to.difference(from).find(|&&node| view.close(node).is_err()) {
+        return Err(not_now(format!("node {node} has not caught up yet")));
+    }
+    if to.iter().filter(|&&node| view.close(node).is_ok()).count() * 2 <= to.len() {
+        return Err(not_now(format!(
+            "too many of the voters {to:?} are silent, unable to store entries or far behind"
+        )));
+    }
+    match to.contains(&view.me) {
+        true => Ok(GroupStep::Promote),
+        false => move_leader(view.successor_among(from.intersection(to))),
+    }
+}
+
+/// Returns the next step that moves the group towards `aim`.
+pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError> {
+    if let Some(step) = preparation(view)? {
+        return Ok(step);
     }
     let (here, votes) = (view.members.contains(&aim.node), view.votes(aim.node));
     let Some(role) = aim.role else {
@@ -148,11 +190,10 @@ fn without(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberE
     if node != view.me {
         return Ok(step);
     }
-    move_leader(view)
+    move_leader(view.successor())
 }
 
-fn move_leader(view: &View) -> Result<GroupStep, MemberError> {
-    let to = view.successor();
+fn move_leader(to: Result<u64, GroupRefusal>) -> Result<GroupStep, MemberError> {
     to.map(|to| GroupStep::MoveLeader { to })
         .map_err(|_| not_now("no other voter is caught up enough to lead"))
 }
@@ -180,6 +221,7 @@ mod tests {
             members,
             committed: true,
             lag_max: LAG_MAX,
+            ranks: BTreeMap::new(),
         }
     }
 
@@ -263,6 +305,47 @@ mod tests {
         for aim in [aim(4, None), aim(4, VOTER), aim(5, VOTER), aim(3, None)] {
             assert_eq!(next_step(&view, aim), Ok(GroupStep::MoveLeader { to: 2 }));
         }
+    }
+
+    #[test]
+    fn successor_is_the_fittest_voter_that_has_caught_up() {
+        let mut view = view(&[1, 2, 3], &[]);
+        let fitness = crate::peers::Fitness::Lagging;
+        view.ranks.insert(
+            2,
+            Rank {
+                fitness,
+                ..Rank::default()
+            },
+        );
+        view.lag.insert(3, LAG_MAX);
+        assert_eq!(view.successor(), Ok(3));
+        view.lag.insert(3, LAG_MAX + 1);
+        assert_eq!(view.successor(), Ok(2));
+    }
+
+    #[test]
+    fn joint_change_needs_its_new_voters_and_a_leader_that_stays() {
+        let step = |view: &View, from: [u64; 3], to: [u64; 3]| {
+            let (from, to) = (from.into(), to.into());
+            joint_step(view, &JointChange { from, to }).ok()
+        };
+        let (mut view, old) = (view(&[1, 2, 3], &[4]), [1, 2, 3]);
+        assert_eq!(step(&view, old, [1, 2, 4]), Some(GroupStep::Promote));
+        assert_eq!(
+            step(&view, old, [2, 3, 4]),
+            Some(GroupStep::MoveLeader { to: 2 })
+        );
+        assert_eq!(
+            step(&view, [1, 2, 5], [1, 2, 4]),
+            None,
+            "the plan is outdated"
+        );
+        assert_eq!(step(&view, old, [1, 2, 5]), None, "node 5 is no member");
+        view.lag.remove(&3);
+        assert_eq!(step(&view, old, [1, 2, 4]), Some(GroupStep::Promote));
+        view.lag.remove(&4);
+        assert_eq!(step(&view, old, [1, 2, 4]), None);
     }
 
     #[test]

@@ -7,13 +7,14 @@ use quicraft_transport::chance;
 use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep_until};
 
-use super::plan::LedGroup;
-use super::rank::Connectivity;
-use super::{LeaderMove, Leaders, plan};
+use super::{LeaderMove, Leaders};
 use crate::control::at_most;
-use crate::forward::{GroupClient, reaches};
+use crate::forward::GroupClient;
 use crate::local_groups::LocalGroups;
 use crate::many::each_group;
+use crate::peers::Table;
+use crate::plan::leaders::{self as plan, LedGroup};
+use crate::plan::rank::Connectivity;
 use crate::{GroupName, GroupResult, OperationError};
 
 /// The progress of moving all leaders off one node: the known leader of each group, and each
@@ -46,10 +47,11 @@ pub(crate) async fn drain(
     let mut backoff = Backoff::new(config.retry_min, config.retry_max);
     loop {
         drain.round(&rest, deadline).await;
+        let table = leaders.local.peers.table();
         rest.retain(|group| {
             let result = drain.results.get(group.name());
             matches!(result, Some(Err(error)) if error.is_retryable())
-                && (node != me || reaches_majority(leaders.local, group.name()))
+                && (node != me || reaches_majority(leaders.local, &table, group.name()))
         });
         let until = at_most(deadline, backoff.next_wait(chance::random()));
         if rest.is_empty() || until >= deadline {
@@ -65,14 +67,12 @@ pub(crate) async fn drain(
 
 /// Returns whether this node can reach a majority of the voters of a local group. Without a
 /// majority, the group cannot elect a leader.
-fn reaches_majority(local: &LocalGroups, group: &GroupName) -> bool {
+fn reaches_majority(local: &LocalGroups, table: &Table, group: &GroupName) -> bool {
     let Ok(group) = local.operations(group) else {
         return false;
     };
     let voters = group.status().voters;
-    let reached = voters
-        .iter()
-        .filter(|&&node| reaches(&local.transport, node));
+    let reached = voters.iter().filter(|&&node| table.is_up(node));
     reached.count() * 2 > voters.len()
 }
 
@@ -91,11 +91,12 @@ impl Drain<'_> {
                 asked.push(group.clone());
             }
         }
-        let mut led = Vec::new();
-        for fetched in leaders.fetch_progress(asked, deadline).await {
+        let fetched = leaders.fetch_progress(asked, deadline).await;
+        let (mut led, table) = (Vec::new(), leaders.local.peers.table());
+        for fetched in fetched {
             match fetched.result {
                 Ok(observed) if observed.1.leader == self.node => {
-                    let group = leaders.plan_input(&observed, &Connectivity::default());
+                    let group = leaders.plan_input(&observed, &table, &Connectivity::default());
                     self.known.insert(fetched.group.clone(), group);
                     led.push((fetched.group, observed));
                 }
@@ -104,7 +105,7 @@ impl Drain<'_> {
             }
         }
         let known: Vec<_> = self.known.values().cloned().collect();
-        let plan = plan::drain(&known, self.node, &leaders.unfit_nodes());
+        let plan = plan::drain(&known, self.node);
         let successors = plan.into_iter().map(|step| (step.group, step.to));
         let successors: BTreeMap<_, _> = successors.collect();
         let concurrency = leaders.local.config.drain_parallelism;

@@ -7,10 +7,10 @@ use quicraft_transport::link::{CallLane, Request};
 use quicraft_transport::{CallError, LinkState, NodeId, TransportHandle};
 use tokio::time::Instant;
 
-use super::rank::Connectivity;
 use crate::control::{self, CONTROL, Links, at_most, method};
 use crate::directory::Directory;
 use crate::forward::{encoded, reaches};
+use crate::plan::rank::Connectivity;
 
 /// Returns this node's links to the other nodes of its cluster.
 pub(super) fn own_links(directory: &Directory) -> Links {

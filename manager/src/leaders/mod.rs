@@ -1,33 +1,35 @@
 //! Moves leaders between nodes: transfers leadership of one group, balances the leaders of all
-//! groups, or moves all leaders off one node. The `steer` module moves leaders without being asked.
+//! groups, or moves all leaders off one node. The `resign` and `steer` modules move leaders without
+//! being asked. `plan` makes all the choices.
 
 mod drain;
 mod links;
-mod plan;
-mod rank;
+mod resign;
 mod steer;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join;
 use tokio::time::Instant;
 
 use self::links::{connectivity, own_links};
-use self::plan::{Handover, LedGroup};
-use self::rank::{Connectivity, Rank};
 use crate::control::at_most;
 use crate::directory::Directory;
-use crate::forward::{GroupClient, reaches};
+use crate::forward::GroupClient;
 use crate::local_groups::LocalGroups;
 use crate::many::each_group;
+use crate::peers::{Fitness, Table};
+use crate::plan::leaders::{self as plan, Handover, LedGroup};
+use crate::plan::rank::{Connectivity, Rank};
 use crate::{
-    GroupName, GroupProgress, GroupRefusal, GroupResult, InvalidNode, NodeAt, NodeStanding,
-    OperationError, Transferred,
+    GroupName, GroupProgress, GroupRefusal, GroupResult, InvalidNode, NodeAt, OperationError,
+    Transferred,
 };
 
 pub(crate) use drain::drain;
 pub(crate) use links::checked_links;
+pub(crate) use resign::resign_while_unfit;
 pub(crate) use steer::steer_leaders;
 
 /// The number of leadership transfers that run concurrently while leaders are balanced. A transfer
@@ -100,7 +102,7 @@ impl<'a> Leaders<'a> {
         client.transfer(to, deadline).await
     }
 
-    /// Transfers a group's leadership to the voter with the least replication lag.
+    /// Transfers a group's leadership to the best of the other voters.
     pub(crate) async fn step_down(
         &self,
         group: &GroupName,
@@ -108,8 +110,12 @@ impl<'a> Leaders<'a> {
     ) -> Result<Transferred, OperationError> {
         let client = self.directory.find(group)?;
         let progress = client.progress(deadline).await?;
-        let fit = others(&progress).filter(|&node| self.could_lead(&client, &progress, node));
-        let successor = fit.min_by_key(|&node| (lag(&progress, node), node));
+        let (observed, table) = ((client, progress), self.local.peers.table());
+        let led = self.plan_input(&observed, &table, &Connectivity::default());
+        let (client, progress) = observed;
+        let candidates = others(&progress).filter(|node| led.candidates.contains(node));
+        let candidates = candidates.filter_map(|it| Some((it, led.rank(it), lag(&progress, it)?)));
+        let successor = plan::successor(candidates, 0);
         let successor = successor.ok_or_else(|| self.no_successor(group, &progress))?;
         client.transfer(successor, deadline).await
     }
@@ -120,10 +126,10 @@ impl<'a> Leaders<'a> {
         let fetching = self.fetch_progress(groups, deadline);
         let (fetched, links) = join(fetching, connectivity(self.directory, peers, deadline)).await;
         let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
-        let led: Vec<_> = observed.map(|it| self.plan_input(it, &links)).collect();
-        let unfit = self.unfit_nodes();
-        let is_complete = led.iter().all(|it| it.can_use_every_voter(&unfit));
-        let plan = plan::balance(&led, &unfit);
+        let table = self.local.peers.table();
+        let led = Vec::from_iter(observed.map(|it| self.plan_input(it, &table, &links)));
+        let is_complete = led.iter().all(LedGroup::can_use_every_voter);
+        let plan = plan::balance(&led);
         let plan = plan.into_iter().map(|step| (step.group.clone(), step));
         let plan: BTreeMap<GroupName, Handover> = plan.collect();
         let ended = AtomicBool::new(false);
@@ -157,22 +163,6 @@ impl<'a> Leaders<'a> {
         self.local.operations(group).ok()?.status().leader
     }
 
-    /// Returns the nodes that are leaving the cluster, have been removed, or are slow. Leadership is
-    /// never transferred to these nodes, even in groups where they are still voters.
-    fn unfit_nodes(&self) -> BTreeSet<u64> {
-        let Some(state) = self.directory.state() else {
-            return BTreeSet::new();
-        };
-        let leaves = |standing| matches!(standing, NodeStanding::Leaving | NodeStanding::Removed);
-        let probes = self.local.probes();
-        let is_slow = |node| probes.as_ref().is_some_and(|it| it.is_slow(node));
-        let unfit = state
-            .nodes
-            .iter()
-            .filter(|&(&node, it)| leaves(it.standing) || state.is_vacating(node) || is_slow(node));
-        unfit.map(|(&node, _)| node).collect()
-    }
-
     /// Fetches each group's progress from its leader.
     async fn fetch_progress(
         &self,
@@ -189,31 +179,35 @@ impl<'a> Leaders<'a> {
     }
 
     /// Converts a group's replication progress into the input for planning leadership transfers.
-    fn plan_input(&self, (group, progress): &Observed, links: &Connectivity) -> LedGroup {
-        let state = self.directory.state().unwrap_or_default();
-        let voters = progress.voters.iter().copied();
-        let rank = |node| (node, Rank::of(&state, links, group.name(), node));
+    fn plan_input(&self, observed: &Observed, table: &Table, links: &Connectivity) -> LedGroup {
+        let ((group, progress), state) = (observed, self.local.peers.cluster());
+        let (voters, named) = (progress.voters.iter().copied(), (group.name(), group.id()));
+        let rank = |node| (node, Rank::of(&state, table, links, named, node));
+        // A rebuild copies the leader's state, so it chooses the leader itself.
+        let is_pinned = state.operations.rebuild_in(group.name()).is_some();
+        let could_lead = |&node: &u64| {
+            node == progress.leader || !is_pinned && self.could_lead(observed, table, node)
+        };
         LedGroup {
             name: group.name().clone(),
             leader: progress.leader,
             ranks: voters.clone().map(rank).collect(),
-            candidates: voters
-                .filter(|&node| self.could_lead(group, progress, node))
-                .collect(),
+            candidates: voters.filter(could_lead).collect(),
         }
     }
 
-    /// Returns whether `node` is able to lead the group now. That is the case if the node is
-    /// already the leader, or if it responded recently, has little lag and is not outvoted.
-    fn could_lead(&self, group: &GroupClient, progress: &GroupProgress, node: u64) -> bool {
-        let silent = progress.since_acked.get(&node).copied().flatten();
+    /// Returns whether the follower `node` is able to lead the group now, however badly. That is
+    /// the case if it works, has responded recently and has little lag.
+    fn could_lead(&self, (group, progress): &Observed, table: &Table, node: u64) -> bool {
+        let (config, silent) = (&self.local.config, progress.since_acked.get(&node));
         // Check the link too, because a node that has just stopped still responded recently.
-        let is_gone = progress.leader == self.local.me() && !reaches(&self.local.transport, node);
-        node == progress.leader
-            || (!is_gone
-                && !self.local.findings.outvoted_in(group.id()).contains(&node)
-                && lag(progress, node).is_some_and(|lag| lag <= self.local.config.promote_lag_max)
-                && silent.is_some_and(|silent| silent <= self.local.config.candidate_silence_max))
+        (progress.leader != self.local.me() || table.is_up(node))
+            && table.fitness(node, group.id().get()) < Fitness::Unable
+            && lag(progress, node).is_some_and(|lag| lag <= config.promote_lag_max)
+            && silent
+                .copied()
+                .flatten()
+                .is_some_and(|it| it <= config.candidate_silence_max)
     }
 
     /// Returns the deadline for a request to one group.

@@ -7,14 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quicraft_transport::GroupId;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::links::{connectivity, own_links};
-use super::plan::LedGroup;
-use super::rank::{Connectivity, Rank};
-use super::{Leaders, Observed, lag, plan};
+use super::{Leaders, Observed, lag};
 use crate::directory::Directory;
 use crate::many::each_group;
+use crate::peers::Table;
+use crate::plan::leaders::{self as plan, LedGroup};
+use crate::plan::rank::{Connectivity, Rank};
 use crate::{GroupName, GroupStatus, Meta, MetaState};
 
 /// How long a group is left alone after a failed transfer. A failed transfer may pause the group
@@ -66,9 +68,10 @@ impl Steering<'_> {
         if !is_cut && state.zones.is_none() {
             return Vec::new();
         }
-        let zone = |name: &GroupName, node| Rank::of(state, &Connectivity::default(), name, node);
+        let (table, links) = (Table::default(), Connectivity::default());
         let groups = state.groups.iter().filter(|(name, group)| {
-            let is_preferred = |&node: &u64| zone(name, node) < zone(name, me);
+            let zone = |node| Rank::of(state, &table, &links, (name, GroupId::new(group.id)), node);
+            let is_preferred = |&node: &u64| zone(node) < zone(me);
             is_cut || group.voters.iter().any(is_preferred)
         });
         let hosted = groups.filter_map(|(name, _)| leaders.local.operations(name).ok());
@@ -84,8 +87,9 @@ impl Steering<'_> {
         let deadline = Instant::now() + leaders.local.config.transfer_timeout;
         let voters: BTreeSet<u64> = led.iter().flat_map(|it| it.voters.clone()).collect();
         let links = connectivity(leaders.directory, voters, deadline).await;
-        let rank = |group: &GroupStatus, node| Rank::of(state, &links, &group.name, node);
-        let me = leaders.local.me();
+        let (me, table) = (leaders.local.me(), leaders.local.peers.table());
+        let rank =
+            |it: &GroupStatus, node| Rank::of(state, &table, &links, (&it.name, it.id), node);
         // A dead peer makes no voter better than another, and must not cause work in every group.
         let led = led.iter();
         let led = led.filter(|it| it.voters.iter().any(|&node| rank(it, node) < rank(it, me)));
@@ -93,9 +97,14 @@ impl Steering<'_> {
         let fetched = leaders.fetch_progress(groups.collect(), deadline).await;
         let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
         let movable = observed.filter_map(|observed| {
-            self.movable(observed, &links, self.tenures.get(observed.0.name())?)
+            self.movable(
+                observed,
+                &table,
+                &links,
+                self.tenures.get(observed.0.name())?,
+            )
         });
-        let plan = plan::balance(&movable.collect::<Vec<_>>(), &leaders.unfit_nodes());
+        let plan = plan::balance(&movable.collect::<Vec<_>>());
         let plan = plan.into_iter().map(|step| (step.group.clone(), step));
         let parallelism = leaders.local.config.drain_parallelism;
         let moved = each_group(plan.collect(), parallelism, |step| async move {
@@ -124,11 +133,12 @@ impl Steering<'_> {
     fn movable(
         &self,
         observed: &Observed,
+        table: &Table,
         links: &Connectivity,
         tenure: &Tenure,
     ) -> Option<LedGroup> {
         let leaders = self.leaders;
-        let (progress, mut group) = (&observed.1, leaders.plan_input(observed, links));
+        let (progress, mut group) = (&observed.1, leaders.plan_input(observed, table, links));
         let me = leaders.local.me();
         if group.leader != me || progress.joint {
             return None;

@@ -15,7 +15,7 @@ use super::factory::{GroupFactory, ManagedFactory};
 use super::service::ControlService;
 use crate::cluster::{
     ChangeOptions, ChangeReport, ClusterRuntime, ClusterSpec, Membership, MetaGroup, MetaStartup,
-    Surroundings, record_zones,
+    Surroundings, groups, record_zones,
 };
 use crate::error::ClusterError;
 use crate::lock::lock;
@@ -25,7 +25,7 @@ use crate::meta::{
 };
 use crate::watch::FormationReport;
 use crate::zones::{Zone, ZoneCommand, ZonePolicy};
-use crate::{GroupName, GroupSpec};
+use crate::{GroupName, GroupSpec, ShardFamily};
 
 impl RaftManager {
     /// Starts this node's participation in the cluster by bootstrapping it, joining it or rejoining
@@ -204,8 +204,8 @@ impl RaftManager {
     /// yet, and keeps its role in the others. Use [`RaftManager::promote`] to make a learner a
     /// voter. If the node has not finished joining, the call also corrects its addresses.
     ///
-    /// In a cluster with [zones](crate::zones), the manager afterwards demotes a voter of any group
-    /// that would otherwise not survive the loss of a zone.
+    /// In a cluster with [zones](crate::zones), the node stays a learner of any group that would not
+    /// survive the loss of a zone with one more voter. The manager then decides which nodes vote.
     ///
     /// The call adds the node to a group with a [replication factor](crate::replication) only if
     /// that group lacks a replica. The node gets its share of the other such groups in the
@@ -217,7 +217,9 @@ impl RaftManager {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the change stops partway. Call again on any node to resume it.
+    /// If the future is dropped or the deadline passes, the cluster finishes the
+    /// [operation](crate::operations) by itself. Call again on any node to wait for it. A cluster
+    /// that does not record operations yet needs that call to resume the change.
     pub async fn add_node(
         &self,
         record: NodeRecord,
@@ -265,7 +267,7 @@ impl RaftManager {
     ///
     /// # Cancel safety
     ///
-    /// See [`RaftManager::add_node`].
+    /// See [`RaftManager::place`].
     pub async fn promote(
         &self,
         node: u64,
@@ -287,7 +289,9 @@ impl RaftManager {
     ///
     /// # Cancel safety
     ///
-    /// See [`RaftManager::add_node`].
+    /// If the future is dropped, the role may or may not be recorded. It is safe to call again. A
+    /// cluster that records its [operations](crate::operations) makes the groups follow the record
+    /// by itself.
     pub async fn place(
         &self,
         node: u64,
@@ -311,9 +315,9 @@ impl RaftManager {
     /// substitute, if a suitable node is available.
     ///
     /// The node's replicas of groups with a [replication factor](crate::replication) are first
-    /// moved to other nodes, which continues after the deadline. To cancel the removal during that
-    /// time, call [`RaftManager::add_node`]. Remove several nodes concurrently, so that no replica
-    /// moves twice.
+    /// moved to other nodes. To cancel the removal during that time, call
+    /// [`RaftManager::cancel_operation`] or [`RaftManager::add_node`]. Remove several nodes
+    /// concurrently, so that no replica moves twice.
     ///
     /// A group refuses to remove a voter that it needs for a quorum while other voters are
     /// unresponsive. The error names the unresponsive voters: restart them, or remove them first.
@@ -343,7 +347,7 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// See [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`]. The call is refused if the old node has already been removed.
     ///
     /// # Cancel safety
     ///
@@ -365,7 +369,7 @@ impl RaftManager {
     ///
     /// # Cancel safety
     ///
-    /// See [`RaftManager::add_node`].
+    /// If the future is dropped, the change stops partway. Call again on any node to resume it.
     pub async fn change_address(
         &self,
         node: u64,
@@ -394,7 +398,28 @@ impl RaftManager {
         group: NewGroup,
         deadline: Instant,
     ) -> Result<(), ClusterError> {
-        self.membership()?.create_group(group, deadline).await
+        groups::create(&self.runtime()?.cluster, group, deadline).await
+    }
+
+    /// Creates the groups of `family` that do not exist yet, and waits until all of them are
+    /// bootstrapped. With a [replication factor](crate::replication), each group goes to that many
+    /// working nodes, in different zones where possible. Otherwise it goes to all members.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NoMajority`], and creates nothing, if too many of a group's nodes
+    /// would be down. Otherwise see [`RaftManager::create_group`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the groups may or may not be created. A cluster that records its
+    /// [operations](crate::operations) creates all of them or none. It is safe to call again.
+    pub async fn create_family(
+        &self,
+        family: &ShardFamily,
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        groups::create_family(&self.runtime()?.cluster, family, deadline).await
     }
 
     /// Permanently deletes a group from the whole cluster. Its group ID is never reused.
@@ -416,7 +441,29 @@ impl RaftManager {
         group: &GroupName,
         deadline: Instant,
     ) -> Result<(), ClusterError> {
-        self.membership()?.delete_group(group, deadline).await
+        let cluster = &self.runtime()?.cluster;
+        groups::delete(cluster, |it| it == group, deadline)
+            .await
+            .map(drop)
+    }
+
+    /// Permanently deletes all groups of the family `name`, like [`RaftManager::delete_group`], and
+    /// returns how many there were.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::delete_group`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the groups may or may not be deleted. A cluster that records its
+    /// [operations](crate::operations) deletes all of them or none.
+    pub async fn delete_family(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<usize, ClusterError> {
+        groups::delete(&self.runtime()?.cluster, |it| it.family() == name, deadline).await
     }
 
     /// Sets the zone of `node`, or clears it if `zone` is `None`.
@@ -467,7 +514,7 @@ impl RaftManager {
         record_zones(&self.runtime()?.cluster, command, deadline).await
     }
 
-    fn membership(&self) -> Result<Arc<Membership>, ClusterError> {
+    pub(super) fn membership(&self) -> Result<Arc<Membership>, ClusterError> {
         Ok(Arc::clone(&self.runtime()?.membership))
     }
 }

@@ -8,7 +8,8 @@ use quicraft_transport::GroupId;
 
 use super::RaftManager;
 use crate::cluster::ReplicaFactory;
-use crate::{FactoryError, GroupName};
+use crate::directory::Declared;
+use crate::{FactoryError, GroupName, MetaState};
 
 /// Opens and destroys this node's replicas of groups. Implemented by the application.
 ///
@@ -63,6 +64,26 @@ pub trait GroupFactory: Send + Sync + 'static {
     fn runs(&self, name: &GroupName) -> bool {
         let _ = name;
         true
+    }
+
+    /// Checks that the application's settings fit the groups in `cluster`. This is called twice per
+    /// second, and must not block. Defaults to success.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why this node cannot serve. The node is then not ready, and is given no
+    /// replicas of groups with a replication factor.
+    fn check(&self, cluster: &MetaState) -> Result<(), FactoryError> {
+        let _ = cluster;
+        Ok(())
+    }
+
+    /// Returns the number of bytes that this node's replica of a group takes on disk. The manager
+    /// asks before it moves replicas, so that no move takes a disk below its reserve. Defaults to
+    /// 0, in which case only disks that are already low receive no replicas.
+    fn size(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, u64> {
+        let _ = (name, id);
+        std::future::ready(0).boxed()
     }
 }
 
@@ -132,7 +153,17 @@ impl ReplicaFactory for ManagedFactory {
         self.factory.destroy(name, id)
     }
 
+    fn size(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, u64> {
+        self.factory.size(name, id)
+    }
+}
+
+impl Declared for ManagedFactory {
     fn runs(&self, name: &GroupName) -> bool {
         self.factory.runs(name)
+    }
+
+    fn check(&self, state: &MetaState) -> Result<(), FactoryError> {
+        self.factory.check(state)
     }
 }

@@ -3,12 +3,14 @@
 //!
 //! This file covers the manager's lifetime and its local groups, `cluster` covers formation and
 //! membership, `operations` covers leadership, health, status and backups, and `replicas` covers
-//! the releases and comparisons that keep replicas equal. `replication` covers rebalancing.
+//! the releases and comparisons that keep replicas equal. `replication` covers rebalancing, and
+//! `recorded` the list of operations.
 //! `factory` and `service` connect the cluster to the application and to requests from other nodes.
 
 mod cluster;
 mod factory;
 mod operations;
+mod recorded;
 pub(crate) mod renamed;
 mod replicas;
 mod replication;
@@ -36,6 +38,7 @@ use crate::error::ClusterError;
 use crate::forward::{GroupClient, RemoteGroup};
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
 use crate::group_table::GroupTable;
+use crate::leaders::{self, resign_while_unfit};
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::{GroupResult, each_group};
@@ -121,6 +124,9 @@ impl RaftManager {
         let monitor = Arc::downgrade(&shared.monitor);
         local.watcher.start(local.config.watch_interval, watched);
         local.watcher.spawn(monitor_health(monitor));
+        local
+            .watcher
+            .spawn(resign_while_unfit(Arc::downgrade(&local)));
         Ok(Self { shared })
     }
 
@@ -444,8 +450,8 @@ impl RaftManager {
     ///
     /// 1. No new group can start, and existing groups refuse the application's proposals and reads.
     ///    Requests from peers are still served.
-    /// 2. Leadership is transferred to other nodes ([`RaftManager::drain`]), and in-flight requests
-    ///    may finish. This stage takes at most [`RaftManagerConfig::drain_timeout`].
+    /// 2. Leadership is transferred to other nodes, and in-flight requests may finish.
+    ///    This stage takes at most [`RaftManagerConfig::drain_timeout`].
     /// 3. Each group is made unreachable for peers and its Raft is shut down. Each group may take
     ///    up to [`RaftManagerConfig::shutdown_timeout`], and up to
     ///    [`RaftManagerConfig::parallelism`] groups stop concurrently.
@@ -461,7 +467,8 @@ impl RaftManager {
             group.refuse_requests();
         }
         let deadline = Instant::now() + self.config().drain_timeout;
-        let drained = self.drain(local.me(), deadline).await.into_iter();
+        let drained = leaders::drain(self.leaders(), local.me(), deadline);
+        let drained = drained.await.into_iter();
         let drained = drained.map(|drained| (drained.group, drained.result));
         let drained: BTreeMap<_, _> = drained.collect();
         let runtime = lock(&self.shared.cluster).take();

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::RaftManager;
 use crate::backup::{BackupError, BackupProgress, BackupSummary};
 use crate::cluster::backup::write_backup;
-use crate::cluster::{NodeActed, broadcast};
+use crate::cluster::{NodeActed, broadcast, drain};
 use crate::error::ClusterError;
 use crate::health::{DiskWatch, Health, LowDiskSpace};
 use crate::leaders::{LeaderMove, Leaders};
@@ -45,8 +45,8 @@ impl RaftManager {
         self.leaders().transfer(group, to, deadline).await
     }
 
-    /// Transfers a group's leadership to the voter with the least replication lag. The current
-    /// leader may be on any node.
+    /// Transfers a group's leadership to the best of the other voters, which is chosen by its
+    /// health, its zone and its replication lag. The current leader may be on any node.
     ///
     /// # Errors
     ///
@@ -72,8 +72,8 @@ impl RaftManager {
     /// as these rules and the groups' voter sets allow, with as few transfers as possible.
     ///
     /// Groups are transferred one at a time, each after the previous one has a leader again. A
-    /// group whose leader changes in the meantime is skipped. Unresponsive or lagging nodes receive
-    /// no groups, so call this again after they recover.
+    /// group whose leader changes in the meantime is skipped. A node that is unresponsive, slow,
+    /// lagging, drained or low on space receives no groups, so call this again after it recovers.
     ///
     /// # Errors
     ///
@@ -103,8 +103,12 @@ impl RaftManager {
     /// until the deadline. When this node drains itself, it does not retry groups in which it
     /// cannot reach a majority of the voters, because they cannot elect a leader.
     ///
-    /// Any node can drain any other. A drained node may be elected again, and groups that prefer
-    /// its [zone](crate::zones) return to it after ten seconds, so stop it soon afterwards.
+    /// Any node can drain any other. In a cluster that records its [operations](crate::operations),
+    /// the drain lasts until the node has restarted or the drain is
+    /// [cancelled](Self::cancel_operation). Otherwise the node may soon lead again.
+    ///
+    /// This method does not check that it is safe to stop the node.
+    /// [`drain_node`](Self::drain_node) does.
     ///
     /// # Errors
     ///
@@ -116,7 +120,34 @@ impl RaftManager {
     /// If the future is dropped, transfers in progress may or may not complete, and no more are
     /// started.
     pub async fn drain(&self, node: u64, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
+        if let Ok(membership) = self.membership() {
+            // A node that is not in the cluster may still lead groups that are outside it.
+            drop(drain::record(&membership, node, true, deadline).await);
+        }
         leaders::drain(self.leaders(), node, deadline).await
+    }
+
+    /// Drains a node of the cluster like [`drain`](Self::drain), after checking that every group
+    /// keeps its majority if the node stops. Other drained nodes count as stopped. `is_forced` skips
+    /// that check.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::Indispensable`] if a group depends on the node, and
+    /// [`ClusterError::Refused`] if the node is not in the cluster. Unless the drain is forced, also
+    /// fails if the `meta` group has no majority. No leader has moved after any of these errors.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the drain may or may not be recorded. It is safe to call again.
+    pub async fn drain_node(
+        &self,
+        node: u64,
+        is_forced: bool,
+        deadline: Instant,
+    ) -> Result<Vec<GroupResult<LeaderMove>>, ClusterError> {
+        drain::record(&*self.membership()?, node, is_forced, deadline).await?;
+        Ok(leaders::drain(self.leaders(), node, deadline).await)
     }
 
     /// Returns the status of the whole cluster, by requesting a report from every node
@@ -268,7 +299,7 @@ impl RaftManager {
         write_backup(&runtime.cluster, output, step_timeout, true, progress).await
     }
 
-    fn leaders(&self) -> Leaders<'_> {
+    pub(super) fn leaders(&self) -> Leaders<'_> {
         Leaders::new(self.directory())
     }
 }

@@ -4,6 +4,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::RaftManager;
+use crate::cluster::rebuild::rebuild;
 use crate::cluster::releases;
 use crate::error::ClusterError;
 use crate::many::each_group;
@@ -132,25 +133,46 @@ impl RaftManager {
         .await
     }
 
-    /// Deletes the replica of `group` on `node`, and copies the leader's state to that node. The
-    /// node leaves the group in the meantime, so a majority of the other voters must be up.
+    /// Deletes the replica of `group` on `node`, and copies the state of the current leader to that
+    /// node. If the leader is `node` itself, the best of the other voters is copied. The replica may
+    /// have stopped. It leaves the group in the meantime, so a majority of the other voters must be
+    /// up.
     ///
     /// # Errors
     ///
-    /// Returns [`ClusterError::NotRebuilt`] if the node is down, or if its replica is outvoted
-    /// again afterwards. Otherwise returns the errors of [`RaftManager::place`].
+    /// Returns [`ClusterError::NotRebuilt`] if the node is down, if the group would have no majority,
+    /// or if the new replica fails or differs from its source. Otherwise returns the errors of
+    /// [`RaftManager::place`].
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped or the call fails, the node may have left the group. Call this
-    /// method again, which adds the node as a voter.
+    /// See [`RaftManager::add_node`].
     pub async fn rebuild_replica(
         &self,
         group: &GroupName,
         node: u64,
         options: &ChangeOptions,
     ) -> Result<(), ClusterError> {
-        let runtime = self.runtime()?;
-        runtime.membership.rebuild(group, node, options).await
+        rebuild(&*self.membership()?, (group, node), None, options).await
+    }
+
+    /// Works like [`rebuild_replica`](Self::rebuild_replica), but copies the replica on the voter
+    /// `source`, which becomes the leader. If that replica is outvoted, it serves again.
+    ///
+    /// # Errors
+    ///
+    /// See [`rebuild_replica`](Self::rebuild_replica). `source` must be another working voter.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::add_node`].
+    pub async fn rebuild_replica_from(
+        &self,
+        group: &GroupName,
+        node: u64,
+        source: u64,
+        options: &ChangeOptions,
+    ) -> Result<(), ClusterError> {
+        rebuild(&*self.membership()?, (group, node), Some(source), options).await
     }
 }

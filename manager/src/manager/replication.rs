@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::RaftManager;
-use crate::cluster::rebalance::factors;
+use crate::cluster::factors;
 use crate::error::ClusterError;
 use crate::replication::{Rebalancing, ReplicationCommand};
 
@@ -65,6 +65,6 @@ impl RaftManager {
     ///
     /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
     pub fn rebalancing(&self) -> Result<Rebalancing, ClusterError> {
-        Ok(self.runtime()?.rebalancer.progress())
+        Ok(self.runtime()?.planner.progress())
     }
 }

@@ -86,6 +86,11 @@ impl Service for ControlService {
                     encoded(&leaders::checked_links(&cluster.directory, &doubted, deadline).await)
                 }
                 method::CLOCK => encoded(&manager.clock().reading()),
+                method::SIZES => encoded(&runtime.replicas.sizes().await),
+                method::CONDITION => {
+                    let condition = cluster.peers().own_condition();
+                    encoded(&(manager.monitor().peer_report(), condition))
+                }
                 method::HEALTH => encoded(&manager.monitor().peer_report()),
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,

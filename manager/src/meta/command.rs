@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::node_record::{NodeRecord, NodeStanding};
+use super::operations::OperationCommand;
 use super::release::ReleaseCommand;
 use super::replication::ReplicationCommand;
 use super::zones::ZoneCommand;
@@ -221,6 +222,9 @@ pub enum MetaCommand {
     /// [`RaftManager::activate_release`](crate::RaftManager::activate_release), which checks the
     /// versions.
     Protocol(u16),
+    /// Begins, advances or ends an [operation](crate::operations). It is proposed only after
+    /// [`MetaCommand::Protocol`], because older nodes cannot decode it.
+    Operation(OperationCommand),
 }
 
 /// Formats a short summary of the command. openraft requires `Display` for the command type of a
@@ -247,6 +251,7 @@ impl fmt::Display for MetaCommand {
             Self::Release(command) => write!(f, "change the release: {command:?}"),
             Self::Replication(_) => f.write_str("change the replication"),
             Self::Protocol(version) => write!(f, "switch to protocol version {version}"),
+            Self::Operation(_) => f.write_str("change an operation"),
         }
     }
 }

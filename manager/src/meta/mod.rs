@@ -3,6 +3,7 @@
 
 mod command;
 mod node_record;
+pub(crate) mod operations;
 mod release;
 pub(crate) mod replication;
 mod state;

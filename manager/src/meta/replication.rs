@@ -29,7 +29,7 @@ pub struct Replication {
     pub moves: BTreeMap<GroupName, ReplicaMove>,
 }
 
-/// A change to the voters of one group. The new voter is added before the old one is removed.
+/// A change to the voters of one group. The new node catches up before the old one loses its vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReplicaMove {
@@ -45,9 +45,9 @@ pub struct ReplicaMove {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MoveStage {
-    /// The new node receives the group's data, and then becomes a voter.
+    /// The new node receives the group's data, and then takes over the old node's vote.
     Adding,
-    /// The old node gives up its leadership and its vote.
+    /// The old node gives up its leadership and its vote, if it still has them.
     Demoting,
     /// The old node leaves the group and deletes its data.
     Removing,
@@ -136,8 +136,8 @@ impl MetaState {
     }
 
     /// Returns whether `node` may be given a vote that it has not asked for. A node that is a
-    /// learner in some group other than `meta`, and a voter in none, was added without a vote on
-    /// purpose.
+    /// learner in some group other than `meta`, and a voter or standby in none, was added
+    /// without a vote on purpose.
     pub(crate) fn is_recruitable(&self, node: u64) -> bool {
         let is_moving_out = |name| {
             self.replica_move(name)
@@ -145,7 +145,8 @@ impl MetaState {
         };
         let mut is_learner = false;
         for (name, role) in self.groups_of(node) {
-            if role == GroupRole::Voter {
+            let zones = self.zones.as_ref().and_then(|it| it.groups.get(name));
+            if role == GroupRole::Voter || zones.is_some_and(|it| it.standby.contains(&node)) {
                 return true;
             }
             is_learner |= self.meta.as_ref() != Some(name) && !is_moving_out(name);
@@ -218,6 +219,7 @@ impl MetaState {
 
     fn take_step(&mut self, name: &GroupName, step: &MoveStep) {
         let (current, is_meta) = (self.replica_move(name), self.meta.as_ref() == Some(name));
+        let is_rebuilding = self.operations.rebuild_in(name).is_some();
         let can_receive = match *step {
             MoveStep::Begin { to: Some(node), .. } => {
                 self.standing(node) == Some(NodeStanding::Member) && !self.is_vacating(node)
@@ -236,7 +238,9 @@ impl MetaState {
                     to,
                 },
                 None,
-            ) if can_receive && *voters == record.voters => begin(record, from, to),
+            ) if can_receive && !is_rebuilding && *voters == record.voters => {
+                begin(record, from, to)
+            }
             (MoveStep::Advance(done), Some(current)) if *done == current => {
                 advance(record, current, is_meta)
             }

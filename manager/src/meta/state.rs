@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, NewGroup};
 use super::node_record::{NodeRecord, NodeStanding};
+use super::operations::Operations;
 use super::release::ReleaseState;
 use super::replication::Replication;
 use super::zones::Zones;
@@ -125,6 +126,9 @@ pub struct MetaState {
     /// that use a version below 7. See
     /// [`RaftManager::active_protocol`](crate::RaftManager::active_protocol).
     pub protocol: Option<u16>,
+    /// The operations that are in progress or have ended recently. There are none before the
+    /// cluster has switched its protocol version.
+    pub operations: Operations,
 }
 
 impl MetaState {
@@ -154,7 +158,16 @@ impl MetaState {
     /// Applies a command. A refused command may be partly applied, so the caller must discard the
     /// state.
     pub(super) fn apply(&mut self, command: &MetaCommand) -> Result<(), MetaRefusal> {
-        let applied = match command {
+        let applied = self.apply_change(command);
+        self.update_zones();
+        self.update_replication();
+        self.update_operations();
+        applied
+    }
+
+    /// Applies a command, without updating the parts of the state that follow from others.
+    pub(super) fn apply_change(&mut self, command: &MetaCommand) -> Result<(), MetaRefusal> {
+        match command {
             MetaCommand::Found {
                 uid,
                 founder,
@@ -204,10 +217,8 @@ impl MetaState {
             }
             MetaCommand::RemoveGroup { group, id } => self.remove_group(group, *id),
             MetaCommand::Zones(command) => self.apply_zones(command),
-        };
-        self.update_zones();
-        self.update_replication();
-        applied
+            MetaCommand::Operation(command) => self.apply_operation(command),
+        }
     }
 
     fn found(

@@ -12,6 +12,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::operations::Operations;
 use super::replication::Replication;
 use super::zones::Zones;
 use super::{GroupRecord, MetaState, NodeEntry, ReleaseState};
@@ -25,12 +26,14 @@ const HAS_RELEASE: [u64; 2] = [u64::MAX - 1; 2];
 const IS_RESTORED: [u64; 2] = [u64::MAX - 2; 2];
 const HAS_REPLICATION: [u64; 2] = [u64::MAX - 3; 2];
 const HAS_PROTOCOL: [u64; 2] = [u64::MAX - 4; 2];
-const MARKERS: [[u64; 2]; 5] = [
+const HAS_OPERATIONS: [u64; 2] = [u64::MAX - 5; 2];
+const MARKERS: [[u64; 2]; 6] = [
     HAS_ZONES,
     HAS_RELEASE,
     IS_RESTORED,
     HAS_REPLICATION,
     HAS_PROTOCOL,
+    HAS_OPERATIONS,
 ];
 
 /// Splits `retired` into the group IDs, and whether each of the markers is present.
@@ -63,6 +66,8 @@ struct Written<'a> {
     replication: Option<&'a Replication>,
     #[serde(skip_serializing_if = "Option::is_none")]
     protocol: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operations: Option<&'a Operations>,
 }
 
 #[derive(Deserialize)]
@@ -76,16 +81,19 @@ struct Read {
     release: Option<ReleaseState>,
     replication: Option<Replication>,
     protocol: Option<u16>,
+    operations: Option<Operations>,
 }
 
 impl Serialize for MetaState {
     fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
+        let operations = Some(&self.operations).filter(|it| it.last_id > 0);
         let present = [
             self.zones.is_some(),
             self.release.is_some(),
             self.is_restored,
             self.replication.is_some(),
             self.protocol.is_some(),
+            operations.is_some(),
         ];
         let markers = MARKERS.into_iter().zip(present);
         let markers = markers.filter(|it| it.1).flat_map(|it| it.0);
@@ -99,6 +107,7 @@ impl Serialize for MetaState {
             release: self.release,
             replication: self.replication.as_ref(),
             protocol: self.protocol,
+            operations,
         };
         written.serialize(into)
     }
@@ -116,6 +125,7 @@ impl<'de> Deserialize<'de> for MetaState {
             "release",
             "replication",
             "protocol",
+            "operations",
         ];
         let read = from.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
         let (retired, [_, _, is_restored, ..]) = without_markers(&read.retired);
@@ -130,6 +140,7 @@ impl<'de> Deserialize<'de> for MetaState {
             is_restored,
             replication: read.replication,
             protocol: read.protocol,
+            operations: read.operations.unwrap_or_default(),
         })
     }
 }
@@ -158,9 +169,19 @@ impl<'de> Visitor<'de> for ReadVisitor {
             release: None,
             replication: None,
             protocol: None,
+            operations: None,
         };
-        let (_, [has_zones, has_release, _, has_replication, has_protocol]) =
-            without_markers(&read.retired);
+        let (
+            _,
+            [
+                has_zones,
+                has_release,
+                _,
+                has_replication,
+                has_protocol,
+                has_operations,
+            ],
+        ) = without_markers(&read.retired);
         if has_zones {
             read.zones = next(&mut fields, "zones")?;
         }
@@ -172,6 +193,9 @@ impl<'de> Visitor<'de> for ReadVisitor {
         }
         if has_protocol {
             read.protocol = next(&mut fields, "protocol")?;
+        }
+        if has_operations {
+            read.operations = next(&mut fields, "operations")?;
         }
         Ok(read)
     }

@@ -201,12 +201,18 @@ impl MetaState {
         group.map_or(&[], |group| &group.policy.leader_zones)
     }
 
-    /// Returns whether `node` is about to be removed from a cluster that uses zones or has a
-    /// replication factor.
+    /// Returns the zone settings of `group`, if its voters are spread across zones.
+    pub(crate) fn spread_settings(&self, group: &GroupName) -> Option<&GroupZones> {
+        let settings = self.zones.as_ref()?.groups.get(group);
+        settings.filter(|it| it.policy.spread)
+    }
+
+    /// Returns whether `node` is about to be removed. Only a cluster that records its operations,
+    /// uses zones or has a replication factor knows that.
     pub(crate) fn is_vacating(&self, node: u64) -> bool {
         let zones = self.zones.iter().map(|it| &it.vacating);
         let mut sets = zones.chain(self.replication.iter().map(|it| &it.vacating));
-        sets.any(|nodes| nodes.contains(&node))
+        sets.any(|nodes| nodes.contains(&node)) || self.operations.removes(node)
     }
 
     /// Brings the zone settings up to date after a change to the nodes or groups.

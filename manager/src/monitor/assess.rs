@@ -10,6 +10,7 @@ use super::probe::Response;
 use super::quorum::{Condition, Evidence, Facts, QuorumTrack, quorum_age};
 use crate::health::limits::PROBE_INTERVAL;
 use crate::many::times;
+use crate::peers::Trouble;
 use crate::timing::IDLE_ELECTION_INTERVAL;
 use crate::{GroupName, GroupSample, GroupStatus};
 
@@ -44,6 +45,8 @@ pub(super) struct Assessment {
     /// The evidence for each group that this node leads, by group ID. Groups that are at rest are
     /// left out, so that idle traffic does not grow with the number of groups.
     pub(super) led: BTreeMap<u64, Evidence>,
+    /// The replicas that have failed or lag behind, by group ID.
+    pub(super) troubles: BTreeMap<u64, Trouble>,
     /// The peers to probe next.
     pub(super) to_probe: BTreeSet<u64>,
 }
@@ -61,7 +64,7 @@ impl Assessor {
     }
 
     /// Returns whether `node` is this node, or a peer that responds and has a working disk.
-    pub(super) fn is_available(&self, node: u64) -> bool {
+    fn is_available(&self, node: u64) -> bool {
         node == self.me || self.responses.get(&node).is_some_and(|it| !it.is_stalled())
     }
 
@@ -97,6 +100,7 @@ impl Assessor {
             let (name, id) = (&sample.status.name, sample.status.id.get());
             if let Some(error) = &sample.status.failure {
                 result.failed.insert(name.clone(), error.clone());
+                result.troubles.insert(id, Trouble::Failed);
                 pending.remove(name);
                 continue;
             }
@@ -162,6 +166,10 @@ impl Assessor {
             election: self.election_time(sample) * u32::from(reaches_majority),
         };
         track.update(&facts, now);
+        let trouble = track.trouble(facts.grace, now);
+        result
+            .troubles
+            .extend(trouble.map(|it| (status.id.get(), it)));
 
         result.to_probe.extend(status.leader);
         let followers = sample.followers.iter().flatten();
@@ -237,7 +245,7 @@ mod tests {
         let [_, last] = [start, start + Duration::from_secs(seconds)].map(|received| {
             let response = || Response {
                 received,
-                report: None,
+                ..Response::new(None)
             };
             assessor.responses = peers.iter().map(|&peer| (peer, response())).collect();
             assessor.assess(&samples, BTreeMap::new(), true, |_| false, received)

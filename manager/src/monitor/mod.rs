@@ -8,9 +8,11 @@ mod quorum;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
+use futures_util::future::join_all;
 use quicraft_transport::{GroupId, TransportHandle};
 use tokio::time::Instant;
 
@@ -24,10 +26,9 @@ use crate::health::{DiskWatch, Health, LowDiskSpace, Reason};
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::{Scan, scan_interval};
+use crate::peers::{Condition, Disk, Table, Trouble};
 use crate::timing::is_quorum;
-use crate::{
-    Event, FormationState, GroupName, GroupOperations, GroupSample, MetaState, NodeAt, NodeStanding,
-};
+use crate::{Event, FormationState, GroupName, GroupSample, MetaState, NodeAt, NodeStanding};
 
 pub(crate) use self::probe::PeerReport;
 pub(crate) use self::tasks::{monitor_health, watch_disk};
@@ -47,6 +48,8 @@ pub(crate) struct Monitor {
 struct State {
     assessor: Assessor,
     disks: Vec<DiskWatch>,
+    /// The IDs of the groups that store no entries here, because a disk is almost full.
+    spared: Vec<u64>,
     gauges: HealthGauges,
     /// The latest assessment and report. Both are empty at first.
     groups: Assessment,
@@ -71,6 +74,7 @@ impl Monitor {
             state: Mutex::new(State {
                 assessor: Assessor::new(me, grace),
                 disks: Vec::new(),
+                spared: Vec::new(),
                 gauges: HealthGauges::new(),
                 groups: Assessment::default(),
                 health: Health::default(),
@@ -93,6 +97,26 @@ impl Monitor {
         }
         let response = probe::send(&self.local().transport, node, deadline).await?;
         Some(response.report?.concerns)
+    }
+
+    /// Probes `nodes` now, and returns the table afterwards. A node that has just died then counts
+    /// as down, although its link has not timed out yet.
+    pub(crate) async fn refresh(
+        &self,
+        nodes: impl IntoIterator<Item = u64>,
+        deadline: Instant,
+    ) -> Table {
+        let (local, peers, started) = (self.local(), nodes.into_iter(), Instant::now());
+        let deadline = deadline.min(started + local.config.ask_timeout);
+        let probe = async |peer| match probe::send(&local.transport, peer, deadline).await {
+            Some(response) => self.record(peer, response),
+            // A probe that had no time says nothing about the peer.
+            None if deadline <= started => {}
+            None => local.peers.record_silence(peer),
+        };
+        let peers = BTreeSet::from_iter(peers.filter(|&it| it != self.me));
+        join_all(peers.into_iter().map(probe)).await;
+        local.peers.table()
     }
 
     /// Checks that `group` can commit without the voters that are known to be low on disk space.
@@ -122,13 +146,13 @@ impl Monitor {
     }
 
     /// While a disk is almost full, makes the local groups refuse entries if they can commit without
-    /// this node. Returns those groups. The other groups refuse new data at its source, and need
-    /// this node to commit deletes.
-    fn spare_disk(&self) -> Vec<Arc<dyn GroupOperations>> {
+    /// this node. The other groups refuse new data at its source, and need this node to commit
+    /// deletes.
+    fn spare_disk(&self) {
         let is_almost_full = lock(&self.state).disks.iter().any(is_almost_full);
         let was_almost_full = self.is_almost_full.swap(is_almost_full, Ordering::Relaxed);
         if !is_almost_full && !was_almost_full {
-            return Vec::new();
+            return;
         }
         let low = self.low_on_space();
         let meta = self.directory.state().and_then(|state| state.meta.clone());
@@ -143,7 +167,7 @@ impl Monitor {
             }
             is_spared
         });
-        groups
+        lock(&self.state).spared = groups.iter().map(|it| it.id().get()).collect();
     }
 
     /// Adds a disk. Returns `false` if the disk was already being watched.
@@ -154,7 +178,9 @@ impl Monitor {
         is_new
     }
 
-    fn record(&self, peer: u64, response: Response) {
+    fn record(&self, peer: u64, mut response: Response) {
+        let (disk, condition) = (response.disk(peer), take(&mut response.condition));
+        self.local().peers.record(peer, disk, condition);
         let mut state = lock(&self.state);
         if !response.low_on_space().is_empty() {
             self.is_any_low.store(true, Ordering::Relaxed);
@@ -166,25 +192,12 @@ impl Monitor {
         lock(&self.state).groups.to_probe.clone()
     }
 
-    /// Returns whether `peer` responds to probes and has a working disk.
-    fn is_available(&self, peer: u64) -> bool {
-        lock(&self.state).assessor.is_available(peer)
-    }
-
     /// Returns the nodes that are known to be low on disk space.
     pub(crate) fn low_on_space(&self) -> BTreeSet<u64> {
         match self.is_any_low.load(Ordering::Relaxed) {
             true => lock(&self.state).low_on_space(self.me),
             false => BTreeSet::new(),
         }
-    }
-
-    /// Returns the nodes whose disks are known to be stalled or low on space.
-    pub(crate) fn nodes_with_bad_disks(&self) -> BTreeSet<u64> {
-        let state = lock(&self.state);
-        let responses = state.assessor.responses.iter();
-        let stalled = responses.filter(|it| it.1.is_stalled()).map(|it| *it.0);
-        stalled.chain(state.low_on_space(self.me)).collect()
     }
 
     /// Returns this node's response to a probe, based on the latest assessment.
@@ -251,14 +264,11 @@ impl Monitor {
             let group = meta.and_then(|meta| meta.groups.get(name));
             group.is_some_and(|group| !group.founded && group.founder != self.me)
         };
+        let has_clients = |it: &GroupSample| {
+            !is_exempt(&it.status.name) && !is_in_transit(cluster.as_deref(), self.me, it)
+        };
         let samples = groups.into_iter().map(|group| group.sample());
-        let samples = samples.filter(|it| {
-            it.status.failure.is_some()
-                || !(is_exempt(&it.status.name)
-                    || cluster
-                        .as_ref()
-                        .is_some_and(|state| is_in_transit(state, self.me, it)))
-        });
+        let samples = samples.filter(|it| it.status.failure.is_some() || has_clients(it));
         let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
         let (counts, failed_snapshots) = (table.counts(), self.failed_snapshots());
         let of_node = match table.is_stopping() {
@@ -266,6 +276,11 @@ impl Monitor {
             false => membership(&self.directory, samples.len() + counts.resting),
         };
         let other_cluster = other_cluster::reason(&self.directory);
+        let progress = self.directory.cluster();
+        let misfit = progress.as_ref().and_then(|it| it.misfit());
+        let is_out =
+            table.is_stopping() || misfit.is_some() || progress.is_some_and(|it| !it.is_running());
+        let of_node = of_node.or_else(|| misfit.map(|detail| Reason::Starting { detail }));
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
         let pending = match (&of_node, formed_at) {
@@ -287,11 +302,8 @@ impl Monitor {
         groups.to_probe.extend(local.probed_peers());
 
         let deadline = local.config.disk_deadline;
-        let of_disks = state
-            .disks
-            .iter()
-            .flat_map(|disk| Reason::of_disk(disk, deadline));
-        let mut reasons: Vec<_> = of_disks.collect();
+        let of_disk = |disk| Reason::of_disk(disk, deadline);
+        let mut reasons: Vec<_> = state.disks.iter().flat_map(of_disk).collect();
         match of_node {
             // The state of the groups is only a consequence of these reasons.
             Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
@@ -301,23 +313,60 @@ impl Monitor {
                 reasons.extend(failed_snapshots.into_iter().chain(local.findings.reason()));
             }
         }
-        let low = state.low_on_space(self.me);
-        self.is_any_low.store(!low.is_empty(), Ordering::Relaxed);
-        let nodes: Vec<_> = low.into_iter().filter(|&it| it != self.me).collect();
-        reasons.extend((!nodes.is_empty()).then_some(Reason::PeersLowOnSpace { nodes }));
+        reasons.extend(self.update_low_peers(&state));
 
         let health = Health {
             reasons,
             groups_without_leader: groups.without_leader.clone(),
         };
+        let disk = Disk::new(is_stalled(&health), state.is_low());
+        let condition = state.condition(local, take(&mut groups.troubles), is_out);
+        local.peers.record(self.me, disk, condition);
         state.publish(local, groups, &health);
         health
+    }
+
+    /// Records whether any node is low on space, and returns the reason that names such peers.
+    fn update_low_peers(&self, state: &State) -> Option<Reason> {
+        let low = state.low_on_space(self.me);
+        self.is_any_low.store(!low.is_empty(), Ordering::Relaxed);
+        let nodes: Vec<_> = low.into_iter().filter(|&it| it != self.me).collect();
+        (!nodes.is_empty()).then_some(Reason::PeersLowOnSpace { nodes })
     }
 }
 
 impl State {
     fn is_low(&self) -> bool {
         self.disks.iter().any(DiskWatch::is_low)
+    }
+
+    /// Returns this node's condition, given the `troubles` that the samples of its groups show.
+    fn condition(
+        &self,
+        local: &LocalGroups,
+        mut troubles: BTreeMap<u64, Trouble>,
+        is_out: bool,
+    ) -> Condition {
+        let outvoted = local
+            .findings
+            .outvoted()
+            .into_iter()
+            .filter(|it| it.1 == local.me());
+        let outvoted = outvoted.map(|(id, _)| (id, Trouble::Outvoted));
+        for (id, trouble) in outvoted.chain(self.spared.iter().map(|&id| (id, Trouble::Full))) {
+            let worst = troubles.entry(id).or_insert(trouble);
+            *worst = trouble.max(*worst);
+        }
+        let levels = self.disks.iter().filter_map(DiskWatch::level);
+        let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+        Condition {
+            is_out,
+            room: levels
+                .map(|it| signed(it.free) - signed(it.needed(true)))
+                .min(),
+            troubles,
+            ..Condition::default()
+        }
     }
 
     fn low_on_space(&self, me: u64) -> BTreeSet<u64> {
@@ -381,9 +430,10 @@ fn is_almost_full(disk: &DiskWatch) -> bool {
 
 /// Returns whether rebalancing is moving the replica in `sample` to the node `me`, or has moved it
 /// away. No client depends on such a replica, so it must not take the node out of service.
-fn is_in_transit(state: &MetaState, me: u64, sample: &GroupSample) -> bool {
+fn is_in_transit(state: Option<&MetaState>, me: u64, sample: &GroupSample) -> bool {
     let (name, is_leader) = (&sample.status.name, sample.followers.is_some());
-    !is_leader && state.replication_factor(name).is_some() && state.holders(name).all(|it| it != me)
+    let state = state.filter(|state| state.replication_factor(name).is_some());
+    !is_leader && state.is_some_and(|state| state.holders(name).all(|it| it != me))
 }
 
 fn is_stalled(health: &Health) -> bool {

@@ -1,6 +1,7 @@
 //! The health probe, with which a node learns about the quorums and disks of its peers.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::time::Duration;
 
 use quicraft_transport::{CallError, RefusalCode, TransportHandle};
@@ -9,7 +10,8 @@ use tokio::time::Instant;
 
 use super::quorum::Evidence;
 use crate::GroupStatus;
-use crate::control::{ask, method};
+use crate::control::{ask, is_outdated, method};
+use crate::peers::{Condition, Disk};
 
 /// The body of the response to a health probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,9 +34,24 @@ pub(super) struct Response {
     pub(super) received: Instant,
     /// The peer's report, or `None` if the peer does not serve health probes.
     pub(super) report: Option<PeerReport>,
+    /// The peer's condition, until it is moved to the table. It is empty before protocol version 7.
+    pub(super) condition: Condition,
 }
 
 impl Response {
+    pub(super) fn new(report: Option<PeerReport>) -> Self {
+        Self {
+            received: Instant::now(),
+            report,
+            condition: Condition::default(),
+        }
+    }
+
+    /// Returns the state of the disks of `peer`, which sent this response.
+    pub(super) fn disk(&self, peer: u64) -> Disk {
+        Disk::new(self.is_stalled(), self.low_on_space().contains(&peer))
+    }
+
     /// Returns the evidence that `peer`, which sent this response, leads `group` with a quorum.
     pub(super) fn evidence(&self, peer: u64, group: &GroupStatus) -> Option<Evidence> {
         let (age, committed) = match &self.report {
@@ -61,17 +78,27 @@ pub(super) async fn send(
     peer: u64,
     deadline: Instant,
 ) -> Option<Response> {
-    let report = match ask(transport, peer, method::HEALTH, &(), deadline).await {
-        Ok(report) => Some(report),
-        Err(error) => match error.downcast_ref()? {
-            CallError::Refused { refusal, .. } if refusal.code == RefusalCode::UnknownMethod => {
-                None
+    if !is_outdated(transport, peer) {
+        // Protocol rule M14. The peer's version may become known only during this call.
+        match ask(transport, peer, method::CONDITION, &(), deadline).await {
+            Ok((report, condition)) => {
+                return Some(Response {
+                    condition,
+                    ..Response::new(Some(report))
+                });
             }
-            _ => return None,
-        },
-    };
-    let received = Instant::now();
-    Some(Response { received, report })
+            Err(error) if is_unknown_method(&*error) => {}
+            Err(_) => return None,
+        }
+    }
+    match ask(transport, peer, method::HEALTH, &(), deadline).await {
+        Ok(report) => Some(Response::new(Some(report))),
+        Err(error) => is_unknown_method(&*error).then(|| Response::new(None)),
+    }
+}
+
+fn is_unknown_method(error: &(dyn Error + 'static)) -> bool {
+    matches!(error.downcast_ref(), Some(CallError::Refused { refusal, .. }) if refusal.code == RefusalCode::UnknownMethod)
 }
 
 #[cfg(test)]

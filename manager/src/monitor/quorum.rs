@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::GroupSample;
+use crate::peers::Trouble;
 
 /// Returns the age of this node's latest evidence that a quorum accepts it as the group's leader,
 /// or `None` if there is no such evidence. Followers get this value from their leader.
@@ -84,6 +85,17 @@ impl QuorumTrack {
     /// Returns whether the latest evidence is at most `age` old.
     pub(super) fn has_evidence_within(&self, age: Duration, now: Instant) -> bool {
         self.quorum_at.is_some_and(|at| now - at <= age)
+    }
+
+    /// Returns how badly the replica lags in applying entries, if it does.
+    pub(super) fn trouble(&self, grace: Duration, now: Instant) -> Option<Trouble> {
+        let (_, since) = self
+            .target
+            .filter(|_| self.condition == Condition::CatchingUp)?;
+        Some(match now - since > grace * 2 {
+            true => Trouble::Stuck,
+            false => Trouble::Behind,
+        })
     }
 
     pub(super) fn update(&mut self, facts: &Facts, now: Instant) {

@@ -1,6 +1,5 @@
-//! The background tasks that probe peers, measure free space, and move leaderships off a node whose
-//! disk has stalled or is almost full, or whose replica is outvoted. The tasks do not keep the
-//! manager alive.
+//! The background tasks that probe peers and measure free space. The tasks do not keep the manager
+//! alive.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -11,19 +10,17 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::gauges::DiskGauges;
 use super::probe::Response;
-use super::{Monitor, is_stalled, probe};
-use crate::GroupOperations;
+use super::{Monitor, probe};
 use crate::forward::reaches;
 use crate::health::DiskWatch;
 use crate::health::limits::PROBE_INTERVAL;
 
-/// Assesses the node's health periodically, and acts on the result. Each peer has at most one probe
-/// in flight, and each group at most one leadership transfer.
+/// Assesses the node's health periodically, and probes its peers. Each peer has at most one probe in
+/// flight.
 pub(crate) async fn monitor_health(monitor: Weak<Monitor>) {
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
-    let mut transfers = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
@@ -34,18 +31,10 @@ pub(crate) async fn monitor_health(monitor: Weak<Monitor>) {
                     monitor.record(peer, response);
                 }
             }
-            Some(()) = transfers.next() => {}
             _ = ticks.tick() => {
                 let Some(monitor) = monitor.upgrade() else { return };
-                let is_stalled = is_stalled(&monitor.assess());
-                let (local, mut unfit) = (monitor.local(), monitor.spare_disk());
-                if transfers.is_empty() {
-                    let outvoted = local.findings.outvoted_here();
-                    unfit.extend(outvoted.iter().filter_map(|it| local.operations(it).ok()));
-                    let groups = if is_stalled { local.running() } else { unfit };
-                    let groups = groups.into_iter();
-                    transfers.extend(groups.filter_map(|group| resign(&monitor, group)));
-                }
+                monitor.spare_disk();
+                drop(monitor.assess());
                 let peers = monitor.peers_to_probe().into_iter();
                 let peers = peers.filter(|&peer| probed.insert(peer));
                 probes.extend(peers.map(|peer| probe(&monitor, peer)));
@@ -63,38 +52,8 @@ fn probe(monitor: &Monitor, peer: u64) -> impl Future<Output = (u64, Option<Resp
             return (peer, probe::send(&transport, peer, deadline).await);
         }
         // Without a cluster, peers have no control service, so the link is the only evidence.
-        let (received, report) = (Instant::now(), None);
-        let response = reaches(&transport, peer).then_some(Response { received, report });
-        (peer, response)
+        (peer, reaches(&transport, peer).then(|| Response::new(None)))
     }
-}
-
-/// Returns a future that transfers this node's leadership of `group`, or `None` if this node is not
-/// the leader or no other voter could do better.
-///
-/// `RaftManager::drain` would be too slow here. It waits for the outcome of each transfer, which
-/// this node cannot learn until its disk has stored the new leader's vote.
-fn resign(
-    monitor: &Monitor,
-    group: Arc<dyn GroupOperations>,
-) -> Option<impl Future<Output = ()> + use<>> {
-    let sample = group.sample();
-    let mut fit = sample.followers?;
-    fit.retain(|it| sample.status.voters.contains(&it.node) && monitor.is_available(it.node));
-    let outvoted = monitor.local().findings.outvoted_in(group.id());
-    fit.retain(|it| !outvoted.contains(&it.node));
-    let low = monitor.low_on_space();
-    // The group ID breaks ties, which spreads the groups over the followers.
-    let best = fit.iter().max_by_key(|it| {
-        let has_space = !low.contains(&it.node);
-        (has_space, it.matched, it.node ^ group.id().get())
-    });
-    let (to, deadline) = (
-        best?.node,
-        Instant::now() + monitor.local().config.transfer_timeout,
-    );
-    // A failed transfer is repeated for as long as the problem lasts.
-    Some(async move { drop(group.transfer(to, deadline).await) })
 }
 
 /// Includes `disk` in the health report, and starts measuring its free space.

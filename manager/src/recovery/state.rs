@@ -42,6 +42,7 @@ fn bootstrapped(me: u64, mut members: Vec<NodeRecord>) -> Result<MetaState, Reco
 /// Returns the state after a restore. It has the groups of `old`, and the members of `spec`.
 pub(super) fn restored(old: &MetaState, spec: &ClusterSpec) -> Result<MetaState, RecoveryError> {
     let mut state = old.clone();
+    state.abandon_operations();
     state.nodes = bootstrapped(spec.me, spec.members.clone())?.nodes;
     // The new nodes record their own zones, which may have other names.
     state.zones = None;
@@ -87,6 +88,7 @@ pub(super) fn recovered(
     });
     let staying = bootstrapped(spec.me, staying.collect())?;
     let mut state = old.clone();
+    state.abandon_operations();
     for entry in state.nodes.values_mut() {
         entry.standing = NodeStanding::Removed;
     }

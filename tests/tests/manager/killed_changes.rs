@@ -1,5 +1,6 @@
-//! The node that drives a membership change crashes between any two steps. Repeating the call on
-//! another node completes the change, and no acknowledged write is lost.
+//! The node that drives a membership change crashes between any two steps. The cluster completes
+//! the change if it records operations, and a repeated call does otherwise. No acknowledged write is
+//! lost.
 
 use futures_util::future::pending;
 use tokio::sync::watch;
@@ -10,24 +11,24 @@ use super::*;
 type Point = (ChangeStep, bool);
 
 /// Records every point that a change reaches, and blocks the change at some of them.
-struct Breakpoints {
+pub(crate) struct Breakpoints {
     blocked: watch::Sender<BTreeSet<Point>>,
     reached: watch::Sender<BTreeSet<Point>>,
 }
 
 impl Breakpoints {
-    fn at(points: impl IntoIterator<Item = Point>) -> Arc<Self> {
+    pub(crate) fn at(points: impl IntoIterator<Item = Point>) -> Arc<Self> {
         Arc::new(Self {
             blocked: watch::Sender::new(points.into_iter().collect()),
             reached: watch::Sender::default(),
         })
     }
 
-    fn options(self: &Arc<Self>) -> ChangeOptions {
+    pub(crate) fn options(self: &Arc<Self>) -> ChangeOptions {
         change().observed(self.clone())
     }
 
-    async fn wait_for(&self, point: Point) {
+    pub(crate) async fn wait_for(&self, point: Point) {
         let mut reached = self.reached.subscribe();
         drop(within(reached.wait_for(|it| it.contains(&point))).await);
     }
@@ -127,11 +128,14 @@ impl Kind {
         points.completed()
     }
 
-    /// Crashes node 2 at `point` while it drives the change, then repeats the call on node 3.
-    /// Returns whether the change reached `point`.
-    async fn kill_at(self, point: Point, seed: u64) -> bool {
+    /// Crashes node 2 at `point` while it drives the change. Repeats the call on node 3 unless the
+    /// change `is_recorded`. Returns whether the change reached `point`.
+    async fn kill_at(self, point: Point, seed: u64, is_recorded: bool) -> bool {
         println!("{self:?} is interrupted at {point:?}");
         let mut cluster = self.cluster(seed).await;
+        if is_recorded {
+            cluster.manager(1).activate_release(soon()).await.unwrap();
+        }
         let (load, points) = (cluster.load(), Breakpoints::at([point]));
         load.more(10).await;
         tokio::select! {
@@ -142,8 +146,12 @@ impl Kind {
                 return false;
             }
         }
-        let again = self.start(&cluster, 3, change());
-        again.ended().await.unwrap().unwrap();
+        if is_recorded {
+            until!(!cluster.node(3).state().operations.ended.is_empty());
+        } else {
+            let again = self.start(&cluster, 3, change());
+            again.ended().await.unwrap().unwrap();
+        }
         cluster.begin(2).await;
         self.completed(&cluster).await;
         load.more(10).await;
@@ -151,14 +159,14 @@ impl Kind {
         true
     }
 
-    async fn kill_at_every_point(self) {
+    async fn kill_at_every_point(self, is_recorded: bool) {
         let points = self.points().await;
         assert!(points.len() >= 2, "{points:?}");
         for point in points {
             let mut is_reached = false;
             // A single run may miss a point between two checks of a learner's progress.
             for seed in 1..=3 {
-                is_reached = is_reached || self.kill_at(point, seed).await;
+                is_reached = is_reached || self.kill_at(point, seed, is_recorded).await;
             }
             assert!(is_reached || point.0 == ChangeStep::AwaitLag, "{point:?}");
         }
@@ -167,22 +175,32 @@ impl Kind {
 
 #[tokio::test(start_paused = true)]
 async fn interrupted_addition_is_completed_by_another_node() {
-    Kind::Add.kill_at_every_point().await;
+    Kind::Add.kill_at_every_point(false).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn interrupted_removal_is_completed_by_another_node() {
-    Kind::Remove.kill_at_every_point().await;
+    Kind::Remove.kill_at_every_point(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn recorded_addition_is_completed_without_its_caller() {
+    Kind::Add.kill_at_every_point(true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn recorded_removal_is_completed_without_its_caller() {
+    Kind::Remove.kill_at_every_point(true).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn interrupted_demotion_is_completed_by_another_node() {
-    Kind::Demote.kill_at_every_point().await;
+    Kind::Demote.kill_at_every_point(false).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn interrupted_address_change_is_completed_by_another_node() {
-    Kind::Move.kill_at_every_point().await;
+    Kind::Move.kill_at_every_point(false).await;
 }
 
 /// The changes above take every step, with two exceptions. `Settle` requires a leader to crash

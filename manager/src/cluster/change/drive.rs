@@ -5,8 +5,9 @@
 //! stays in the joining state until it has received its first log entry, because a full member with
 //! an empty disk is assumed to have lost its data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::stream::{self, StreamExt as _};
 use quicraft_transport::chance;
@@ -14,38 +15,49 @@ use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep};
 
 use super::{ChangeOptions, ChangeReport, GroupChange};
-use crate::change::{ChangePoint, ChangeStep, GroupGoal};
+use crate::change::{ChangePoint, ChangeStep, Changed, GroupGoal, GroupStep, JointChange};
 use crate::cluster::replicas::Replicas;
 use crate::cluster::{Cluster, releases};
-use crate::control::{Close, at_most, method};
+use crate::control::{Close, at_most, is_outdated, method};
 use crate::error::ClusterError;
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
-use crate::zones::ZoneCommand;
+use crate::plan::joint::{VoteChange, Way, choose};
 use crate::{Event, GroupName, OperationError};
 
 /// The role that a membership change should give a node in each of its groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
-    /// The role recorded in the meta group.
+    /// The role recorded in the meta group. A vote may stay as it is until it can change together
+    /// with another one.
     Recorded,
+    /// Like `Recorded`, but no vote is deferred.
+    Requested,
     /// Like `Recorded`, but the change also waits until the node has received part of the group's log.
     /// A joining node cannot become a full member before that.
     Replicating,
-    /// The voter role in every group that the node belongs to, regardless of the recorded role.
-    Vote,
     /// The learner role in every group that the node belongs to, regardless of the recorded role.
     NoVote,
 }
 
 /// An in-progress membership change of one node, and the steps taken so far.
 pub(in crate::cluster) struct Change<'a> {
-    pub(super) cluster: &'a Cluster,
+    pub(in crate::cluster) cluster: &'a Cluster,
     /// Used when this node removes itself from a group.
     pub(super) replicas: &'a Arc<Replicas>,
-    pub(super) node: u64,
-    pub(super) options: &'a ChangeOptions,
-    started: Instant,
+    pub(in crate::cluster) node: u64,
+    pub(in crate::cluster) options: &'a ChangeOptions,
+    /// The ID of the recorded operation that the change belongs to, if any.
+    pub(in crate::cluster) operation: Option<u64>,
+    pub(in crate::cluster) started: Instant,
     groups: BTreeMap<GroupName, GroupChange>,
+}
+
+/// The result of asking a group's leader for a step.
+enum Next {
+    Took(ChangeStep),
+    Done,
+    /// The node's vote has to change, but [not yet](Way::Later).
+    Deferred,
 }
 
 impl<'a> Change<'a> {
@@ -60,6 +72,7 @@ impl<'a> Change<'a> {
             replicas,
             node,
             options,
+            operation: None,
             started: Instant::now(),
             groups: BTreeMap::new(),
         }
@@ -81,7 +94,7 @@ impl<'a> Change<'a> {
 
     /// Notifies the observer that a step is starting or done, and emits an event for a completed
     /// step.
-    async fn at(&self, group: Option<&GroupName>, step: ChangeStep, done: bool) {
+    pub(super) async fn at(&self, group: Option<&GroupName>, step: ChangeStep, done: bool) {
         let (node, group) = (self.node, group.cloned());
         if done && step != ChangeStep::AwaitLag {
             let group = group.clone();
@@ -100,34 +113,6 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Records a change in the meta group.
-    pub(in crate::cluster) async fn record(
-        &self,
-        step: ChangeStep,
-        command: MetaCommand,
-    ) -> Result<(), ClusterError> {
-        self.at(None, step, false).await;
-        // Wait for the change to be applied locally, because the next steps read the local state.
-        let deadline = self.options.deadline;
-        self.cluster.record_and_apply(command, deadline).await?;
-        self.at(None, step, true).await;
-        Ok(())
-    }
-
-    /// Records that `node` is about to be removed, and that `successor` replaces it. Does nothing
-    /// unless the cluster uses zones.
-    pub(in crate::cluster) async fn record_vacating(
-        &self,
-        node: u64,
-        successor: Option<u64>,
-    ) -> Result<(), ClusterError> {
-        if self.cluster.meta.state().zones.is_none() {
-            return Ok(());
-        }
-        let vacate = MetaCommand::Zones(ZoneCommand::Vacate { node, successor });
-        self.record(ChangeStep::NotePlace, vacate).await
-    }
-
     /// Adds an admitted node to all of its groups, starting with the meta group.
     pub(in crate::cluster) async fn add_to_groups(&mut self) -> Result<(), ClusterError> {
         let (cluster, node) = (self.cluster, self.node);
@@ -137,13 +122,18 @@ impl<'a> Change<'a> {
         let is_meta = |name: &GroupName| *name == cluster.meta_name;
         self.drive(Target::Replicating, |name, _| is_meta(name))
             .await?;
-        self.settle(|name, group| !is_meta(name) && group.role(node).is_some())
+        let is_own = |_: &GroupName, group: &GroupRecord| group.role(node).is_some();
+        self.settle(|name, group| !is_meta(name) && is_own(name, group))
             .await?;
         if cluster.meta.state().standing(node) == Some(NodeStanding::Joining) {
             let joined = MetaCommand::Joined { node };
             self.record(ChangeStep::NoteMember, joined).await?;
             let took = self.started.elapsed();
             cluster.local.raise(Event::NodeAdded { node, took });
+            // Votes may have been deferred while the node was joining.
+            if cluster.meta.state().zones.is_some() {
+                self.settle(is_own).await?;
+            }
         }
         Ok(())
     }
@@ -175,6 +165,7 @@ impl<'a> Change<'a> {
     /// The node cannot join any group before that.
     async fn await_registration(&self) -> Result<(), ClusterError> {
         let (node, started) = (self.node, Instant::now());
+        self.report(format_args!("node {node} has not registered yet; start it"));
         self.at(None, ChangeStep::AwaitSeat, false).await;
         let is_registered = |state: &MetaState| state.nodes.get(&node).is_some_and(|it| it.seated);
         let registered = tokio::select! {
@@ -199,6 +190,22 @@ impl<'a> Change<'a> {
         self.drive(Target::Recorded, chosen).await
     }
 
+    /// Works like [`settle`](Self::settle) for a role that an operator has asked for.
+    pub(in crate::cluster) async fn settle_now(
+        &mut self,
+        chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
+    ) -> Result<(), ClusterError> {
+        self.drive(Target::Requested, chosen).await
+    }
+
+    /// Makes the node a learner of `group`, whichever role is recorded for it.
+    pub(in crate::cluster) async fn add_as_learner(
+        &mut self,
+        group: &GroupName,
+    ) -> Result<(), ClusterError> {
+        self.drive(Target::NoVote, |name, _| name == group).await
+    }
+
     /// Gives the node the role that `target` describes, in each group that `chosen` selects.
     /// Several groups are changed concurrently.
     pub(super) async fn drive(
@@ -214,9 +221,26 @@ impl<'a> Change<'a> {
         let groups: Vec<_> = groups.map(|(name, _)| name.clone()).collect();
         let total = groups.len();
         let parallelism = self.options.concurrency(self.cluster.config());
-        let change = &*self;
+        drop(state);
+        let (change, done) = (&*self, &AtomicUsize::new(0));
+        let report = &|waiting: &str| {
+            let done = done.load(Ordering::Relaxed);
+            let verb = if target == Target::NoVote {
+                "demoted"
+            } else {
+                "changed"
+            };
+            change.report(format_args!(
+                "node {} is {verb} in {done} of {total} groups{waiting}",
+                change.node
+            ));
+        };
+        report("");
         let all = stream::iter(groups).map(|group| async move {
-            let changed = change.drive_group(target, &group).await;
+            let waits = |last: &str| report(&format!("; in {group}, {last}"));
+            let changed = change.drive_group(target, &group, waits).await;
+            done.fetch_add(changed.is_ok().into(), Ordering::Relaxed);
+            report("");
             (group, changed)
         });
         let all: Vec<_> = all.buffer_unordered(parallelism).collect().await;
@@ -241,10 +265,12 @@ impl<'a> Change<'a> {
         })
     }
 
+    /// Gives the node its role in one group. Calls `waits` with the reason for each pause.
     async fn drive_group(
         &self,
         target: Target,
         group: &GroupName,
+        waits: impl Fn(&str),
     ) -> Result<GroupChange, OperationError> {
         let config = self.cluster.config();
         let started = Instant::now();
@@ -261,23 +287,23 @@ impl<'a> Change<'a> {
             let next = match goal {
                 Some(goal) => self.step(group, goal, target).await,
                 // The group has been deleted, so it has no members.
-                None => Ok(None),
+                None => Ok(Next::Done),
             };
             match next {
-                Ok(None) => {
-                    if let Some(id) = removed_from {
+                Ok(next @ (Next::Done | Next::Deferred)) => {
+                    if let (Some(id), Next::Done) = (removed_from, next) {
                         self.notify_removed(group, id, &mut steps).await;
                     }
                     let took = started.elapsed();
                     return Ok(GroupChange { steps, took });
                 }
-                Ok(Some(ChangeStep::AwaitLag)) => {
+                Ok(Next::Took(ChangeStep::AwaitLag)) => {
                     if steps.last() != Some(&ChangeStep::AwaitLag) {
                         steps.push(ChangeStep::AwaitLag);
                     }
                     last = "the node is still catching up".to_owned();
                 }
-                Ok(Some(step)) => {
+                Ok(Next::Took(step)) => {
                     steps.push(step);
                     backoff.reset();
                     continue;
@@ -285,12 +311,18 @@ impl<'a> Change<'a> {
                 Err(error) if error.is_retryable() => last = error.to_string(),
                 Err(error) => return Err(error),
             }
+            waits(&last);
             sleep(backoff.next_wait(chance::random())).await;
         }
         Err(self.unfinished(group, started, last))
     }
 
-    fn unfinished(&self, group: &GroupName, started: Instant, last: String) -> OperationError {
+    pub(in crate::cluster) fn unfinished(
+        &self,
+        group: &GroupName,
+        started: Instant,
+        last: String,
+    ) -> OperationError {
         OperationError::Unfinished {
             group: group.clone(),
             node: self.node,
@@ -299,39 +331,104 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Asks the group's leader to take the next step. Returns `None` if no step is left.
+    /// Asks the group's leader to take the next step.
     async fn step(
         &self,
         group: &GroupName,
         goal: GroupGoal,
         target: Target,
-    ) -> Result<Option<ChangeStep>, OperationError> {
+    ) -> Result<Next, OperationError> {
         let client = self.cluster.directory.find(group)?;
         // Limit each request, so that a failed one leaves time for retries.
         let deadline = at_most(self.options.deadline, self.cluster.config().step_timeout);
-        if self.options.observer.is_some() {
+        let (mut joint, mut is_done) = (None, false);
+        if self.options.observer.is_some() || self.may_change_jointly(group) {
             let next = client.change(goal.clone().dry(), deadline).await?;
-            if let Some(step) = ChangeStep::of(&next.step) {
-                self.at(Some(group), step, false).await;
-                // If the learner caught up now, it would be promoted without notice to the observer.
-                if step == ChangeStep::AwaitLag {
-                    self.at(Some(group), step, true).await;
-                    return Ok(Some(step));
-                }
+            joint = match self.way(group, &goal, target, &next) {
+                Way::Alone => None,
+                Way::Jointly(to) => Some(JointChange {
+                    from: BTreeSet::from_iter(next.voters),
+                    to,
+                }),
+                Way::Later => return Ok(Next::Deferred),
+            };
+            match ChangeStep::of(&next.step) {
+                None => is_done = true,
+                // If the learner caught up now, it would be promoted without the choice above, and
+                // without notice to the observer.
+                Some(ChangeStep::AwaitLag) => return Ok(self.await_lag(group).await),
+                Some(step) => self.at(Some(group), step, false).await,
             }
         }
-        let changed = client.change(goal, deadline).await?;
-        if let Some(step) = ChangeStep::of(&changed.step) {
+        let step = match joint {
+            Some(joint) => match client.set_voters(&joint, deadline).await? {
+                GroupStep::Promote if !joint.to.contains(&self.node) => GroupStep::Demote,
+                step => step,
+            },
+            None if is_done => GroupStep::Done,
+            None => client.change(goal, deadline).await?.step,
+        };
+        if let Some(step) = ChangeStep::of(&step) {
             self.at(Some(group), step, true).await;
-            return Ok(Some(step));
+            return Ok(Next::Took(step));
         }
-        if target != Target::Replicating || self.has_log(group).await? {
-            return Ok(None);
+        match target != Target::Replicating || self.has_log(group).await? {
+            true => Ok(Next::Done),
+            false => Ok(self.await_lag(group).await),
         }
+    }
+
+    async fn await_lag(&self, group: &GroupName) -> Next {
         for done in [false, true] {
             self.at(Some(group), ChangeStep::AwaitLag, done).await;
         }
-        Ok(Some(ChangeStep::AwaitLag))
+        Next::Took(ChangeStep::AwaitLag)
+    }
+
+    /// Returns whether several votes of `group` may have to change together, and can.
+    fn may_change_jointly(&self, group: &GroupName) -> bool {
+        let (state, transport) = (self.cluster.meta.state(), self.cluster.transport());
+        let members = state
+            .groups
+            .get(group)
+            .into_iter()
+            .flat_map(|it| it.voters.union(&it.learners));
+        let has_exchange = members
+            .clone()
+            .any(|&it| it != self.node && state.is_losing_vote(group, it));
+        (has_exchange
+            || state.replica_move(group).is_some()
+            || state.spread_settings(group).is_some())
+            && !members
+                .chain([&self.node])
+                .any(|&it| is_outdated(transport, it))
+    }
+
+    /// Chooses the way to take the step `next`, which the leader has reported for `goal`.
+    fn way(&self, group: &GroupName, goal: &GroupGoal, target: Target, next: &Changed) -> Way {
+        let (node, voters) = (self.node, BTreeSet::from_iter(next.voters.iter().copied()));
+        let changes_vote = match next.step {
+            GroupStep::Promote => true,
+            GroupStep::Demote | GroupStep::Remove | GroupStep::MoveLeader { .. } => {
+                voters.contains(&node) && goal.role != Some(GroupRole::Voter)
+            }
+            _ => false,
+        };
+        if !changes_vote || !self.may_change_jointly(group) {
+            return Way::Alone;
+        }
+        let change = VoteChange {
+            group,
+            node,
+            voters: &voters,
+            learners: &next.learners,
+            is_forced: matches!(target, Target::Requested | Target::NoVote),
+        };
+        choose(
+            &self.cluster.meta.state(),
+            &self.cluster.peers().table(),
+            change,
+        )
     }
 
     /// Returns whether a joining node has received part of the group's log.
@@ -377,16 +474,7 @@ impl<'a> Change<'a> {
             return;
         }
         self.at(Some(group), ChangeStep::Close, false).await;
-        let close = Close {
-            group: group.clone(),
-            id,
-        };
-        let deadline = at_most(self.options.deadline, cluster.config().ask_timeout);
-        let result = if node == cluster.me() {
-            self.replicas.close(&close, deadline).await
-        } else {
-            cluster.ask(node, method::CLOSE, &close, deadline).await
-        };
+        let result = self.close(group, id).await;
         match result {
             Ok(()) if out => steps.push(ChangeStep::Close),
             Ok(()) => {}
@@ -398,6 +486,23 @@ impl<'a> Change<'a> {
         }
         self.at(Some(group), ChangeStep::Close, true).await;
     }
+
+    /// Asks the node to delete its replica of a group that it has left, and waits briefly for that.
+    pub(in crate::cluster) async fn close(&self, group: &GroupName, id: u64) -> Result<(), String> {
+        let (cluster, group) = (self.cluster, group.clone());
+        let (close, deadline) = (
+            Close { group, id },
+            at_most(self.options.deadline, cluster.config().ask_timeout),
+        );
+        match self.node == cluster.me() {
+            true => self.replicas.close(&close, deadline).await,
+            false => {
+                cluster
+                    .ask(self.node, method::CLOSE, &close, deadline)
+                    .await
+            }
+        }
+    }
 }
 
 /// Returns the role that `node` should have in `group`, as a goal to send to the group's leader.
@@ -406,8 +511,7 @@ fn goal(state: &MetaState, node: u64, target: Target, group: &GroupName) -> Opti
     let record = state.nodes.get(&node)?.record.clone();
     let recorded = state.groups.get(group)?.role(node);
     let role = match target {
-        Target::Recorded | Target::Replicating => recorded,
-        Target::Vote => recorded.and(Some(GroupRole::Voter)),
+        Target::Recorded | Target::Requested | Target::Replicating => recorded,
         Target::NoVote => recorded.and(Some(GroupRole::Learner)),
     };
     Some(GroupGoal::new(record, role))

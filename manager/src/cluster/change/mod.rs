@@ -1,18 +1,17 @@
 //! The options, steps and reports of a change to one node's membership in its groups.
 //!
 //! A change is first recorded in the meta group, and every group is then updated to match that
-//! record. The node that runs a change may therefore crash at any point: repeating the same call on
-//! any node resumes the change.
+//! record. The node that runs a change may therefore crash at any point, and any other node can
+//! resume the change.
 //!
 //! The meta group holds the desired membership, and each group holds its actual membership. A
 //! group's leader plans each step from the actual membership, so two nodes may run a change
 //! concurrently.
 
+mod departure;
 mod drive;
-mod evacuate;
+mod operation;
 mod record;
-mod spread;
-mod votes;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,14 +22,15 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 pub(super) use drive::Change;
+pub(super) use operation::supervise;
 pub(super) use record::match_record;
-pub(super) use spread::Spreader;
 
 use crate::change::{ChangePoint, ChangeStep};
 use crate::{GroupName, RaftManagerConfig};
 
 /// A callback that runs before and after each step of a membership change. The change waits for the
-/// callback to finish, so an observer can report progress or pause the change.
+/// callback to finish, so an observer can report progress or pause the change. It sees the steps
+/// that its own call takes, but not those that the cluster takes after the call has ended.
 pub trait ChangeObserver: Send + Sync + 'static {
     /// Called when the change reaches `point`. The change continues when the returned future
     /// completes, even if that is after the deadline.
@@ -42,7 +42,8 @@ pub trait ChangeObserver: Send + Sync + 'static {
 #[non_exhaustive]
 #[must_use]
 pub struct ChangeOptions {
-    /// The time at which the caller stops waiting. Completed steps are not rolled back.
+    /// The time at which the caller stops waiting. An [operation](crate::operations) continues
+    /// afterwards.
     pub deadline: Instant,
     /// The number of groups to change concurrently. `None` uses
     /// [`RaftManagerConfig::parallelism`](crate::RaftManagerConfig::parallelism).

@@ -11,13 +11,15 @@ use crate::control::at_most;
 use crate::error::ClusterError;
 use crate::meta::{GroupRole, NodeStanding};
 
-/// Gives every member of the cluster the role in `group` that the meta state records for it.
-/// Promotions come first, so that the group never has fewer voters than necessary.
+/// Gives every member of the cluster the role in `group` that the meta state records for it, if
+/// `is_chosen` accepts the node and that role. Promotions come first, so that the group never has
+/// fewer voters than necessary.
 pub(in crate::cluster) async fn match_record(
     cluster: &Cluster,
     replicas: &Arc<Replicas>,
     group: &GroupName,
     options: &ChangeOptions,
+    is_chosen: impl Fn(u64, Option<GroupRole>) -> bool,
 ) -> Result<(), ClusterError> {
     let state = cluster.meta.state();
     let record = state.groups.get(group).filter(|record| record.founded);
@@ -41,12 +43,16 @@ pub(in crate::cluster) async fn match_record(
     let is_moving = |node| moving.is_some_and(|it| [it.from, it.to].contains(&Some(node)));
     let others = state.nodes.keys().filter(|it| !record.voters.contains(it));
     for &node in record.voters.iter().chain(others) {
-        // The calls that add and remove nodes complete their own steps. A removal takes a node's
-        // votes before it changes the record.
-        let is_member = state.standing(node) == Some(NodeStanding::Member);
-        let is_losing_vote = state.is_vacating(node) && record.voters.contains(&node);
-        let differs = progress.joint || actual(node) != record.role(node) || is_moving(node);
-        if is_member && !is_losing_vote && differs {
+        let role = record.role(node);
+        let differs = match state.standing(node) {
+            Some(NodeStanding::Member) => progress.joint || actual(node) != role || is_moving(node),
+            Some(NodeStanding::Removed) => actual(node).is_some(),
+            // The operations that add and remove nodes take their own steps.
+            _ => false,
+        };
+        // Such a node loses its vote before its record changes.
+        let is_losing_vote = role == Some(GroupRole::Voter) && state.is_losing_vote(group, node);
+        if differs && !is_losing_vote && is_chosen(node, role) {
             let mut change = Change::new(cluster, replicas, node, options);
             change.settle(|name, _| name == group).await?;
         }

@@ -9,7 +9,8 @@ use super::cluster_status::{
     ClusterStatus, GroupHealth, GroupView, MemberView, NodeView, Problem, Reach,
 };
 use super::report::{FollowerReport, GroupReport, Liveness, NodeReport};
-use crate::zones::{Zone, spread};
+use crate::plan::voters;
+use crate::zones::Zone;
 use crate::{GroupName, GroupRecord, GroupRole, MetaState, NodeStanding};
 
 /// Builds the cluster status from the nodes' reports. For a node that did not respond, `reports`
@@ -32,6 +33,7 @@ pub fn assemble(
     }
     let mut problems = problems(&nodes, &groups);
     problems.extend(zone_problems(meta));
+    problems.extend(unfinished(&groups, meta));
     ClusterStatus {
         uid: meta.uid,
         problems,
@@ -283,6 +285,50 @@ fn at_risk(groups: &[GroupView], meta: &MetaState) -> BTreeMap<GroupName, BTreeS
     risks.filter(|(_, zones)| !zones.is_empty()).collect()
 }
 
+/// Returns the changes that have begun but have not ended.
+fn unfinished(groups: &[GroupView], meta: &MetaState) -> Vec<Problem> {
+    let operations = &meta.operations;
+    let problem = |node, what| Problem {
+        node,
+        group: None,
+        what,
+    };
+    let running = operations.running.iter().map(|it| {
+        problem(
+            None,
+            format!("operation {} ({}) is in progress", it.id, it.intent),
+        )
+    });
+    let nodes = meta.admitted().map(|entry| entry.record.node);
+    let leaving = nodes.filter(|&it| meta.is_vacating(it) || !meta.stays(it));
+    let leaving = leaving.filter(|&it| !operations.removes(it)).map(|node| {
+        let remedy = match meta.stays(node) {
+            true => "if that was interrupted, repeat it, or add the node again to keep it",
+            false => "if that was interrupted, repeat it",
+        };
+        problem(Some(node), format!("it is being removed; {remedy}"))
+    });
+    // These groups tolerate fewer failures than their records suggest, and no move explains that.
+    let mut missing = BTreeMap::<u64, usize>::new();
+    for group in groups.iter().filter(|it| it.leader.is_some()) {
+        let is_missing = |it: &&MemberView| {
+            (it.goal, it.role) == (Some(GroupRole::Voter), Some(GroupRole::Learner))
+                && meta.standing(it.node) == Some(NodeStanding::Member)
+                && !meta.is_losing_vote(&group.name, it.node)
+                && !operations.adds(it.node)
+                && meta.replica_move(&group.name).is_none()
+        };
+        for member in group.members.iter().filter(is_missing) {
+            *missing.entry(member.node).or_default() += 1;
+        }
+    }
+    let missing = missing.into_iter().map(|(node, count)| {
+        let what = format!("it does not vote in {count} groups in which it should");
+        problem(Some(node), what)
+    });
+    running.chain(leaving).chain(missing).collect()
+}
+
 /// Returns the problems that keep the manager from applying the zone policies.
 fn zone_problems(meta: &MetaState) -> Vec<Problem> {
     let Some(zones) = &meta.zones else {
@@ -295,7 +341,7 @@ fn zone_problems(meta: &MetaState) -> Vec<Problem> {
     };
     let policies = zones.groups.values().map(|group| &group.policy);
     let spreads = !zones.nodes.is_empty() && policies.clone().any(|policy| policy.spread);
-    let paused = spread::paused(meta).filter(|_| spreads);
+    let paused = voters::paused(meta).filter(|_| spreads);
     let paused = paused.map(|paused| problem(Some(paused.node()), paused.to_string()));
     let mut empty: BTreeSet<_> = policies.flat_map(|it| &it.leader_zones).collect();
     empty.retain(|zone| zones.nodes.values().all(|other| other != *zone));

@@ -1,0 +1,89 @@
+//! Evens out the leaders once the cluster has stopped changing.
+//!
+//! Leaders move only after a change to the cluster or its links, and until every voter has had its
+//! share. An operator's own transfer therefore stays in effect for as long as nothing else happens.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quicraft_transport::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::Controller;
+use crate::leaders::Leaders;
+use crate::{LeaderMove, MetaState};
+
+/// The longest pause between two passes, and the timeout of a pass.
+const PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
+
+impl Controller {
+    /// Makes a pass after each change, and further passes at growing intervals until the leaders
+    /// are even. Runs until the cluster stops.
+    pub(super) async fn even_out_leaders(&self) {
+        let (cluster, mut changes) = (&self.cluster, self.cluster.meta.changes());
+        let is_enabled = |state: &MetaState| match &state.replication {
+            Some(replication) => !replication.is_paused,
+            None => cluster.config().balances_leaders,
+        };
+        while let Ok(state) = changes
+            .wait_for(|it| is_enabled(it))
+            .await
+            .map(|it| Arc::clone(&it))
+        {
+            let passes = async {
+                self.make_passes(&state).await;
+                pending().await
+            };
+            tokio::select! {
+                biased;
+                () = self.changed(&state) => {}
+                () = passes => {}
+            }
+        }
+    }
+
+    /// Waits until the cluster state is no longer `state`, or the observations have changed.
+    async fn changed(&self, state: &Arc<MetaState>) {
+        let (cluster, transport) = (&self.cluster, self.cluster.transport());
+        // The number of links that were ever established also reveals a quick restart of a peer.
+        let links = || {
+            let nodes = state.admitted().flat_map(|it| NodeId::new(it.record.node));
+            let peers = nodes.filter(|&it| it != transport.node_id());
+            peers
+                .map(|it| transport.peer(it).status().links_total)
+                .sum::<u64>()
+        };
+        let before = (cluster.peers().table(), links());
+        while Arc::ptr_eq(state, &cluster.meta.state())
+            && before.0.is_like(&cluster.peers().table())
+            && before.1 == links()
+        {
+            sleep(cluster.config().watch_interval).await;
+        }
+    }
+
+    async fn make_passes(&self, state: &MetaState) {
+        let config = self.cluster.config();
+        let mut pause = config.rebalance_delay.max(config.watch_interval);
+        loop {
+            sleep(pause).await;
+            if self.balance(state).await {
+                return;
+            }
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    /// Balances the leaders of all groups except `meta`. Returns whether they were already even,
+    /// over all voters.
+    async fn balance(&self, state: &MetaState) -> bool {
+        let (directory, deadline) = (&self.cluster.directory, Instant::now() + PAUSE_MAX);
+        let mut groups = directory.all();
+        groups.retain(|it| state.meta.as_ref() != Some(it.name()));
+        groups.retain(|it| !self.cluster.progress.is_unused(state, it.name()));
+        let balanced = Leaders::new(directory).balance(groups, deadline).await;
+        let mut results = balanced.moves.iter().map(|it| &it.result);
+        balanced.is_complete && results.all(|it| matches!(it, Ok(LeaderMove::Kept { .. })))
+    }
+}

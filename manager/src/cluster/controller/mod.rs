@@ -1,0 +1,63 @@
+//! Makes the cluster match what the meta group records. The leader of that group does this work,
+//! and the next leader resumes it from the cluster state.
+//!
+//! - `operations` carries out the operations that no caller waits for.
+//! - `voters` records and carries out the changes that the voter planner proposes.
+//! - `leaders` evens out the leaders once the cluster has stopped changing.
+//! - `audit` corrects the groups whose membership differs from their record.
+
+mod audit;
+mod leaders;
+mod operations;
+mod voters;
+
+use std::sync::Arc;
+
+use futures_util::future::join5;
+use tokio::time::sleep;
+
+use super::planner::Planner;
+use super::replicas::Replicas;
+use super::{Cluster, Membership, MetaGroup, factors};
+
+/// Moves replicas and leaders between the nodes, and finishes operations.
+pub(super) struct Controller {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) planner: Arc<Planner>,
+    pub(super) membership: Arc<Membership>,
+}
+
+impl Controller {
+    /// Works whenever this node leads the meta group. Runs until the cluster stops.
+    pub(super) async fn run(self, meta: Arc<dyn MetaGroup>) {
+        let cluster = &self.cluster;
+        let mut in_progress = None;
+        let mut wait_until_leading_is = async |desired: bool| {
+            while (meta.leader() == Some(cluster.me())) != desired {
+                if let Some(replication) = &cluster.meta.state().replication {
+                    // A follower observes too, so that a new leader knows how long a node has been down.
+                    drop(cluster.peers().table());
+                    let gauge = in_progress
+                        .get_or_insert_with(|| metrics::gauge!("quicraft_replica_moves"));
+                    gauge.set(replication.moves.len() as f64);
+                }
+                sleep(cluster.config().watch_interval).await;
+            }
+        };
+        while !cluster.stop.is_cancelled() {
+            wait_until_leading_is(true).await;
+            let work = join5(
+                factors::declare_until_recorded(cluster),
+                self.finish_operations(),
+                self.change_voters(),
+                self.even_out_leaders(),
+                self.audit_periodically(),
+            );
+            tokio::select! {
+                () = wait_until_leading_is(false) => {}
+                _ = Box::pin(work) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Records the changes that the voter planner proposes, and makes the groups follow. Each group has
+//! a task of its own, so a slow copy holds up no other group. The steps of moves that become due
+//! together share one command in the meta group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::Controller;
+use crate::cluster::ChangeOptions;
+use crate::cluster::change::match_record;
+use crate::error::ClusterError;
+use crate::many::{Scan, pause_after_scan, scan_interval};
+use crate::meta::{MetaCommand, MetaState};
+use crate::peers::Table;
+use crate::plan::schedule::{self, Hopeless, Stall};
+use crate::plan::voters::assignments;
+use crate::replication::{MoveStage, MoveStep, ReplicaMove, ReplicationCommand};
+use crate::zones::{SpreadRole, ZoneCommand};
+use crate::{GroupName, GroupProgress};
+
+/// How long a plan is kept while nothing changes but the free space of the disks.
+const PLAN_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The result of one attempt to make a group match its record.
+struct Attempt {
+    group: GroupName,
+    /// The move whose current stage was attempted, if the group has a replication factor.
+    moving: Option<ReplicaMove>,
+    result: Result<(), ClusterError>,
+    /// The leader's view of the group after a failure.
+    progress: Option<GroupProgress>,
+}
+
+/// The work in progress.
+#[derive(Default)]
+struct Work {
+    attempts: JoinSet<Attempt>,
+    /// The groups that have an attempt running.
+    busy: BTreeSet<GroupName>,
+    /// The groups without a factor whose latest attempt has failed.
+    unmatched: BTreeSet<GroupName>,
+    /// The last entry that the new replica of each slow move has stored, and since when.
+    stored: BTreeMap<GroupName, (Option<u64>, Instant)>,
+}
+
+impl Controller {
+    /// Begins, continues and ends changes of voters. Runs until the cluster stops.
+    pub(super) async fn change_voters(&self) {
+        let (cluster, mut changes) = (&self.cluster, self.cluster.meta.changes());
+        drop(
+            changes
+                .wait_for(|it| it.replication.is_some() || it.zones.is_some())
+                .await,
+        );
+        // Resuming the moves of an outdated state would undo newer ones.
+        while cluster.current_state(cluster.ask_deadline()).await.is_err() {
+            cluster.pause().await;
+        }
+        let (mut work, mut ended) = (Work::default(), Vec::new());
+        // The table and the time of the latest plan, unless the cluster state has changed since.
+        let mut latest: Option<(Table, Instant)> = None;
+        while !cluster.stop.is_cancelled() {
+            if changes.borrow_and_update().has_changed() {
+                latest = None;
+            }
+            let (state, table, mut steps) =
+                (cluster.meta.state(), cluster.peers().table(), Vec::new());
+            let groups = state.groups.len();
+            ended.extend(std::iter::from_fn(|| work.attempts.try_join_next()).flatten());
+            for attempt in ended.drain(..) {
+                latest.take_if(|_| attempt.moving.is_none());
+                steps.extend(self.conclude(&mut work, &state, &table, attempt));
+            }
+            let is_current = latest.as_ref().is_some_and(|(known, at)| {
+                known.is_like(&table)
+                    && known.is_growing == table.is_growing
+                    && at.elapsed() < scan_interval(PLAN_LIFETIME, groups)
+            });
+            if !is_current {
+                let planned = self.planner.plan(&state, &table, None).await;
+                let per_node = cluster.config().moves_per_node_max;
+                steps.extend(schedule::begin(&state, &table, &planned, per_node));
+                self.assign(&mut work, assignments(&state, &planned));
+                latest = Some((table, Instant::now()));
+            }
+            drop(state);
+            if !steps.is_empty() && !self.record(steps).await {
+                latest = None;
+            }
+            self.continue_moves(&mut work);
+            pause_after_scan(Scan::Records, groups).await;
+            tokio::select! {
+                _ = changes.changed() => latest = None,
+                Some(Ok(attempt)) = work.attempts.join_next() => ended.push(attempt),
+                () = sleep(cluster.config().watch_interval) => {}
+            }
+        }
+    }
+
+    /// Starts attempts for the groups without a factor: first for those that have new `commands`,
+    /// and then for those that have yet to follow earlier ones.
+    fn assign(&self, work: &mut Work, commands: BTreeMap<GroupName, Vec<MetaCommand>>) {
+        let unmatched = work
+            .unmatched
+            .clone()
+            .into_iter()
+            .map(|group| (group, Vec::new()));
+        for (group, commands) in commands.into_iter().chain(unmatched) {
+            if work.busy.len() < self.cluster.config().parallelism
+                && work.busy.insert(group.clone())
+            {
+                work.unmatched.remove(&group);
+                work.attempts.spawn(self.attempt(group, None, commands));
+            }
+        }
+    }
+
+    fn continue_moves(&self, work: &mut Work) {
+        let state = self.cluster.meta.state();
+        work.stored
+            .retain(|group, _| state.replica_move(group).is_some());
+        for (group, &moving) in state.replication.iter().flat_map(|it| &it.moves) {
+            if work.busy.insert(group.clone()) {
+                work.attempts
+                    .spawn(self.attempt(group.clone(), Some(moving), Vec::new()));
+            }
+        }
+    }
+
+    /// Returns a future that records `commands`, and then makes `group` match its record.
+    fn attempt(
+        &self,
+        group: GroupName,
+        moving: Option<ReplicaMove>,
+        commands: Vec<MetaCommand>,
+    ) -> impl Future<Output = Attempt> + use<> {
+        let (cluster, replicas) = (Arc::clone(&self.cluster), Arc::clone(&self.replicas));
+        async move {
+            let options = ChangeOptions::until(Instant::now() + cluster.config().step_timeout);
+            let follow = || match_record(&cluster, &replicas, &group, &options, |_, _| true);
+            let changed = async {
+                for command in commands {
+                    if let MetaCommand::Zones(ZoneCommand::Assign { node, role, .. }) = command {
+                        // A standby keeps its replica until it has really lost its vote.
+                        if role == SpreadRole::Released {
+                            follow().await?;
+                        }
+                        tracing::info!(
+                            target: "quicraft::cluster", node = cluster.me(), peer = node, %group, ?role,
+                            "changing a role to spread a group's voters across zones"
+                        );
+                    }
+                    cluster.record_and_apply(command, options.deadline).await?;
+                }
+                follow().await
+            };
+            let (result, mut progress) = (changed.await, None);
+            if result.is_err() {
+                cluster.pause().await;
+                if let (Some(_), Ok(client)) = (moving, cluster.directory.placed(&group)) {
+                    progress = client.progress(cluster.ask_deadline()).await.ok();
+                }
+            }
+            Attempt {
+                group,
+                moving,
+                result,
+                progress,
+            }
+        }
+    }
+
+    /// Returns the step of a move that follows an attempt, if there is one.
+    fn conclude(
+        &self,
+        work: &mut Work,
+        state: &MetaState,
+        table: &Table,
+        attempt: Attempt,
+    ) -> Option<(GroupName, MoveStep)> {
+        let (node, peers, group) = (self.cluster.me(), self.cluster.peers(), attempt.group);
+        work.busy.remove(&group);
+        let Some(moving @ ReplicaMove { from, to, stage }) = attempt.moving else {
+            let error = attempt.result.err()?;
+            tracing::info!(
+                target: "quicraft::cluster", node, %group, %error, "cannot spread voters across zones yet"
+            );
+            work.unmatched.insert(group);
+            return None;
+        };
+        let Err(error) = attempt.result else {
+            if let (Some(to), MoveStage::Adding) = (to, stage) {
+                peers.record_move(to, true);
+                metrics::counter!("quicraft_replicas_copied_total").increment(1);
+                tracing::info!(target: "quicraft::cluster", node, %group, from, to, "copied a replica");
+            }
+            return Some((group, MoveStep::Advance(moving)));
+        };
+        let stall = to.map_or_else(Stall::default, |to| Stall {
+            strikes: peers.strikes(to),
+            ..work.stall(&group, to, attempt.progress.as_ref())
+        });
+        let patience = self.cluster.config().change_timeout;
+        let Some(reason) = schedule::is_hopeless((state, table), (&group, moving), stall, patience)
+        else {
+            tracing::info!(
+                target: "quicraft::cluster", node, %group, from, to, %error, "a replica is still moving"
+            );
+            return None;
+        };
+        tracing::warn!(
+            target: "quicraft::cluster", node, %group, from, to, %error, "giving up the move of a replica"
+        );
+        if let (Some(to), Hopeless::Fruitless) = (to, reason) {
+            peers.record_move(to, false);
+        }
+        Some((group, MoveStep::Cancel(moving)))
+    }
+
+    /// Records `steps`, and returns whether this node has applied them.
+    async fn record(&self, steps: Vec<(GroupName, MoveStep)>) -> bool {
+        let cluster = &self.cluster;
+        let command = MetaCommand::Replication(ReplicationCommand::Steps(steps));
+        let deadline = Instant::now() + cluster.config().step_timeout;
+        let Err(error) = cluster.record_and_apply(command, deadline).await else {
+            return true;
+        };
+        tracing::warn!(
+            target: "quicraft::cluster", node = cluster.me(), %error, "cannot move replicas yet"
+        );
+        cluster.pause().await;
+        false
+    }
+}
+
+impl Work {
+    /// Records the `progress` of the new replica on the node `to`, and returns how long it has been
+    /// stalled. A group without a leader makes no progress through no fault of that node.
+    fn stall(&mut self, group: &GroupName, to: u64, progress: Option<&GroupProgress>) -> Stall {
+        let Some(progress) = progress else {
+            return Stall::default();
+        };
+        let lag = progress.lag.get(&to).copied().flatten();
+        let stored = progress
+            .last_log_index
+            .zip(lag)
+            .map(|(last, lag)| last.saturating_sub(lag));
+        let known = self
+            .stored
+            .entry(group.clone())
+            .or_insert_with(|| (stored, Instant::now()));
+        if stored > known.0 {
+            *known = (stored, Instant::now());
+        }
+        Stall {
+            duration: known.1.elapsed(),
+            has_responded: progress.since_acked.get(&to).is_some_and(Option::is_some),
+            strikes: 0,
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Lists and cancels the cluster's [operations](crate::operations).
+
+use tokio::time::Instant;
+
+use super::Cluster;
+use crate::error::ClusterError;
+use crate::meta::{MetaCommand, MetaState};
+use crate::operations::{Intent, Operation, OperationCommand, OperationStatus, Outcome};
+use crate::peers::Table;
+
+/// Returns the operations in the locally applied state, ordered by ID.
+pub(crate) fn list(cluster: &Cluster) -> Vec<OperationStatus> {
+    let (state, table) = (cluster.meta.state(), cluster.peers().table());
+    let running = state.operations.running.iter().map(|it| OperationStatus {
+        id: it.id,
+        intent: it.intent.clone(),
+        outcome: None,
+        progress: progress(&state, &table, it),
+        can_cancel: state.can_cancel(it),
+    });
+    let ended = state
+        .operations
+        .ended
+        .iter()
+        .map(|(it, outcome)| OperationStatus {
+            id: it.id,
+            intent: it.intent.clone(),
+            outcome: Some(outcome.clone()),
+            progress: String::new(),
+            can_cancel: false,
+        });
+    let mut all = Vec::from_iter(running.chain(ended));
+    all.sort_by_key(|it| it.id);
+    all
+}
+
+fn progress(state: &MetaState, table: &Table, operation: &Operation) -> String {
+    match (&operation.intent, table.progress_of(operation.id)) {
+        (Intent::Drain { node, .. }, _) => format!("it lasts until node {node} has restarted"),
+        (Intent::Create { family }, _) => {
+            let groups = state.groups.iter();
+            let waiting =
+                Vec::from_iter(groups.filter(|it| it.0.family() == family && !it.1.founded));
+            let (count, first) = (waiting.len(), waiting.first());
+            let first =
+                first.map(|(name, it)| format!(", including {name} by node {}", it.founder));
+            format!(
+                "{count} groups have yet to be bootstrapped{}",
+                first.unwrap_or_default()
+            )
+        }
+        (_, Some("")) => "it is starting".to_owned(),
+        (_, Some(progress)) => progress.to_owned(),
+        (_, None) => "the leader of the meta group is about to take it over".to_owned(),
+    }
+}
+
+/// Cancels the operation `id`. The controller then undoes what the operation has done.
+pub(crate) async fn cancel(
+    cluster: &Cluster,
+    id: u64,
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    if cluster
+        .current_state(deadline)
+        .await?
+        .operations
+        .get(id)
+        .is_some()
+    {
+        let outcome = Outcome::Cancelled;
+        let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
+        cluster.record_and_apply(end, deadline).await?;
+    }
+    match cluster.meta.state().operations.outcome(id) {
+        Some(Outcome::Cancelled) => Ok(()),
+        _ => Err(ClusterError::UnknownOperation { id }),
+    }
+}

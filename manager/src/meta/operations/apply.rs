@@ -1,0 +1,213 @@
+//! Applies the commands that begin, advance and end operations.
+
+use super::{
+    ENDED_MAX, Intent, Operation, OperationCommand, Operations, Outcome, RUNNING_MAX, Stage,
+};
+use crate::GroupName;
+use crate::meta::{MetaCommand, MetaRefusal, MetaState, NewGroup, NodeStanding};
+
+impl Operations {
+    fn push(&mut self, intent: Intent) -> Result<(), MetaRefusal> {
+        if self.running.len() >= RUNNING_MAX {
+            return Err(MetaRefusal::Invalid(format!(
+                "{RUNNING_MAX} operations are already in progress; wait for them, or cancel some"
+            )));
+        }
+        self.last_id += 1;
+        let (id, stage) = (self.last_id, Stage::Begun);
+        self.running.push(Operation { id, intent, stage });
+        Ok(())
+    }
+
+    /// Records the outcome of the operation `id`. Returns its intent if it was in progress.
+    fn close(&mut self, id: u64, outcome: Outcome) -> Option<Intent> {
+        let position = self.running.iter().position(|it| it.id == id)?;
+        let operation = self.running.remove(position);
+        if self.ended.len() == ENDED_MAX {
+            self.ended.pop_front();
+        }
+        self.ended.push_back((operation.clone(), outcome));
+        Some(operation.intent)
+    }
+}
+
+/// Returns whether the `earlier` operation must give way to the `later` request.
+fn is_superseded(earlier: &Intent, later: &Intent) -> bool {
+    let is_removed = |node| later.removed() == Some(node);
+    match (earlier, later) {
+        (Intent::Drain { node, .. }, Intent::Drain { node: other, .. }) => node == other,
+        (&Intent::Rebuild { node, source, .. }, _) => is_removed(node) || is_removed(source),
+        _ => {
+            let is_added = |node| later.added() == Some(node);
+            earlier.added().is_some_and(is_removed) || earlier.removed().is_some_and(is_added)
+        }
+    }
+}
+
+impl MetaState {
+    /// Applies an operation's command. The caller must discard the state if the command is refused.
+    pub(in crate::meta) fn apply_operation(
+        &mut self,
+        command: &OperationCommand,
+    ) -> Result<(), MetaRefusal> {
+        match command {
+            OperationCommand::Begin { seen, intent } => {
+                let operations = &self.operations;
+                // The outcome of an earlier copy of this command may have been forgotten.
+                let is_late = operations.last_id.saturating_sub(*seen) > ENDED_MAX as u64;
+                match is_late || operations.begun(*seen, intent).is_some() {
+                    true => Ok(()),
+                    false => self.begin(intent),
+                }
+            }
+            &OperationCommand::Advance { id, from, to } => {
+                let mut running = self.operations.running.iter_mut();
+                let Some(operation) = running.find(|it| (it.id, it.stage) == (id, from)) else {
+                    return Ok(());
+                };
+                operation.stage = to;
+                let intent = operation.intent.clone();
+                self.enter_stage(&intent, to)
+            }
+            OperationCommand::End { id, outcome } => self.end(*id, outcome),
+            OperationCommand::Create(groups) => self.create_all(groups),
+            OperationCommand::Retire(groups) => self.retire_all(groups),
+        }
+    }
+
+    fn begin(&mut self, intent: &Intent) -> Result<(), MetaRefusal> {
+        match intent {
+            Intent::Drain { node, .. } => drop(self.staying(*node)?),
+            Intent::Rebuild { group, .. } => self.check_rebuild(group)?,
+            _ => {}
+        }
+        let running = self.operations.running.iter();
+        let superseded = running.filter(|it| is_superseded(&it.intent, intent));
+        for id in Vec::from_iter(superseded.map(|it| it.id)) {
+            self.abandon(id, Outcome::Cancelled);
+        }
+        self.enter_stage(intent, Stage::Begun)?;
+        self.operations.push(intent.clone())
+    }
+
+    fn check_rebuild(&self, group: &GroupName) -> Result<(), MetaRefusal> {
+        let other = match self.operations.rebuild_in(group) {
+            Some(rebuild) => format!("the operation \"{rebuild}\""),
+            None if self.replica_move(group).is_some() => "the move of a replica".to_owned(),
+            None => return Ok(()),
+        };
+        Err(MetaRefusal::Invalid(format!(
+            "{other} is in progress in group {group}; wait until it has ended"
+        )))
+    }
+
+    fn enter_stage(&mut self, intent: &Intent, stage: Stage) -> Result<(), MetaRefusal> {
+        let commands = intent.commands(stage, self)?;
+        commands.iter().try_for_each(|it| self.apply_change(it))
+    }
+
+    fn end(&mut self, id: u64, outcome: &Outcome) -> Result<(), MetaRefusal> {
+        let Some(operation) = self.operations.get(id) else {
+            return Ok(());
+        };
+        if *outcome == Outcome::Done {
+            self.operations.close(id, Outcome::Done);
+            return Ok(());
+        }
+        if *outcome == Outcome::Cancelled && !self.can_cancel(operation) {
+            return Err(MetaRefusal::Invalid(format!(
+                "operation {id} ({}) has gone too far to be cancelled",
+                operation.intent
+            )));
+        }
+        let added = operation.intent.added();
+        self.abandon(id, outcome.clone());
+        // A node that has not finished joining would otherwise hold up its groups forever.
+        let is_joining = |&node: &u64| self.standing(node) == Some(NodeStanding::Joining);
+        match added.filter(|it| is_joining(it) && !self.operations.removes(*it)) {
+            Some(node) => self.begin(&Intent::Remove { node }),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends an operation that is not done, and gives the node that it concerns its roles back.
+    fn abandon(&mut self, id: u64, outcome: Outcome) {
+        let Some(intent) = self.operations.close(id, outcome) else {
+            return;
+        };
+        if let Some(node) = intent.removed().filter(|&it| !self.operations.removes(it)) {
+            let zones = self.zones.iter_mut().map(|it| &mut it.vacating);
+            for vacating in zones.chain(self.replication.iter_mut().map(|it| &mut it.vacating)) {
+                vacating.remove(&node);
+            }
+        }
+        if matches!(intent, Intent::Rebuild { .. }) {
+            // This is refused, and changes nothing, if the group or the node is gone.
+            drop(self.enter_stage(&intent, Stage::Copying));
+        }
+    }
+
+    /// Forgets all operations, because the state is about to become that of a new cluster.
+    pub(crate) fn abandon_operations(&mut self) {
+        while let Some(operation) = self.operations.running.first() {
+            self.abandon(operation.id, Outcome::Cancelled);
+        }
+        self.operations = Operations::default();
+    }
+
+    fn create_all(&mut self, groups: &[NewGroup]) -> Result<(), MetaRefusal> {
+        let is_new = |group: &&NewGroup| !self.groups.contains_key(&group.name);
+        let new = Vec::from_iter(groups.iter().filter(is_new));
+        let Some(first) = new.first() else {
+            return Ok(());
+        };
+        let family = first.name.family().to_owned();
+        for group in new {
+            self.apply_change(&MetaCommand::CreateGroup(group.clone()))?;
+        }
+        self.operations.push(Intent::Create { family })
+    }
+
+    fn retire_all(&mut self, groups: &[(GroupName, u64)]) -> Result<(), MetaRefusal> {
+        let count = self.groups.len();
+        for (group, id) in groups.iter().cloned() {
+            self.apply_change(&MetaCommand::RemoveGroup { group, id })?;
+        }
+        match groups.first().filter(|_| self.groups.len() < count) {
+            Some((group, _)) => self.operations.push(Intent::Retire {
+                family: group.family().to_owned(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the operations that the latest command has completed or made pointless.
+    pub(in crate::meta) fn update_operations(&mut self) {
+        let running = self.operations.running.iter();
+        let ended = running.filter_map(|it| Some((it.id, self.outcome_of(&it.intent)?)));
+        for (id, outcome) in Vec::from_iter(ended) {
+            self.operations.close(id, outcome);
+        }
+    }
+
+    fn outcome_of(&self, intent: &Intent) -> Option<Outcome> {
+        let is = |node, standing| self.standing(node) == Some(standing);
+        let is_done = match intent {
+            Intent::Rebuild { group, .. } => {
+                return (!self.groups.contains_key(group)).then_some(Outcome::Cancelled);
+            }
+            Intent::Add { .. } => false,
+            &Intent::Remove { node } => is(node, NodeStanding::Removed),
+            Intent::Replace { old, new } => {
+                is(*old, NodeStanding::Removed) && is(new.node, NodeStanding::Member)
+            }
+            &Intent::Drain { node, .. } => !self.stays(node),
+            Intent::Create { family } => {
+                let mut groups = self.groups.iter();
+                groups.all(|(name, group)| group.founded || name.family() != family)
+            }
+            Intent::Retire { .. } => true,
+        };
+        is_done.then_some(Outcome::Done)
+    }
+}

@@ -1,0 +1,182 @@
+//! The part of the cluster state that records the operations that an operator has asked for.
+//!
+//! An operation is recorded before it changes anything, so that the leader of the meta group can
+//! finish it if its caller disappears. `intent` says which commands each stage consists of, and
+//! `apply` applies them together with the record.
+
+mod apply;
+mod intent;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::intent::{Intent, Stage};
+use super::{MetaState, NewGroup, NodeStanding, PROTOCOL_SWITCHES_SINCE};
+use crate::GroupName;
+
+/// The most operations that can be in progress at a time, including drains.
+pub const RUNNING_MAX: usize = 256;
+
+/// The number of ended operations whose outcomes are kept.
+pub const ENDED_MAX: usize = 64;
+
+/// The recorded operations of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Operations {
+    /// The ID of the latest operation. IDs count up from 1.
+    pub last_id: u64,
+    /// The operations in progress, oldest first.
+    pub running: Vec<Operation>,
+    /// The latest [`ENDED_MAX`] operations that have ended, in the order in which they did.
+    pub ended: VecDeque<(Operation, Outcome)>,
+}
+
+/// A change to the cluster that was requested and accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Operation {
+    /// The operation's ID.
+    pub id: u64,
+    /// The requested change.
+    pub intent: Intent,
+    /// The stage that the operation has reached.
+    pub stage: Stage,
+}
+
+/// The way in which an operation has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// The change is complete.
+    Done,
+    /// An operator has cancelled the operation, or has requested a change that contradicts it.
+    Cancelled,
+    /// The change turned out to be impossible, for the given reason, and was undone.
+    Failed(String),
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done => f.write_str("is done"),
+            Self::Cancelled => f.write_str("was cancelled"),
+            Self::Failed(reason) => write!(f, "has failed: {reason}"),
+        }
+    }
+}
+
+/// A change to the [`Operations`] of a cluster. Every command is idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum OperationCommand {
+    /// Records an operation and applies its first stage, unless the same operation is in progress.
+    Begin {
+        /// The [latest ID](Operations::last_id) that the proposer knew. A command that is applied
+        /// twice has no effect the second time, even if the operation has ended in between.
+        seen: u64,
+        /// The requested change.
+        intent: Intent,
+    },
+    /// Applies another stage of an operation, if the operation is still at the stage `from`.
+    Advance {
+        /// The operation's ID.
+        id: u64,
+        /// The stage that the proposer has completed.
+        from: Stage,
+        /// The next stage.
+        to: Stage,
+    },
+    /// Ends an operation, and undoes it unless it is done.
+    End {
+        /// The operation's ID.
+        id: u64,
+        /// The way in which the operation ends.
+        outcome: Outcome,
+    },
+    /// Creates those of the groups that do not exist yet, either all or none of them.
+    Create(Vec<NewGroup>),
+    /// Deletes the groups with these names and IDs.
+    Retire(Vec<(GroupName, u64)>),
+}
+
+impl Operations {
+    /// Returns the operation that a [`OperationCommand::Begin`] with these fields refers to.
+    pub(crate) fn begun(&self, seen: u64, intent: &Intent) -> Option<&Operation> {
+        let ended = self.ended.iter().map(|it| &it.0).filter(|it| it.id > seen);
+        let mut all = self.running.iter().chain(ended);
+        all.find(|it| it.intent == *intent)
+    }
+
+    /// Returns the operation `id` if it is in progress.
+    pub(crate) fn get(&self, id: u64) -> Option<&Operation> {
+        self.running.iter().find(|it| it.id == id)
+    }
+
+    /// Returns the outcome of the operation `id` if it has ended recently.
+    pub(crate) fn outcome(&self, id: u64) -> Option<&Outcome> {
+        let ended = self.ended.iter().find(|it| it.0.id == id);
+        ended.map(|it| &it.1)
+    }
+
+    /// Returns whether an operation is removing `node` from the cluster.
+    pub(crate) fn removes(&self, node: u64) -> bool {
+        let mut running = self.running.iter();
+        running.any(|it| it.intent.removed() == Some(node))
+    }
+
+    /// Returns whether an operation is adding `node` to the cluster.
+    pub(crate) fn adds(&self, node: u64) -> bool {
+        let mut running = self.running.iter();
+        running.any(|it| it.intent.added() == Some(node))
+    }
+
+    /// Returns whether `node` is drained.
+    pub(crate) fn drains(&self, node: u64) -> bool {
+        let mut running = self.running.iter();
+        running.any(|it| matches!(it.intent, Intent::Drain { node: it, .. } if it == node))
+    }
+
+    /// Returns the rebuild that is in progress in `group`, if there is one.
+    pub(crate) fn rebuild_in(&self, name: &GroupName) -> Option<&Intent> {
+        let mut intents = self.running.iter().map(|it| &it.intent);
+        intents.find(|it| matches!(it, Intent::Rebuild { group, .. } if group == name))
+    }
+}
+
+impl MetaState {
+    /// Returns whether the cluster records its [operations](crate::operations). It does so once it
+    /// has [switched](crate::RaftManager::active_protocol) to protocol version 7.
+    pub fn records_operations(&self) -> bool {
+        self.protocol >= Some(PROTOCOL_SWITCHES_SINCE)
+    }
+
+    /// Returns whether `operation` can still be cancelled.
+    pub(crate) fn can_cancel(&self, operation: &Operation) -> bool {
+        match &operation.intent {
+            Intent::Add { record, .. } => self.standing(record.node) == Some(NodeStanding::Joining),
+            Intent::Remove { node } | Intent::Replace { old: node, .. } => self.stays(*node),
+            Intent::Rebuild { .. } | Intent::Drain { .. } => true,
+            Intent::Create { .. } | Intent::Retire { .. } => false,
+        }
+    }
+
+    /// Returns whether `node` is joining the cluster or is a member of it.
+    pub(crate) fn stays(&self, node: u64) -> bool {
+        let standing = self.standing(node);
+        matches!(standing, Some(NodeStanding::Joining | NodeStanding::Member))
+    }
+
+    /// Returns whether a change that is in progress takes the vote of `node` in `group`, although
+    /// the group's record may still list the node as a voter.
+    pub(crate) fn is_losing_vote(&self, group: &GroupName, node: u64) -> bool {
+        let rebuild = self.operations.rebuild_in(group);
+        self.is_vacating(node)
+            || self.replica_move(group).and_then(|it| it.from) == Some(node)
+            || matches!(rebuild, Some(&Intent::Rebuild { node: it, .. }) if it == node)
+    }
+}

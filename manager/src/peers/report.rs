@@ -1,0 +1,55 @@
+//! The facts that a node reports about itself, for the tables of its peers (PROTOCOL.md, M14).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The state of a node's disks, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Disk {
+    #[default]
+    Working,
+    /// A disk has less free space than its reserve.
+    Low,
+    Stalled,
+}
+
+impl Disk {
+    pub(crate) const fn new(is_stalled: bool, is_low: bool) -> Self {
+        match (is_stalled, is_low) {
+            (true, _) => Self::Stalled,
+            (false, true) => Self::Low,
+            (false, false) => Self::Working,
+        }
+    }
+}
+
+/// The reason why a replica does not serve normally, from least to most serious.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Trouble {
+    /// The replica needs longer than the grace period to apply what has been committed.
+    Behind,
+    /// The replica needs more than twice that time.
+    Stuck,
+    /// The replica's state differs from that of the majority.
+    Outvoted,
+    /// The replica stores no entries, because its disk is almost full.
+    Full,
+    /// The replica has stopped or cannot be opened.
+    Failed,
+}
+
+/// The condition of a node. Healthy replicas are left out, so idle groups cost nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Condition {
+    /// Whether the node cannot serve at all, for example because it is stopping, has lost its disk,
+    /// or is configured for other groups than the cluster has.
+    pub(crate) is_out: bool,
+    /// The number of bytes that the node can store before it is low on space. It is negative below
+    /// the reserve, and `None` if no disk is watched.
+    pub(crate) room: Option<i64>,
+    /// The replicas that do not serve normally, by group ID.
+    pub(crate) troubles: BTreeMap<u64, Trouble>,
+    /// The progress of each operation that the node is carrying out, by the operation's ID.
+    pub(crate) operations: BTreeMap<u64, String>,
+}

@@ -1,0 +1,114 @@
+//! Decides which votes of a group change together, so that no step makes the group less tolerant of
+//! a failure than it is before and after the change.
+//!
+//! Exchanging a voter in two steps passes through four voters. In three zones, two of them share a
+//! zone, and the group does not survive the loss of that zone. A joint change needs a majority of
+//! the old voters and a majority of the new ones, and both survive it.
+
+use std::collections::BTreeSet;
+
+use super::voters::{Inputs, will_resize};
+use crate::GroupName;
+use crate::meta::{MetaState, NodeStanding};
+use crate::peers::Table;
+
+/// A node whose vote is about to be given or taken, and the actual membership of its group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VoteChange<'a> {
+    pub(crate) group: &'a GroupName,
+    pub(crate) node: u64,
+    pub(crate) voters: &'a BTreeSet<u64>,
+    pub(crate) learners: &'a [u64],
+    /// Whether the operator has asked for this very change, which therefore is never deferred.
+    pub(crate) is_forced: bool,
+}
+
+/// The way to change a vote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// The node's vote changes by itself.
+    Alone,
+    /// The group changes to these voters in one joint change.
+    Jointly(BTreeSet<u64>),
+    /// The vote stays as it is, until it can change together with one that the planner changes next.
+    Later,
+}
+
+/// Returns whether `voters` keep a majority after the loss of any zone. A voter without a zone may
+/// turn out to be in any of them.
+fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>) -> bool {
+    let zones = voters.iter().map(|&voter| state.zone(voter));
+    let lost_with = |zone| {
+        zones
+            .clone()
+            .filter(|it| it.is_none() || *it == zone)
+            .count()
+    };
+    zones.clone().all(|zone| lost_with(zone) * 2 < voters.len())
+}
+
+/// Chooses the way to make `change`.
+pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -> Way {
+    let VoteChange {
+        group,
+        node,
+        voters,
+        ..
+    } = change;
+    let Some(record) = state.groups.get(group) else {
+        return Way::Alone;
+    };
+    let is_wanted = |&it: &u64| record.voters.contains(&it) && !state.is_losing_vote(group, it);
+    let can_store = |&it: &u64| table.can_store(it, record.id);
+    let learners = change.learners.iter().copied().filter(|&it| it != node);
+    let incoming = BTreeSet::from_iter(learners.filter(is_wanted).filter(can_store));
+    let outgoing = voters
+        .iter()
+        .copied()
+        .filter(|it| *it != node && !is_wanted(it));
+    // A departing voter may not have a substitute yet, so it leaves only in exchange for one.
+    let is_moving = |it| state.replica_move(group).and_then(|it| it.from) == Some(it);
+    let is_spare = |&it: &u64| !record.voters.contains(&it) || is_moving(it);
+    let is_elsewhere = |it| state.zone(it) != state.zone(node);
+    let partner = if voters.contains(&node) {
+        // A voter that is down is no loss, so its removal waits for nobody.
+        let incoming = incoming.iter().copied().filter(|_| can_store(&node));
+        incoming.min_by_key(|&it| is_elsewhere(it))
+    } else {
+        let outgoing = outgoing.clone();
+        outgoing.min_by_key(|it| (!is_spare(it), can_store(it), is_elsewhere(*it)))
+    };
+    let alone = voters ^ &BTreeSet::from([node]);
+    let exchanged = &alone ^ &BTreeSet::from_iter(partner);
+    let complete = &(&exchanged | &incoming) - &outgoing.filter(is_spare).collect();
+
+    let is_protected = state.spread_settings(group).is_some() && survives_any_zone(state, voters);
+    let is_safe = |next: &&BTreeSet<u64>| !is_protected || survives_any_zone(state, next);
+    let next = match [&exchanged, &complete].into_iter().find(is_safe) {
+        Some(next) => next,
+        None if may_defer(state, table, change) => return Way::Later,
+        None => &exchanged,
+    };
+    // The leader must be able to hand over to a voter that stays.
+    match *next == alone || next.is_disjoint(voters) {
+        true => Way::Alone,
+        false => Way::Jointly(next.clone()),
+    }
+}
+
+/// Returns whether another change of the group's voters is going to follow `change`.
+fn may_defer(state: &MetaState, table: &Table, change: VoteChange<'_>) -> bool {
+    let VoteChange { group, node, .. } = change;
+    if change.is_forced || state.is_vacating(node) || !state.stays(node) {
+        return false;
+    }
+    // The planner considers a node only once it has joined.
+    let is_joining = |&it: &u64| state.standing(it) == Some(NodeStanding::Joining);
+    let mut recorded = state
+        .groups
+        .get(group)
+        .into_iter()
+        .flat_map(|it| &it.voters);
+    recorded.any(|it| is_joining(it) && table.is_up(*it))
+        || will_resize(Inputs::new(state, table), group)
+}

@@ -1,0 +1,270 @@
+//! Plans which node should lead each group.
+//!
+//! Each group goes to one of its best-ranked candidates (see the `rank` module). The best assignment
+//! spreads leaders as evenly as that allows, and among such assignments needs the fewest transfers.
+//! This is a minimum-cost flow problem. An assignment is optimal if no exchange of groups around a
+//! cycle of nodes lowers its cost, so the planner cancels such cycles until none is left. It
+//! finds them with the Bellman-Ford algorithm.
+//!
+//! An extra hub vertex lets a cycle change how many groups a node leads. One edge runs from the hub
+//! to the node that gives up a group, and another runs from the node that gains a group back to the
+//! hub.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::rank::Rank;
+use crate::GroupName;
+use crate::peers::Fitness;
+
+/// The planner's view of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LedGroup {
+    /// The group's name.
+    pub(crate) name: GroupName,
+    /// The current leader. Groups without a leader cannot be transferred, so they are not planned.
+    pub(crate) leader: u64,
+    /// The voters that are currently able to lead.
+    pub(crate) candidates: BTreeSet<u64>,
+    /// The rank of each candidate. Only the candidates with the lowest rank are chosen. A missing
+    /// entry counts as the lowest possible rank.
+    pub(crate) ranks: BTreeMap<u64, Rank>,
+}
+
+impl LedGroup {
+    pub(crate) fn rank(&self, node: u64) -> Rank {
+        self.ranks.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Returns whether no voter is passed over for a reason that may pass, such as lag, slowness or
+    /// a broken link.
+    pub(crate) fn can_use_every_voter(&self) -> bool {
+        let mut voters = self.ranks.iter();
+        voters.all(|(node, rank)| {
+            (rank.fitness, rank.cuts) == (Fitness::Fit, 0) && self.candidates.contains(node)
+        })
+    }
+}
+
+/// Returns the best of `candidates` as the next leader of one group. Each candidate is given with
+/// its rank and the number of entries that it lacks. `salt` breaks ties, so that groups with
+/// different salts go to different nodes.
+pub(crate) fn successor(
+    candidates: impl Iterator<Item = (u64, Rank, u64)>,
+    salt: u64,
+) -> Option<u64> {
+    let best = candidates.min_by_key(|&(node, rank, lag)| (rank, lag, node ^ salt));
+    best.map(|(node, ..)| node)
+}
+
+/// A planned leadership transfer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Handover {
+    /// The group's name.
+    pub(crate) group: GroupName,
+    /// The current leader.
+    pub(crate) from: u64,
+    /// The desired leader.
+    pub(crate) to: u64,
+}
+
+/// Returns the leadership transfers that spread the leaders of `groups` evenly, sorted by group
+/// name.
+///
+/// After the transfers, no node could hand a group to a node that leads at least two fewer groups,
+/// either directly or through other nodes. Nodes that are not fit receive no group, and keep
+/// only the groups that have no fit candidate. As few groups as possible move, and each group moves at
+/// most once. The same input gives the same plan on every node.
+pub(crate) fn balance(groups: &[LedGroup]) -> Vec<Handover> {
+    let assignments = groups
+        .iter()
+        .map(|group| Assignment::new(group, |node| group.rank(node).fitness == Fitness::Fit));
+    solve(assignments.collect())
+}
+
+/// Returns the leadership transfers that move every group led by `node` to another candidate, where
+/// one exists. Those groups are spread as evenly as possible, and no other group moves. The node is
+/// about to stop, so a candidate that is not fit is better than none.
+pub(crate) fn drain(groups: &[LedGroup], node: u64) -> Vec<Handover> {
+    let assignments = groups.iter().map(|group| match group.leader == node {
+        true => Assignment::new(group, |it| {
+            it != node && group.rank(it).fitness < Fitness::Unable
+        }),
+        false => Assignment::pinned(group),
+    });
+    solve(assignments.collect())
+}
+
+/// A group, the nodes that it may be assigned to, and its leader in the plan so far.
+#[derive(Debug)]
+struct Assignment<'a> {
+    group: &'a LedGroup,
+    open: Vec<u64>,
+    holder: u64,
+}
+
+impl<'a> Assignment<'a> {
+    fn new(group: &'a LedGroup, may_lead: impl Fn(u64) -> bool) -> Self {
+        let allowed = group.candidates.iter().copied().filter(|&it| may_lead(it));
+        let best = allowed.clone().map(|it| group.rank(it)).min();
+        let open: Vec<_> = allowed.filter(|&it| Some(group.rank(it)) == best).collect();
+        let Some(&first) = open.first() else {
+            return Self::pinned(group);
+        };
+        // If the leader cannot stay, start with any candidate. Cycle cancelling finds the best one.
+        let stays = open.contains(&group.leader);
+        Self {
+            group,
+            open,
+            holder: if stays { group.leader } else { first },
+        }
+    }
+
+    fn pinned(group: &'a LedGroup) -> Self {
+        Self {
+            group,
+            open: vec![group.leader],
+            holder: group.leader,
+        }
+    }
+
+    /// Returns how the total number of transfers changes (-1, 0 or 1) if the plan assigns this
+    /// group to `node` instead of the node chosen so far.
+    fn moves(&self, node: u64) -> i64 {
+        i64::from(node != self.group.leader) - i64::from(self.holder != self.group.leader)
+    }
+}
+
+/// The weight of imbalance in the cost of a plan, relative to one leadership transfer.
+///
+/// Imbalance is measured as the sum, over all nodes, of the squared number of groups that the node
+/// leads. That sum is smallest when leaders are spread evenly. The weight is large enough that
+/// imbalance outweighs any possible number of transfers.
+const UNEVEN: i64 = 1 << 32;
+
+fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
+    assignments.sort_by(|one, other| one.group.name.cmp(&other.group.name));
+    let open = assignments
+        .iter()
+        .flat_map(|assignment| assignment.open.iter().copied());
+    let nodes: BTreeSet<u64> = open.collect();
+    let nodes: Vec<u64> = nodes.into_iter().collect();
+    // Each cycle lowers the cost by at least one, so the loop terminates.
+    loop {
+        let edges = edges(&assignments, &nodes);
+        let Some(cycle) = negative_cycle(nodes.len() + 1, &edges) else {
+            break;
+        };
+        for edge in cycle {
+            if let Some(assignment) = edge.carried {
+                assignments[assignment].holder = nodes[edge.to];
+            }
+        }
+    }
+    let moved = assignments
+        .iter()
+        .filter(|assignment| assignment.holder != assignment.group.leader);
+    let handovers = moved.map(|assignment| Handover {
+        group: assignment.group.name.clone(),
+        from: assignment.group.leader,
+        to: assignment.holder,
+    });
+    handovers.collect()
+}
+
+/// Builds the edges of the graph that the planner searches for cycles.
+///
+/// There is one vertex per node, numbered in node ID order. An edge from one node to another stands
+/// for moving one group's leadership between them. Of the groups that could move, the edge uses the
+/// one that adds the fewest transfers to the plan.
+///
+/// The last vertex is an extra one, the hub. Its edges carry the cost of changing the number of
+/// groups that a node leads.
+fn edges(assignments: &[Assignment<'_>], nodes: &[u64]) -> Vec<Edge> {
+    let hub = nodes.len();
+    let mut load = vec![0_i64; hub];
+    let mut cheapest = vec![vec![None; hub]; hub];
+    for (index, assignment) in assignments.iter().enumerate() {
+        // A holder is always one of its group's eligible nodes.
+        let Ok(from) = nodes.binary_search(&assignment.holder) else {
+            continue;
+        };
+        load[from] += 1;
+        for node in assignment
+            .open
+            .iter()
+            .filter(|&&node| node != assignment.holder)
+        {
+            if let Ok(to) = nodes.binary_search(node) {
+                let offer = (assignment.moves(*node), index);
+                let best = cheapest[from][to].get_or_insert(offer);
+                *best = offer.min(*best);
+            }
+        }
+    }
+    let edge = |from, to, cost, carried| Edge {
+        from,
+        to,
+        cost,
+        carried,
+    };
+    let mut edges = Vec::new();
+    for (from, (offers, load)) in cheapest.into_iter().zip(load).enumerate() {
+        let offers = offers.into_iter().enumerate();
+        edges.extend(offers.filter_map(|(to, offer)| {
+            let (moves, assignment) = offer?;
+            Some(edge(from, to, moves, Some(assignment)))
+        }));
+        // Gaining a group costs (load + 1)^2 - load^2, and losing one costs (load - 1)^2 - load^2.
+        edges.push(edge(from, hub, UNEVEN * (2 * load + 1), None));
+        edges.push(edge(hub, from, UNEVEN * (1 - 2 * load), None));
+    }
+    edges
+}
+
+/// A directed edge with a cost.
+#[derive(Clone, Copy, Debug)]
+struct Edge {
+    from: usize,
+    to: usize,
+    cost: i64,
+    /// The index of the group whose leadership is transferred along this edge, if any.
+    carried: Option<usize>,
+}
+
+/// Returns a cycle with a negative total cost, if there is one. The result is deterministic for a
+/// given edge order.
+fn negative_cycle(vertices: usize, edges: &[Edge]) -> Option<Vec<&Edge>> {
+    // Start from every vertex at zero cost, because the cycle may be anywhere.
+    let mut cost = vec![0; vertices];
+    let mut before: Vec<Option<&Edge>> = vec![None; vertices];
+    // Without a negative cycle, costs stop falling within one round per vertex.
+    for _ in 0..=vertices {
+        let mut cheaper = None;
+        for edge in edges {
+            let through = cost[edge.from] + edge.cost;
+            if through < cost[edge.to] {
+                cost[edge.to] = through;
+                before[edge.to] = Some(edge);
+                cheaper = Some(edge.to);
+            }
+        }
+        // Walking back one step per vertex ends either on a cycle or at a start. This usually finds
+        // a cycle long before the last round.
+        let back = (0..vertices).try_fold(cheaper?, |at, _| Some(before[at]?.from));
+        if let Some(end) = back {
+            let mut cycle = Vec::new();
+            let mut vertex = end;
+            while let Some(edge) = before[vertex] {
+                cycle.push(edge);
+                vertex = edge.from;
+                if vertex == end {
+                    return Some(cycle);
+                }
+            }
+        }
+    }
+    None
+}

@@ -1,0 +1,13 @@
+//! Decides where leaders and voters go, from the cluster state and the [table of
+//! observations](crate::peers::Table). Nothing in this module does I/O, and nothing outside it
+//! chooses a leader or a voter.
+//!
+//! - `rank` orders the voters of a group as leaders, and `leaders` assigns the groups to them.
+//! - `voters` chooses the voters of each group, and `schedule` decides which moves begin now.
+//! - `joint` decides which votes of a group must change together.
+
+pub(crate) mod joint;
+pub(crate) mod leaders;
+pub(crate) mod rank;
+pub(crate) mod schedule;
+pub(crate) mod voters;

@@ -1,0 +1,163 @@
+//! Ranks the voters of a group as leaders.
+//!
+//! A leader must first of all be fit. Among equally fit voters, the best is the one that is cut off
+//! from the fewest live nodes, because a node can serve a group's requests only if it reaches the
+//! leader. The preferred zones only break ties. Every transfer that the manager starts uses this one
+//! order, so transfers do not undo each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quicraft_transport::GroupId;
+
+use crate::control::Links;
+use crate::peers::{Fitness, Table};
+use crate::{GroupName, MetaState};
+
+/// How long a link must be up before it counts as evidence that a node is running. A node that has
+/// just started connects to its peers one after another, which must not look like a partition.
+const SETTLED: Duration = Duration::from_secs(2);
+
+/// How long a voter's links must be up before leadership returns to it for the sake of its zone,
+/// and how long the current leader must have led by then. A node or a link that fails more often
+/// than this attracts no leaders.
+pub(crate) const STABLE: Duration = Duration::from_secs(10);
+
+/// The suitability of a voter as the leader of a group. Lower is better.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    pub(crate) fitness: Fitness,
+    /// The number of live nodes that the voter cannot reach.
+    pub(crate) cuts: usize,
+    /// The position of the voter's zone among the group's preferred zones. All other zones come
+    /// last.
+    pub(crate) zone: usize,
+}
+
+impl Rank {
+    pub(crate) fn of(
+        state: &MetaState,
+        table: &Table,
+        links: &Connectivity,
+        (group, id): (&GroupName, GroupId),
+        node: u64,
+    ) -> Self {
+        let (preferred, own) = (state.leader_zones(group), state.zone(node));
+        let zone = preferred.iter().position(|zone| Some(zone) == own);
+        Self {
+            fitness: table.fitness(node, id.get()),
+            cuts: links.cuts(node, SETTLED, Duration::ZERO),
+            zone: zone.unwrap_or(preferred.len()),
+        }
+    }
+}
+
+/// The links that some nodes have reported, by reporting node.
+#[derive(Debug, Default)]
+pub(crate) struct Connectivity(pub(crate) BTreeMap<u64, Links>);
+
+impl Connectivity {
+    /// Returns whether either end reports that the link is down, or has been up for less than `age`.
+    fn is_cut(&self, one: u64, other: u64, age: Duration) -> bool {
+        [(one, other), (other, one)].into_iter().any(|(from, to)| {
+            let link = self.0.get(&from).and_then(|links| links.get(&to));
+            link.is_some_and(|up| up.is_none_or(|up| up < age))
+        })
+    }
+
+    /// Returns the number of nodes that some node has reached for `live_for`, but that `node` has
+    /// not reached for `up_for`. A dead node counts against no node, because none reaches it.
+    fn cuts(&self, node: u64, live_for: Duration, up_for: Duration) -> usize {
+        let links = self.0.values().flatten();
+        let live = links.filter(|(_, up)| up.is_some_and(|up| up >= live_for));
+        let live: BTreeSet<u64> = live.map(|(&peer, _)| peer).collect();
+        let cut = live.iter().filter(|&&peer| self.is_cut(node, peer, up_for));
+        cut.count()
+    }
+
+    /// Returns whether the leader should transfer leadership to the candidate without being asked.
+    /// Each is given with its rank. `led_for` is the time for which the leader has led the group.
+    ///
+    /// The candidate's new links do not count in its favour, so that a link that keeps failing
+    /// does not move leadership back and forth.
+    pub(crate) fn should_move(
+        &self,
+        (leader, own): (u64, Rank),
+        (candidate, theirs): (u64, Rank),
+        led_for: Duration,
+    ) -> bool {
+        if !self.0.contains_key(&candidate) {
+            return false;
+        }
+        let cuts = |age| self.cuts(candidate, age, age);
+        let is_stable = || led_for >= STABLE && !self.is_cut(leader, candidate, STABLE);
+        cuts(SETTLED) < own.cuts
+            || (theirs.zone < own.zone
+                && cuts(SETTLED).max(cuts(STABLE)) <= own.cuts
+                && is_stable())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: Option<Duration> = Some(STABLE);
+    const MOMENT: Duration = Duration::from_millis(1);
+
+    /// Returns the links of three nodes, given the age of the links 1-2, 1-3 and 2-3.
+    fn links([a, b, c]: [Option<Duration>; 3]) -> Connectivity {
+        let all = [
+            (1, Links::from([(2, a), (3, b)])),
+            (2, Links::from([(1, a), (3, c)])),
+            (3, Links::from([(1, b), (2, c)])),
+        ];
+        Connectivity(all.into())
+    }
+
+    /// Returns whether leadership moves in a group that prefers the zone of node 1.
+    fn moves(links: &Connectivity, from: u64, to: u64, led_for: Duration) -> bool {
+        let rank = |node: u64| Rank {
+            fitness: Fitness::Fit,
+            cuts: links.cuts(node, SETTLED, Duration::ZERO),
+            zone: usize::from(node != 1),
+        };
+        links.should_move((from, rank(from)), (to, rank(to)), led_for)
+    }
+
+    #[test]
+    fn reaching_every_node_outweighs_the_preferred_zone() {
+        let cut = links([OLD, None, OLD]);
+        assert!(moves(&cut, 1, 2, Duration::ZERO));
+        assert!(moves(&cut, 3, 2, Duration::ZERO));
+        assert!(!moves(&cut, 2, 1, STABLE));
+        assert!(!moves(&cut, 2, 3, STABLE));
+    }
+
+    #[test]
+    fn dead_or_starting_node_moves_no_leader() {
+        assert!(!moves(&links([OLD, None, None]), 1, 2, STABLE));
+        let starting = |up| links([OLD, None, Some(up)]);
+        assert!(!moves(&starting(SETTLED - MOMENT), 1, 2, STABLE));
+        assert!(moves(&starting(SETTLED), 1, 2, STABLE));
+        // A dead node does not keep the leader out of its preferred zone either.
+        assert!(moves(&links([OLD, None, None]), 2, 1, STABLE));
+    }
+
+    #[test]
+    fn leadership_returns_only_when_links_and_leader_are_stable() {
+        let young = Some(STABLE - MOMENT);
+        assert!(moves(&links([OLD; 3]), 2, 1, STABLE));
+        assert!(!moves(&links([OLD; 3]), 2, 1, STABLE - MOMENT));
+        assert!(!moves(&links([young, OLD, OLD]), 2, 1, STABLE));
+        assert!(!moves(&links([OLD, young, OLD]), 2, 1, STABLE));
+        assert!(!moves(&links([OLD; 3]), 2, 3, STABLE));
+    }
+
+    #[test]
+    fn node_that_did_not_report_receives_no_leader() {
+        let mut links = links([OLD; 3]);
+        links.0.remove(&1);
+        assert!(!moves(&links, 2, 1, STABLE));
+    }
+}

@@ -1,0 +1,229 @@
+//! Decides which of the planned moves begin now, and which moves are given up. This concerns only
+//! the groups that have a replication factor.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::voters::Planned;
+use crate::GroupName;
+use crate::meta::MetaState;
+use crate::peers::{Table, Trouble};
+use crate::replication::{MoveStage, MoveStep, ReplicaMove};
+
+/// How many more replicas a node may delete concurrently than it may receive, because deleting
+/// copies no data.
+const DELETIONS_PER_COPY: usize = 4;
+
+/// How much longer a move may wait for a replica that responds than for one that does not. The
+/// replica stores no entry while a snapshot is built, sent and loaded.
+const COPY_PATIENCE: u32 = 10;
+
+/// Counts the moves that occupy each node. Repairs are counted separately, so that they never wait
+/// for moves that only even out the load.
+struct Slots {
+    per_node: usize,
+    /// The number of moves, by the node, by whether it receives a replica, and by whether the move
+    /// is a repair.
+    used: BTreeMap<(u64, bool, bool), usize>,
+}
+
+impl Slots {
+    /// Counts a move, and returns whether it is within the limit.
+    fn take(&mut self, from: Option<u64>, to: Option<u64>, is_repair: bool) -> bool {
+        let (node, limit) = match (from, to) {
+            (_, Some(node)) => (node, self.per_node),
+            (Some(node), None) => (node, self.per_node * DELETIONS_PER_COPY),
+            (None, None) => return false,
+        };
+        let key = (node, to.is_some(), is_repair);
+        let used = self.used.entry(key).or_default();
+        *used += 1;
+        *used <= limit
+    }
+}
+
+/// Returns those of the `planned` moves that begin now, so that no node receives more than
+/// `per_node` replicas concurrently for repairs, and as many for other reasons.
+pub(crate) fn begin(
+    state: &MetaState,
+    table: &Table,
+    planned: &[Planned],
+    per_node: usize,
+) -> Vec<(GroupName, MoveStep)> {
+    let Some(replication) = state.replication.as_ref().filter(|_| !table.is_growing) else {
+        return Vec::new();
+    };
+    let is_repair =
+        |from: Option<u64>| from.is_none_or(|node| state.is_vacating(node) || table.is_lost(node));
+    let used = BTreeMap::new();
+    let mut slots = Slots { per_node, used };
+    for moving in replication.moves.values() {
+        // The later stages of a move copy nothing.
+        if moving.stage == MoveStage::Adding || moving.to.is_none() {
+            slots.take(moving.from, moving.to, is_repair(moving.from));
+        }
+    }
+    let mut seen = BTreeSet::new();
+    let steps = planned.iter().filter_map(
+        |&Planned {
+             ref group,
+             from,
+             to,
+         }| {
+            state.replication_factor(group)?;
+            // Removing a node is an explicit request, so a pause does not hold it up.
+            let is_wanted = !replication.is_paused || from.is_some_and(|it| state.is_vacating(it));
+            let voters = &state.groups.get(group)?.voters;
+            (seen.insert(group) && is_wanted && slots.take(from, to, is_repair(from))).then(|| {
+                let voters = voters.clone();
+                (group.clone(), MoveStep::Begin { voters, from, to })
+            })
+        },
+    );
+    steps.collect()
+}
+
+/// The time for which the new replica of a move has stored no further entry.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Stall {
+    pub(crate) duration: Duration,
+    /// Whether the replica has responded to its leader.
+    pub(crate) has_responded: bool,
+    /// The number of moves to the same node that have been given up in a row.
+    pub(crate) strikes: u32,
+}
+
+/// The reason for giving up a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hopeless {
+    /// The table already keeps the planner from making the same move again.
+    Unavailable,
+    /// The new node seems fit, but its replica has failed or makes no progress.
+    Fruitless,
+}
+
+/// Returns the reason to give up a move whose stage has not ended in time, if there is one.
+///
+/// A replica that does not respond is given `patience`. Any other is given longer after each move
+/// that was given up, so that a copy of any size finishes eventually.
+pub(crate) fn is_hopeless(
+    (state, table): (&MetaState, &Table),
+    (group, moving): (&GroupName, ReplicaMove),
+    stall: Stall,
+    patience: Duration,
+) -> Option<Hopeless> {
+    let to = moving.to.filter(|_| moving.stage == MoveStage::Adding)?;
+    let record = state.groups.get(group)?;
+    let voters = record.voters.iter().filter(|&&voter| voter != to);
+    let storing = voters.clone().filter(|&&it| table.can_store(it, record.id));
+    let limit = match stall.has_responded {
+        true => patience * (COPY_PATIENCE << stall.strikes),
+        false => patience,
+    };
+    if !table.may_receive(to) || state.is_vacating(to) || storing.count() * 2 <= voters.count() {
+        return Some(Hopeless::Unavailable);
+    }
+    let has_failed = table.trouble(to, record.id) == Some(Trouble::Failed);
+    (has_failed || stall.duration >= limit).then_some(Hopeless::Fruitless)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::meta::{Meta, MetaCommand, MetaReply};
+    use crate::peers::Disk;
+    use crate::plan::voters::factor_tests::cluster;
+    use crate::plan::voters::{Inputs, plan};
+    use crate::replication::ReplicationCommand;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    fn apply(meta: &Meta, command: ReplicationCommand) {
+        assert_eq!(
+            meta.apply(&MetaCommand::Replication(command)),
+            MetaReply::Done
+        );
+    }
+
+    /// Begins the next moves of the shards, and returns all of theirs that are in progress.
+    fn begun(meta: &Meta, table: &Table) -> Vec<(GroupName, ReplicaMove)> {
+        let state = meta.state();
+        let planned = plan(Inputs::new(&state, table), 14);
+        let steps = begin(&state, table, &planned, 2);
+        apply(meta, ReplicationCommand::Steps(steps));
+        let moves = meta.state().replication.clone().unwrap().moves.into_iter();
+        moves.filter(|it| it.0 != GroupName::meta()).collect()
+    }
+
+    #[test]
+    fn node_receives_only_a_few_replicas_at_a_time_and_none_before_the_delay() {
+        let meta = cluster(3, 7, 24);
+        let table = |is_growing| Table {
+            is_growing,
+            ..Table::default()
+        };
+        assert_eq!(begun(&meta, &table(true)), []);
+        let first = begun(&meta, &table(false));
+        assert_eq!(begun(&meta, &table(false)), first);
+        for node in 4..=7 {
+            assert_eq!(first.iter().filter(|it| it.1.to == Some(node)).count(), 2);
+        }
+    }
+
+    #[test]
+    fn pause_stops_all_moves_except_those_of_a_removal() {
+        let meta = cluster(3, 5, 24);
+        apply(&meta, ReplicationCommand::Pause(true));
+        assert_eq!(begun(&meta, &Table::default()), []);
+        apply(&meta, ReplicationCommand::Vacate { node: 2 });
+        let moves = begun(&meta, &Table::default());
+        assert!(!moves.is_empty() && moves.iter().all(|it| it.1.from == Some(2)));
+    }
+
+    #[test]
+    fn repair_does_not_wait_for_moves_that_even_out_the_load() {
+        let meta = cluster(3, 4, 24);
+        let first = begun(&meta, &Table::default());
+        let is_source = |node| first.iter().any(|it| it.1.from == Some(node));
+        let node = (1..=3).find(|&node| !is_source(node)).unwrap();
+        apply(&meta, ReplicationCommand::Vacate { node });
+        assert_eq!((first.len(), begun(&meta, &Table::default()).len()), (2, 4));
+    }
+
+    #[test]
+    fn slow_move_is_given_up_only_if_it_cannot_succeed() {
+        let meta = cluster(3, 4, 24);
+        let (group, moving) = begun(&meta, &Table::default()).remove(0);
+        let state = meta.state();
+        let verdict =
+            |table: &Table, stall| is_hopeless((&state, table), (&group, moving), stall, MINUTE);
+        let (id, fine) = (state.groups[&group].id, Table::default);
+        let failed = fine().with(&[4], |row| {
+            let troubles = &mut Arc::make_mut(&mut row.condition).troubles;
+            troubles.insert(id, Trouble::Failed);
+        });
+        let low = fine().with(&[4], |row| row.disk = Disk::Low);
+        for (table, expected) in [
+            (fine(), None),
+            (Table::down(&[1]), None),
+            (Table::down(&[1, 2]), Some(Hopeless::Unavailable)),
+            (Table::down(&[4]), Some(Hopeless::Unavailable)),
+            (low, Some(Hopeless::Unavailable)),
+            (failed, Some(Hopeless::Fruitless)),
+        ] {
+            assert_eq!(verdict(&table, Stall::default()), expected, "{table:?}");
+        }
+        for (has_responded, strikes, minutes) in [(false, 3, 1), (true, 0, 10), (true, 2, 40)] {
+            let after = |duration| Stall {
+                duration,
+                has_responded,
+                strikes,
+            };
+            let limit = minutes * MINUTE;
+            assert_eq!(verdict(&fine(), after(limit - MINUTE / 60)), None);
+            assert_eq!(verdict(&fine(), after(limit)), Some(Hopeless::Fruitless));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Chooses the voters of every group that the manager places: those with a replication factor,
+//! those that are spread across zones, and the meta group.
+//!
+//! The planner applies each change to a model of the cluster, in this order:
+//!
+//! 1. It replaces departing voters, and adds missing ones.
+//! 2. It removes surplus voters, spreads the voters across zones, and relieves low disks.
+//! 3. It moves replicas from the fullest node to the emptiest, within each family of groups.
+//! 4. It evens out the totals, so that many small families do not all sit on the same nodes.
+//!
+//! Only a group with a factor takes part in the last two passes. Every change lowers the imbalance,
+//! and none but a repair makes a group's spread across zones worse. Planning therefore ends, and a
+//! later plan never undoes an earlier one.
+
+mod changes;
+mod commands;
+#[cfg(test)]
+pub(super) mod factor_tests;
+mod model;
+mod new_groups;
+#[cfg(test)]
+mod zone_tests;
+
+use std::fmt;
+
+pub(crate) use self::commands::assignments;
+use self::model::{Kind, Model};
+pub(crate) use self::new_groups::place;
+use crate::GroupName;
+use crate::meta::{MetaState, NodeStanding};
+use crate::peers::Table;
+
+/// The inputs of the planner.
+#[derive(Clone, Copy)]
+pub(crate) struct Inputs<'a> {
+    pub(crate) state: &'a MetaState,
+    pub(crate) table: &'a Table,
+    /// Returns the size in bytes of the group with this name and ID, which is 0 if it is unknown.
+    /// Returns `None` if the group cannot be changed.
+    pub(crate) size: &'a (dyn Fn(&GroupName, u64) -> Option<u64> + Sync),
+    /// A node that is being removed, although the cluster state may not say so.
+    pub(crate) departing: Option<u64>,
+}
+
+impl<'a> Inputs<'a> {
+    /// Creates the inputs for a cluster in which the sizes of the groups do not matter.
+    pub(crate) fn new(state: &'a MetaState, table: &'a Table) -> Self {
+        Self {
+            state,
+            table,
+            size: &|_, _| Some(0),
+            departing: None,
+        }
+    }
+}
+
+/// A change to the voters of a group that has not begun. A change without any node releases a
+/// standby that the group no longer needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Planned {
+    pub(crate) group: GroupName,
+    pub(crate) from: Option<u64>,
+    pub(crate) to: Option<u64>,
+}
+
+/// Returns the changes that bring the cluster into balance, most urgent first. A group's later
+/// changes assume that its earlier ones have ended. At most `limit` of the changes only even out
+/// the load.
+pub(crate) fn plan(inputs: Inputs<'_>, limit: usize) -> Vec<Planned> {
+    let mut model = Model::new(inputs, |_| true);
+    let groups = 0..model.groups.len();
+    for group in groups.clone() {
+        while let Some(change) = model.replenish(group) {
+            model.apply(group, change);
+        }
+    }
+    for group in groups {
+        while let Some(change) = model.improve(group) {
+            model.apply(group, change);
+        }
+        model.release_standby(group);
+    }
+    let limit = model.planned.len().saturating_add(limit);
+    for evens_totals in [false, true] {
+        for family in 0..model.held.len() {
+            model.even_out(family, evens_totals, limit);
+        }
+    }
+    model.planned
+}
+
+/// Returns whether the planner will change the number of voters in `group`, once its current move
+/// has ended and its departing voters have left.
+pub(super) fn will_resize(inputs: Inputs<'_>, group: &GroupName) -> bool {
+    let mut model = Model::new(inputs, |name| name == group);
+    model.groups.first_mut().is_some_and(|it| {
+        it.is_busy = false;
+        it.kind != Kind::Meta
+    }) && (model.replenish(0).is_some_and(|it| it.1.is_some()) || model.trim(0).is_some())
+}
+
+/// Returns whether `node` may take over the votes of other nodes, if it is fit.
+pub(crate) fn is_eligible(state: &MetaState, node: u64) -> bool {
+    let is_member = state.standing(node) == Some(NodeStanding::Member);
+    is_member && !state.is_vacating(node) && state.is_recruitable(node)
+}
+
+/// Returns the groups that have a majority, but would lose it if `node` stopped. Other nodes that
+/// are drained count as stopped.
+pub(crate) fn dependent_on<'a>(
+    state: &'a MetaState,
+    table: &'a Table,
+    node: u64,
+) -> impl Iterator<Item = &'a GroupName> {
+    let groups = state.groups.iter().filter(move |&(name, record)| {
+        let voters = record.voters.iter().copied();
+        let voters = voters.filter(|&it| !state.is_arriving(name, it));
+        let is_majority = |count| count * 2 > voters.clone().count();
+        let storing = voters.clone().filter(|&it| table.can_store(it, record.id));
+        let others = storing.clone().filter(|&it| it != node);
+        storing.clone().any(|it| it == node)
+            && is_majority(storing.count())
+            && !is_majority(others.filter(|&it| !state.operations.drains(it)).count())
+    });
+    groups.map(|(name, _)| name)
+}
+
+/// Returns a member that has no zone although another member has one. The replicas of groups with a
+/// factor are then only repaired, because any other move might have to be undone.
+pub(crate) fn awaits_zone(state: &MetaState) -> Option<u64> {
+    let is_member = |&node: &u64| state.standing(node) == Some(NodeStanding::Member);
+    let members = state.nodes.keys().copied().filter(is_member);
+    let mut members = members.filter(|&node| !state.is_vacating(node));
+    let has_zones = members.clone().any(|node| state.zone(node).is_some());
+    members.find(|&node| has_zones && state.zone(node).is_none())
+}
+
+/// The reason why the voters of groups without a factor are not spread across zones at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Paused {
+    /// The node is joining the cluster.
+    Joining(u64),
+    /// The node is a voter and has no zone.
+    NoZone(u64),
+}
+
+impl Paused {
+    /// Returns the node that spreading is waiting for.
+    pub(crate) const fn node(self) -> u64 {
+        match self {
+            Self::Joining(node) | Self::NoZone(node) => node,
+        }
+    }
+}
+
+impl fmt::Display for Paused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("voters are not spread across zones until this node ")?;
+        f.write_str(match self {
+            Self::Joining(_) => "has joined or is removed",
+            Self::NoZone(_) => "has a zone",
+        })
+    }
+}
+
+/// Returns the nodes that spreading is waiting for.
+pub(crate) fn paused(state: &MetaState) -> impl Iterator<Item = Paused> {
+    let staying = state.nodes.iter().filter(|it| !state.is_vacating(*it.0));
+    staying.filter_map(|(&node, entry)| {
+        let votes = || state.groups.values().any(|it| it.voters.contains(&node));
+        match entry.standing {
+            NodeStanding::Joining => Some(Paused::Joining(node)),
+            _ => (state.zone(node).is_none() && votes()).then_some(Paused::NoZone(node)),
+        }
+    })
+}

@@ -1,0 +1,138 @@
+//! Recorded operations: they are listed, can be cancelled, and keep the groups tolerant of failures.
+
+use quicraft_manager::operations::{OperationStatus, Outcome};
+
+use super::killed_changes::Breakpoints;
+use super::zones::adaptive;
+use super::*;
+
+/// Forms a cluster that records its operations.
+async fn recording(spec: ManagedSpec) -> ManagedCluster {
+    let cluster = ManagedCluster::formed(spec).await;
+    cluster.manager(1).activate_release(soon()).await.unwrap();
+    cluster
+}
+
+/// Returns the outcome of each operation that node 1 knows, oldest first.
+fn outcomes(cluster: &ManagedCluster) -> Vec<Option<Outcome>> {
+    let operations = cluster.manager(1).list_operations().unwrap();
+    operations.into_iter().map(|it| it.outcome).collect()
+}
+
+fn leads_any(cluster: &ManagedCluster, node: u64) -> bool {
+    let groups = cluster.manager(node).group_status();
+    groups.iter().any(|it| it.leader == Some(node))
+}
+
+#[tokio::test(start_paused = true)]
+async fn addition_of_a_node_that_never_starts_is_reported_and_can_be_cancelled() {
+    let cluster = recording(ManagedSpec::new(1..=3, 2)).await;
+    let (manager, record) = (cluster.manager(1), cluster.record(4));
+    let add =
+        |it: RaftManager| async move { it.add_node(record, GroupSelection::All, &change()).await };
+    let adding = cluster.node(2).run(add);
+    let waits = |it: &OperationStatus| it.progress.contains("node 4 has not registered");
+    until!(manager.list_operations().unwrap().iter().any(waits));
+    let problems = manager.status(soon()).await.unwrap().problems;
+    assert_says(format!("{problems:?}"), "add node 4");
+
+    manager.cancel_operation(1, soon()).await.unwrap();
+    assert_matches!(
+        adding.ended().await,
+        Some(Err(ClusterError::Aborted { id: 1, .. }))
+    );
+    until!(outcomes(&cluster) == [Some(Outcome::Cancelled), Some(Outcome::Done)]);
+    assert_eq!(cluster.standing(1, 4), Some(NodeStanding::Removed));
+    let again = manager.cancel_operation(2, soon()).await;
+    assert_matches!(again, Err(ClusterError::UnknownOperation { id: 2 }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_can_be_cancelled_until_the_node_is_leaving() {
+    let cluster = recording(ManagedSpec::new(1..=4, 2)).await;
+    let remove_until = async |point| {
+        let points = Breakpoints::at([point]);
+        let options = points.options();
+        cluster
+            .node(2)
+            .run(|it| async move { it.remove_node(4, &options).await });
+        points.wait_for(point).await;
+    };
+    let has_voters = |voters: &[u64]| {
+        let mut groups = [orders(0), orders(1), meta_name()].into_iter();
+        groups.all(|it| cluster.voters(1, &it) == voters)
+    };
+    remove_until((ChangeStep::NoteLeaving, false)).await;
+    until!(has_voters(&[1, 2, 3]));
+    cluster
+        .manager(1)
+        .cancel_operation(1, soon())
+        .await
+        .unwrap();
+    until!(has_voters(&[1, 2, 3, 4]));
+
+    remove_until((ChangeStep::NoteLeaving, true)).await;
+    let late = cluster.manager(1).cancel_operation(2, soon()).await;
+    assert_says(late.unwrap_err(), "has gone too far");
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_lasts_until_the_node_restarts() {
+    let spec = adaptive("", 3, 6).with_manager(|it| it.balances_leaders = true);
+    let mut cluster = recording(spec).await;
+    cluster
+        .manager(1)
+        .drain_node(3, false, soon())
+        .await
+        .unwrap();
+    assert!(!leads_any(&cluster, 3));
+    // The node also gives up a group that it is elected in.
+    cluster.transfer(1, &orders(0), 3).await;
+    until!(!leads_any(&cluster, 3));
+    sleep(60 * SECOND).await;
+    assert!(!leads_any(&cluster, 3));
+
+    cluster.restart(3).await;
+    until!(outcomes(&cluster) == [Some(Outcome::Done)] && leads_any(&cluster, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_of_an_unknown_or_indispensable_node_is_refused() {
+    let mut cluster = recording(ManagedSpec::new(1..=3, 2)).await;
+    let manager = cluster.manager(1).clone();
+    let drain = async |node, is_forced| manager.drain_node(node, is_forced, soon()).await.map(drop);
+    assert_matches!(drain(9, true).await, Err(ClusterError::Refused(_)));
+    drain(3, false).await.unwrap();
+    assert_matches!(
+        drain(2, false).await,
+        Err(ClusterError::Indispensable { count: 3, .. })
+    );
+    manager.cancel_operation(1, soon()).await.unwrap();
+    cluster.crash(3);
+    assert_matches!(
+        drain(2, false).await,
+        Err(ClusterError::Indispensable { count: 3, .. })
+    );
+    drain(2, true).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_never_gives_one_of_three_zones_two_votes() {
+    let mut cluster = recording(adaptive("abca", 3, 2)).await;
+    cluster.begin(4).await;
+    until!((1..=3).all(|it| cluster.node(1).state().zone(it).is_some()));
+    let mut seen = BTreeSet::new();
+    let watching = async {
+        loop {
+            let groups = [orders(0), orders(1), meta_name()].into_iter();
+            let samples = groups.map(|it| cluster.manager(2).operations(&it).unwrap().sample());
+            seen.extend(samples.flat_map(|it| it.voter_sets));
+            sleep(MS).await;
+        }
+    };
+    tokio::select! {
+        _ = cluster.replace(2, 1, 4) => {}
+        () = watching => {}
+    }
+    assert_eq!(seen, [[1, 2, 3].into(), [2, 3, 4].into()].into());
+}
