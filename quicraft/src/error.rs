@@ -306,7 +306,11 @@ impl From<ClusterError> for Error {
             ClusterError::Refused(_)
             | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }
-            | ClusterError::NotRebuilt { .. } => ErrorKind::Rejected,
+            | ClusterError::NotRebuilt { .. }
+            | ClusterError::Aborted { .. }
+            | ClusterError::UnknownOperation { .. }
+            | ClusterError::Indispensable { .. }
+            | ClusterError::NoMajority { .. } => ErrorKind::Rejected,
             ClusterError::NotStarted | ClusterError::ShuttingDown | ClusterError::Gone { .. } => {
                 ErrorKind::Stopped
             }

@@ -96,7 +96,7 @@ impl Parts {
             slot.set(Local::Ended(reason.clone()));
         }
         // Only wake the callers of `Node::failed`. A shutdown is not worth an error in the log.
-        drop(self.host.failure.set(stopped));
+        self.host.set_failure(&stopped);
         for group in self.manager.shutdown().await {
             if let Err(error) = group.result {
                 tracing::warn!(target: "quicraft::node", %error, "a shard did not stop gracefully");

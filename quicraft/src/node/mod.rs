@@ -5,6 +5,7 @@ mod builder;
 mod credentials;
 mod directory;
 mod lifecycle;
+mod operations;
 mod replicas;
 mod scaling;
 mod shard_sets;
@@ -32,7 +33,7 @@ use tokio::time::Instant;
 pub use self::builder::NodeBuilder;
 use self::lifecycle::{Lifecycle, Parts, fatal_error};
 pub use self::start::Simulation;
-use crate::shard::{Host, Local, Owner};
+use crate::shard::{Host, Owner};
 use crate::{Error, Shards, StreamingStateMachine};
 
 /// The timeout of a change to the cluster. Adding a node copies all data to it.
@@ -49,9 +50,13 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Changing the cluster
 ///
-/// The methods that change the cluster work on any member, and wait for up to ten minutes. If such
-/// a call times out, is cancelled or is interrupted by a crash, repeat it to resume the change. The
-/// [manager](Node::manager) offers other timeouts, learners and progress reports.
+/// The methods that change the cluster work on any member, and wait for up to ten minutes. The
+/// cluster records a change before it begins, and finishes it even if the call times out, is dropped
+/// or is interrupted by a crash. Repeat the call to wait again, or use [`Node::operations`] and
+/// [`Node::cancel_operation`]. The [manager](Node::manager) offers other timeouts, and learners.
+///
+/// A cluster that was upgraded from an earlier Quicraft version records changes once it has
+/// [switched](Node::activate_release). Until then, an interrupted call must be repeated.
 #[derive(Clone)]
 pub struct Node(Arc<Shared>);
 
@@ -168,7 +173,7 @@ impl Node {
     ///
     /// This method is cancel safe.
     pub async fn failed(&self) -> Error {
-        self.host().failure.wait().await.clone()
+        self.host().failed().await
     }
 
     /// Waits until the whole node has begun to shut down, and returns the reason. A node shuts down
@@ -182,13 +187,10 @@ impl Node {
     }
 
     /// Returns the shards that have stopped on this node, each with the reason. They stay stopped
-    /// until the node restarts. Once the whole node has stopped, this includes all shards.
+    /// until the node restarts or the replica is [rebuilt](Node::rebuild_replica). Once the whole node has stopped, this includes all shards.
     pub fn failed_shards(&self) -> BTreeMap<GroupName, Error> {
         let slots = self.host().families.slots();
-        let failed = slots.filter_map(|slot| match slot.local() {
-            Local::Ended(error) => Some((slot.name.clone(), error)),
-            Local::Absent | Local::Running(_) => None,
-        });
+        let failed = slots.filter_map(|slot| Some((slot.name.clone(), slot.error()?)));
         failed.collect()
     }
 
@@ -267,7 +269,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// See [`Node::add_node`] and [`Node::remove_node`].
+    /// Returns an error if `old` has already been removed. Otherwise see [`Node::add_node`] and
+    /// [`Node::remove_node`].
     pub async fn replace_node(
         &self,
         old: u64,

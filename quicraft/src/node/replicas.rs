@@ -81,18 +81,38 @@ impl Node {
     }
 
     /// Deletes the replica of `shard` on the node `id`, and copies the leader's state to that node.
-    /// The other replicas keep serving. If the shard has a replication factor, call
-    /// [`pause_rebalancing`](Self::pause_rebalancing) first, or the node may keep its data.
+    /// The replica may have [stopped](Node::failed_shards). The other replicas keep serving.
     ///
     /// # Errors
     ///
     /// Returns an error if that node is down, if the shard would have no majority without it, if
-    /// the new replica differs again, or if the change does not finish. See [changing the
+    /// the new replica fails or differs again, or if the change does not finish. See [changing the
     /// cluster](Node#changing-the-cluster).
     pub async fn rebuild_replica(&self, shard: &GroupName, id: u64) -> Result<(), Error> {
+        let options = options();
         Ok(self
             .manager()
-            .rebuild_replica(shard, id, &options())
+            .rebuild_replica(shard, id, &options)
+            .boxed()
+            .await?)
+    }
+
+    /// Works like [`Node::rebuild_replica`], but copies the replica on the node `source`, even if
+    /// that replica differs from the majority.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::rebuild_replica`]. `source` must be another working voter of the shard.
+    pub async fn rebuild_replica_from(
+        &self,
+        shard: &GroupName,
+        id: u64,
+        source: u64,
+    ) -> Result<(), Error> {
+        let options = options();
+        Ok(self
+            .manager()
+            .rebuild_replica_from(shard, id, source, &options)
             .boxed()
             .await?)
     }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quicraft_manager::{GroupName, NewGroup, NodeStanding};
+use futures_util::FutureExt as _;
+use quicraft_manager::GroupName;
 
-use super::{CHANGE_TIMEOUT, Node, options};
+use super::{Node, options};
 use crate::Error;
 use crate::error::Problem;
 use crate::shard::Host;
@@ -16,31 +16,16 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if this node does not declare the shards, or if the change does not finish.
-    /// See [changing the cluster](Node#changing-the-cluster).
+    /// Returns an error if this node does not declare the shards, if so many nodes are down that a
+    /// new shard would have no majority, or if the change does not finish. See [changing the cluster](Node#changing-the-cluster).
     pub async fn create_shards(&self, name: &str) -> Result<(), Error> {
         let (family, deadline) = (self.host().families.get(name)?, options().deadline);
-        self.wait_until_ready(CHANGE_TIMEOUT).await?;
-        let cluster = self.cluster();
-        family.check_count(&cluster)?;
-        let is_member = |id: &u64| cluster.standing(*id) == Some(NodeStanding::Member);
-        let members: Vec<_> = cluster.nodes.keys().copied().filter(is_member).collect();
-        let factor = cluster
-            .replication
-            .as_ref()
-            .and_then(|it| it.factors.get(name));
-        let replicas = factor.copied().unwrap_or(members.len());
-        let mut groups = NewGroup::spread(family.keys.groups(), &members, replicas);
-        groups.retain(|group| !cluster.groups.contains_key(&group.name));
         let manager = self.manager();
-        // The last shard comes first, because its number tells other nodes how many there are.
-        if let Some(last) = groups.pop() {
-            manager.create_group(last, deadline).await?;
-        }
-        let limit = manager.config().parallelism;
-        let create = |group| manager.create_group(group, deadline);
-        let groups = stream::iter(groups).map(Ok);
-        Ok(groups.try_for_each_concurrent(limit, create).await?)
+        family.check_count(&*manager.current_cluster_state(deadline).await?)?;
+        Ok(manager
+            .create_family(&family.keys, deadline)
+            .boxed()
+            .await?)
     }
 
     /// **Permanently deletes** the shards named `name` and their data from all nodes, and returns
@@ -65,21 +50,11 @@ impl Node {
         }
         let (manager, deadline) = (self.manager(), options().deadline);
         // Do not wait for formation, because no node can finish joining until the shards are gone.
-        let cluster = manager.current_cluster_state(deadline).await?;
+        manager.current_cluster_state(deadline).await?;
         if self.active_release() < self.transport().release() {
             return refused("an earlier release may still need them; call activate_release first");
         }
-        let shards = cluster.groups.keys().filter(|it| it.family() == name);
-        let mut shards: Vec<_> = shards.cloned().collect();
-        // The last shard goes last, because its number tells other nodes how many there are.
-        let (count, last) = (shards.len(), shards.pop());
-        let delete = |shard| async move { manager.delete_group(&shard, deadline).await };
-        let (limit, shards) = (manager.config().parallelism, stream::iter(shards).map(Ok));
-        shards.try_for_each_concurrent(limit, delete).await?;
-        if let Some(last) = last {
-            delete(last).await?;
-        }
-        Ok(count)
+        Ok(manager.delete_family(name, deadline).await?)
     }
 
     /// Checks that this node runs all of the cluster's shards. An operation that involves every

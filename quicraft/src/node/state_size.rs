@@ -1,14 +1,13 @@
 //! Reports the total size of this node's states as a metric.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quicraft_transport::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::shard::{Host, Kind};
+use crate::shard::{Host, Kind, size_of_files};
 
 const INTERVAL: Duration = Duration::from_secs(15);
 
@@ -24,16 +23,4 @@ pub(super) async fn report(host: Arc<Host>, directory: PathBuf) {
         gauge.set((in_memory + on_disk.unwrap_or(0)) as f64);
         sleep(INTERVAL).await;
     }
-}
-
-/// Returns the size in bytes of the files under `directory`. A file that cannot be read, usually
-/// because it has just been deleted, counts as empty.
-fn size_of_files(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => size_of_files(&entry.path()),
-        Ok(metadata) => metadata.len(),
-        Err(_) => 0,
-    });
-    sizes.sum()
 }

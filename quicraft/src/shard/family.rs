@@ -144,6 +144,11 @@ impl Families {
         families.any(|family| family.constructor.kind != Kind::InMemory)
     }
 
+    /// Checks [the count](Family::check_count) of every set of shards.
+    pub(super) fn check_counts(&self, cluster: &MetaState) -> Result<(), Error> {
+        self.0.values().try_for_each(|it| it.check_count(cluster))
+    }
+
     pub(crate) fn declares(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }

@@ -27,6 +27,11 @@ impl Files {
         self.base.with_extension("durable")
     }
 
+    /// Returns the size in bytes of all files.
+    pub(super) fn size(&self) -> u64 {
+        size_of_files(&self.base) + size_of_files(&self.durable())
+    }
+
     fn marker(&self) -> PathBuf {
         self.base.with_extension("incomplete")
     }
@@ -97,4 +102,16 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
         true => File::open(directory)?.sync_all(),
         false => Ok(()),
     }
+}
+
+/// Returns the size in bytes of the files under `directory`. A file that cannot be read, usually
+/// because it has just been deleted, counts as empty.
+pub(crate) fn size_of_files(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => size_of_files(&entry.path()),
+        Ok(metadata) => metadata.len(),
+        Err(_) => 0,
+    });
+    sizes.sum()
 }

@@ -8,11 +8,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
 use quicraft_manager::recovery::{RecoveryStorage, ScratchGroup};
-use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager, StoredGroup};
+use quicraft_manager::{
+    FactoryError, GroupFactory, GroupName, Meta, MetaState, RaftManager, StoredGroup,
+};
 use quicraft_storage::{Durable as _, Storage, StorageError};
 use quicraft_transport::GroupId;
 use quicraft_transport::task::spawn_blocking;
-use tokio::sync::{Semaphore, SetOnce};
+use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::application::Kind;
@@ -39,8 +41,8 @@ pub(crate) struct Host {
     pub(crate) storage: Storage,
     pub(crate) meta: Meta,
     pub(crate) settings: Settings,
-    /// The first error that has stopped a shard or the whole node.
-    pub(crate) failure: SetOnce<Error>,
+    /// The first error that has stopped a shard or the whole node, unless that has been repaired.
+    failure: watch::Sender<Option<Error>>,
     /// The reason why the whole node has stopped.
     pub(crate) stopped: SetOnce<Error>,
     pub(super) active_release: ActiveRelease,
@@ -72,7 +74,7 @@ impl Host {
             storage,
             meta,
             settings,
-            failure: SetOnce::new(),
+            failure: watch::Sender::default(),
             stopped: SetOnce::new(),
             active_release: ActiveRelease::default(),
             measuring: Semaphore::new(1),
@@ -136,15 +138,48 @@ impl Host {
     /// Records that this node cannot continue as it should.
     pub(crate) fn report(&self, error: &Error) {
         tracing::error!(target: "quicraft::node", "{error:#}");
-        // Only the first error is kept, because later ones are usually its consequences.
-        drop(self.failure.set(error.clone()));
+        self.set_failure(error);
     }
 
-    /// Stops a shard on this node until the next restart. Opening it again would only repeat the
-    /// error, after reloading the whole state.
+    /// Wakes the callers of [`Host::failed`]. Only the first error is kept, because later ones are
+    /// usually its consequences.
+    pub(crate) fn set_failure(&self, error: &Error) {
+        self.failure.send_modify(|first| {
+            first.get_or_insert_with(|| error.clone());
+        });
+    }
+
+    /// Waits until a shard or the whole node has stopped, and returns the reason.
+    pub(crate) async fn failed(&self) -> Error {
+        let mut changes = self.failure.subscribe();
+        loop {
+            if let Some(error) = changes.borrow_and_update().clone() {
+                return error;
+            }
+            // The sender belongs to `self`, so the channel cannot close.
+            drop(changes.changed().await);
+        }
+    }
+
+    /// Lets a shard that has failed be opened again, because its data has been deleted.
+    fn forgive(&self, slot: &Slot) {
+        // The lock of `failure` orders this with a concurrent failure of another shard.
+        self.failure.send_modify(|first| {
+            if slot.revive(|| !self.stopped.initialized()) {
+                *first = self.families.slots().find_map(|it| it.error());
+            }
+        });
+    }
+
+    /// Stops a shard on this node until the next restart or rebuild. Opening it again would only
+    /// repeat the error, after reloading the whole state.
     pub(super) fn fail(&self, slot: &Slot, error: Error) -> Error {
-        self.report(&error);
-        slot.set(Local::Ended(error.clone()));
+        tracing::error!(target: "quicraft::node", "{error:#}");
+        // Callers that see the error in one of these places must also see it in the other.
+        self.failure.send_modify(|first| {
+            first.get_or_insert_with(|| error.clone());
+            slot.set(Local::Ended(error.clone()));
+        });
         error
     }
 
@@ -197,7 +232,7 @@ impl Host {
             manager,
             group: group.clone(),
             machine: machine.clone(),
-            log,
+            log: Arc::clone(&log),
             kind: family.constructor.kind,
             published: Arc::clone(&published),
             clock,
@@ -206,6 +241,7 @@ impl Host {
         slot.set(Local::Running(Arc::new(Replica {
             group,
             machine,
+            log,
             published,
             waiters,
             _task: AbortOnDropHandle::new(tokio::spawn(supervisor.run())),
@@ -253,7 +289,8 @@ impl Host {
 
     async fn delete(self: Arc<Self>, name: GroupName, id: GroupId) -> Result<(), FactoryError> {
         let family = self.families.get(name.family()).ok();
-        if let Some(slot) = family.and_then(|family| family.slot(&name)) {
+        let slot = family.and_then(|family| family.slot(&name));
+        if let Some(slot) = slot {
             slot.close().await;
         }
         self.storage.delete_group(id).await?;
@@ -261,7 +298,24 @@ impl Host {
             let files = self.files_of(id);
             blocking(move || files.remove()).await?;
         }
+        if let Some(slot) = slot {
+            self.forgive(slot);
+        }
         Ok(())
+    }
+
+    /// Returns the size in bytes of a replica's log, snapshot and files.
+    async fn size(self: Arc<Self>, name: GroupName, id: GroupId) -> u64 {
+        let family = self.families.get(name.family()).ok();
+        let Some(replica) = family.and_then(|it| it.slot(&name)?.running()) else {
+            return 0;
+        };
+        let stored = replica.log.bytes(0..u64::MAX) + replica.machine.snapshot_bytes();
+        if family.is_some_and(|it| it.constructor.kind == Kind::InMemory) {
+            return stored;
+        }
+        let files = self.files_of(id);
+        stored + spawn_blocking(move || files.size()).await.unwrap_or(0)
     }
 }
 
@@ -302,6 +356,14 @@ impl GroupFactory for Factory {
 
     fn runs(&self, name: &GroupName) -> bool {
         self.0.families.declares(name.family())
+    }
+
+    fn check(&self, cluster: &MetaState) -> Result<(), FactoryError> {
+        Ok(self.0.families.check_counts(cluster)?)
+    }
+
+    fn size(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, u64> {
+        Arc::clone(&self.0).size(name, id).boxed()
     }
 }
 

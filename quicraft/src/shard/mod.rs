@@ -40,6 +40,7 @@ use self::client::{Client, Outgoing, Progress, Scope};
 use self::entry::Request;
 pub(crate) use self::entry::Types;
 pub(crate) use self::family::{Declaration, Families, Family};
+pub(crate) use self::files::size_of_files;
 pub(crate) use self::host::{Factory, Host};
 pub use self::proposal::Proposal;
 pub(crate) use self::queries::Responder;

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quicraft_manager::{Group, GroupName};
-use quicraft_storage::Machine;
+use quicraft_storage::{LogSizes, Machine};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -25,6 +25,7 @@ pub(crate) type ShardMachine = Machine<Types, ShardState>;
 pub(crate) struct Replica {
     pub(crate) group: Group<Types, ShardMachine>,
     pub(crate) machine: ShardMachine,
+    pub(super) log: Arc<dyn LogSizes>,
     pub(crate) published: Arc<Published>,
     pub(crate) waiters: Arc<Waiters>,
     /// The task that does the replica's background work, and reports a failure.
@@ -52,7 +53,7 @@ pub(crate) enum Local {
     /// The shard has not been opened yet, or runs only on other nodes.
     Absent,
     Running(Arc<Replica>),
-    /// The shard has failed or the node has stopped. This state is final.
+    /// The shard has failed or the node has stopped. Only [`Slot::revive`] ends this state.
     Ended(Error),
 }
 
@@ -94,6 +95,25 @@ impl Slot {
         }
     }
 
+    /// Returns the reason why the shard has stopped, if it has.
+    pub(crate) fn error(&self) -> Option<Error> {
+        match self.local() {
+            Local::Ended(error) => Some(error),
+            Local::Absent | Local::Running(_) => None,
+        }
+    }
+
+    /// Makes a shard that has stopped absent, if `is_allowed`. Returns whether it did.
+    pub(super) fn revive(&self, is_allowed: impl FnOnce() -> bool) -> bool {
+        self.local.send_if_modified(|current| {
+            let is_revived = matches!(current, Local::Ended(_)) && is_allowed();
+            if is_revived {
+                *current = Local::Absent;
+            }
+            is_revived
+        })
+    }
+
     /// Waits until `replica` is no longer the running one.
     pub(crate) async fn replaced(&self, replica: &Arc<Replica>) {
         let is_current = |it: &Local| matches!(it, Local::Running(it) if Arc::ptr_eq(it, replica));
@@ -110,7 +130,7 @@ impl Slot {
         }
     }
 
-    /// Changes the state, unless it is final.
+    /// Changes the state, unless the shard has stopped.
     pub(crate) fn set(&self, mut local: Local) {
         self.local.send_if_modified(|current| {
             let is_changed = !matches!(current, Local::Ended(_));

@@ -10,6 +10,7 @@ mod durable;
 mod failures;
 mod file_state;
 mod limits;
+mod placement;
 mod releases;
 mod replicas;
 mod request_ids;

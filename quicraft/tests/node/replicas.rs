@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::FutureExt as _;
 use quicraft::manager::health::Reason;
 use quicraft::manager::{Comparison, GroupName, SessionLimits};
 use quicraft::testing::TestCluster;
@@ -12,7 +13,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::file_state::FileState;
-use crate::{PATIENCE, assert_error, eventually};
+use crate::{PATIENCE, assert_error, eventually, transfer};
+
+/// The name that makes a damaged state panic.
+const FRAGILE: &str = "fragile";
 
 /// A state that a test can damage on one node, through a read.
 #[derive(Default, Serialize, Deserialize)]
@@ -26,6 +30,10 @@ impl StateMachine for Users {
     type Response = u64;
 
     fn apply(&mut self, name: String) -> u64 {
+        assert!(
+            name != FRAGILE || *self.damage.get_mut() == 0,
+            "the state is damaged"
+        );
         self.names.insert(name, (0..20).collect());
         *self.damage.get_mut()
     }
@@ -155,6 +163,45 @@ async fn outvoted_leader_stops_serving_until_it_is_rebuilt() {
     assert_eq!(read.await.unwrap(), (3, 0));
     assert_eq!(compare(cluster.node(1)).await.voters.len(), 3);
     assert!(cluster.nodes().all(|node| mismatch(node).is_none()));
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outvoted_replica_is_copied_only_if_it_is_named_as_the_source() {
+    // With a factor, the planner must not put the replica back before it is deleted.
+    let cluster = TestCluster::start(3, |node| on_request(node).replicas("users", 3));
+    let cluster = cluster.await.unwrap();
+    let (node, name) = (cluster.node(1), name());
+    damage(cluster.node(3)).await;
+    assert_eq!(compare(node).await.outvoted(), [3].into());
+    node.rebuild_replica(&name, 2).await.unwrap();
+    assert_eq!(compare(node).await.outvoted(), [3].into());
+    for id in [1, 2] {
+        node.rebuild_replica_from(&name, id, 3).await.unwrap();
+    }
+    for node in cluster.nodes() {
+        let shard = users(node);
+        let damage = shard.read(|it| it.damage.load(Ordering::Relaxed));
+        assert_eq!(damage.await.unwrap(), 3);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_has_stopped_is_rebuilt_without_a_restart() {
+    let cluster = TestCluster::start(3, on_request).await.unwrap();
+    let (node, stopped) = (cluster.node(1), cluster.node(3));
+    transfer(node, &name(), 1).await;
+    damage(stopped).await;
+    users(node).propose(FRAGILE.to_owned()).await.unwrap();
+    assert_error(
+        &stopped.failed().await,
+        ErrorKind::ShardFailed,
+        "is damaged",
+    );
+    node.rebuild_replica(&name(), 3).await.unwrap();
+    assert_eq!(users(stopped).read(|it| it.names.len()).await.unwrap(), 2);
+    assert!(stopped.failed_shards().is_empty() && stopped.failed().now_or_never().is_none());
     cluster.shutdown().await.unwrap();
 }
 

@@ -1,0 +1,68 @@
+//! Drains nodes, and lists and cancels the cluster's operations.
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use quicraft_manager::operations::OperationStatus;
+use tokio::time::Instant;
+
+use super::Node;
+use crate::shard::TIMEOUT;
+use crate::{Error, ErrorKind};
+
+/// The longest time for which a drain keeps trying to move leaders.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Node {
+    /// Moves all leaders off the node `id`, and keeps them off until that node has restarted or the
+    /// drain is [cancelled](Node::cancel_operation). Call this before maintenance, to learn whether
+    /// the node can be stopped. [`RaftManager::drain_node`](crate::manager::RaftManager::drain_node)
+    /// can force a drain.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error, and changes nothing, if there is no such node or if stopping it would cost
+    /// a shard its majority. Also returns an error if a leader has not moved after 30 s.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the node may or may not be drained. It is safe to call again.
+    pub async fn drain(&self, id: u64) -> Result<(), Error> {
+        let drained = self
+            .manager()
+            .drain_node(id, false, Instant::now() + DRAIN_TIMEOUT);
+        let moved = drained
+            .boxed()
+            .await?
+            .into_iter()
+            .try_for_each(|it| it.result.map(drop));
+        moved.map_err(|error| Error::new(ErrorKind::Unavailable, error))
+    }
+
+    /// Returns the [changes to the cluster](Node#changing-the-cluster) that are in progress or have
+    /// ended recently, oldest first.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this node has been shut down.
+    pub fn operations(&self) -> Result<Vec<OperationStatus>, Error> {
+        Ok(self.manager().list_operations()?)
+    }
+
+    /// Cancels one of the [operations](Node::operations), which the cluster then undoes. See
+    /// [`RaftManager::cancel_operation`](crate::manager::RaftManager::cancel_operation) for the
+    /// effect on each kind of operation.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the operation is not in progress, if it has gone too far, or if the
+    /// cluster has no majority for 10 s.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the operation may or may not be cancelled. It is safe to call again.
+    pub async fn cancel_operation(&self, id: u64) -> Result<(), Error> {
+        let deadline = Instant::now() + TIMEOUT;
+        Ok(self.manager().cancel_operation(id, deadline).await?)
+    }
+}
