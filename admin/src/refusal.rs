@@ -98,7 +98,11 @@ impl From<ClusterError> for Refusal {
             | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }
             | ClusterError::ReleaseTooOld { .. }
-            | ClusterError::NotRebuilt { .. } => StatusCode::CONFLICT,
+            | ClusterError::NotRebuilt { .. }
+            | ClusterError::Aborted { .. }
+            | ClusterError::Indispensable { .. }
+            | ClusterError::NoMajority { .. } => StatusCode::CONFLICT,
+            ClusterError::UnknownOperation { .. } => StatusCode::NOT_FOUND,
             ClusterError::NotStarted | ClusterError::ShuttingDown => {
                 StatusCode::SERVICE_UNAVAILABLE
             }

@@ -7,7 +7,6 @@ use quicraft_manager::{GroupName, GroupResult, LeaderMove};
 use serde::{Deserialize, Serialize};
 
 use super::context::{Body, Context, LONG_TIMEOUT, SHORT_TIMEOUT};
-use super::members::Named;
 use crate::{Refusal, deadline_of, millis, one_line};
 
 /// A request to transfer a group's leadership.
@@ -88,14 +87,24 @@ pub(super) async fn balance(
     Ok(LeaderSeen::all(moved))
 }
 
+/// A request to drain a node.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Drain {
+    node: u64,
+    /// Whether to drain the node even if a group would lose its majority without it.
+    #[serde(default)]
+    force: bool,
+}
+
 /// Moves the leadership of every group that a node leads to other nodes.
 pub(super) async fn drain(
     State(context): State<Context>,
     headers: HeaderMap,
-    body: Body<Named>,
+    body: Body<Drain>,
 ) -> Result<Json<Vec<LeaderSeen>>, Refusal> {
-    let Json(Named { node }) = body?;
+    let Json(Drain { node, force }) = body?;
     let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
-    let moved = context.manager.drain(node, deadline).await;
+    let moved = Box::pin(context.manager.drain_node(node, force, deadline)).await?;
     Ok(LeaderSeen::all(moved))
 }

@@ -215,7 +215,7 @@ pub(super) async fn place(
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Named {
-    pub(super) node: u64,
+    node: u64,
 }
 
 pub(super) async fn forget(

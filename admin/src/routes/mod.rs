@@ -16,6 +16,7 @@ mod backup;
 mod context;
 mod leaders;
 mod members;
+mod operations;
 mod probes;
 mod replicas;
 mod status;
@@ -55,6 +56,7 @@ pub(crate) fn router<S: Clone + Send + Sync + 'static>(
         .route("/admin/release", post(replicas::release))
         .route("/admin/compare", post(replicas::compare))
         .route("/admin/rebuild", post(replicas::rebuild))
+        .route("/admin/operations/{id}", delete(operations::cancel))
         .route("/admin/backup", get(backup::backup));
     if access == Access::ReadOnly {
         changes = changes.route_layer(from_fn(refuse));
@@ -64,6 +66,7 @@ pub(crate) fn router<S: Clone + Send + Sync + 'static>(
         .route("/admin/overview", get(status::overview))
         .route("/admin/events", get(status::events))
         .route("/admin/status", get(status::status))
+        .route("/admin/operations", get(operations::list))
         .merge(changes)
         .method_not_allowed_fallback(wrong_method)
         .route_layer(Extension(access))
@@ -96,7 +99,7 @@ async fn refuse(_: Request, _: Next) -> Refusal {
 }
 
 async fn wrong_method() -> Refusal {
-    let error = "method not allowed; use POST for changes, DELETE for /admin/nodes/ID, and GET for \
-                 everything else";
+    let error = "method not allowed; use POST for changes, DELETE for /admin/nodes/ID and \
+                 /admin/operations/ID, and GET for everything else";
     Refusal::new(StatusCode::METHOD_NOT_ALLOWED, error)
 }

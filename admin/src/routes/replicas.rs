@@ -128,6 +128,9 @@ pub(super) async fn compare(
 pub(super) struct Replica {
     group: GroupName,
     node: u64,
+    /// The node whose replica is copied, if it is not the leader's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<u64>,
 }
 
 pub(super) async fn rebuild(
@@ -136,9 +139,19 @@ pub(super) async fn rebuild(
     body: Body<Replica>,
 ) -> Result<Json<Replica>, Refusal> {
     let (replica, options) = (body?, context.change_options(&headers)?);
-    let rebuilt = context
-        .manager
-        .rebuild_replica(&replica.group, replica.node, &options);
-    Box::pin(rebuilt).await?;
+    let (
+        manager,
+        Replica {
+            group,
+            node,
+            source,
+        },
+    ) = (&context.manager, &*replica);
+    match *source {
+        Some(source) => {
+            Box::pin(manager.rebuild_replica_from(group, *node, source, &options)).await?
+        }
+        None => Box::pin(manager.rebuild_replica(group, *node, &options)).await?,
+    }
     Ok(replica)
 }

@@ -11,9 +11,9 @@ use quicraft_manager::zones::Zone;
 #[command(
     name = "quicraft",
     version,
-    after_help = "A change that fails or is interrupted can be repeated on any node. To restore a \
-                  backup or recover from a lost majority, run the application's own program with \
-                  the subcommand restore or recover."
+    after_help = "The cluster finishes a change even if the command is interrupted; see `quicraft \
+                  operations` and `quicraft cancel`. To restore a backup or recover from a lost \
+                  majority, run the application's own program with the subcommand restore or recover."
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -67,10 +67,20 @@ pub(crate) enum Command {
         #[command(flatten)]
         new: NewNode,
     },
-    /// Transfer a node's leaderships to other nodes, shortly before you stop it
+    /// Check that a node can be stopped, and keep leaders off it until it has restarted
     Drain {
         /// ID of the node
         node: u64,
+        /// Drain the node even if stopping it would cost a group its majority
+        #[arg(long)]
+        force: bool,
+    },
+    /// List the changes that are in progress or have ended recently
+    Operations,
+    /// Cancel a change that is in progress, or end a drain
+    Cancel {
+        /// ID of the operation, as listed by `quicraft operations`
+        id: u64,
     },
     /// Spread the leaders evenly now
     Balance,
@@ -98,12 +108,15 @@ pub(crate) enum Command {
     },
     /// Compare the replicas of every group. Fails unless they are all equal
     Compare,
-    /// Delete a node's replica of a group, and copy the leader's state to that node
+    /// Delete a node's replica of a group, and copy another replica in its place
     Rebuild {
         /// Name of the group, such as `orders/7`
         group: GroupName,
         /// ID of the node
         node: u64,
+        /// ID of the node to copy from, even if its replica is outvoted [default: the leader]
+        #[arg(long, value_name = "NODE")]
+        from: Option<u64>,
     },
     /// Let a peer that was restored from a copy of its data directory connect to this node again
     Forget {

@@ -24,6 +24,14 @@ async fn post(session: &Session, route: &str, body: Value) -> Result<Value, Fail
         .await
 }
 
+/// Adds an optional field to `body`. An earlier version refuses a field that it does not know.
+fn with(mut body: Value, field: &str, value: Option<impl Into<Value>>) -> Value {
+    if let Some(value) = value {
+        body[field] = value.into();
+    }
+    body
+}
+
 /// Returns the number of groups that `node` is a member of.
 fn groups_of(overview: &Overview, node: u64) -> usize {
     let mut nodes = overview.nodes.iter();
@@ -123,19 +131,22 @@ async fn for_each_group<T: DeserializeOwned>(
     Ok((response, results))
 }
 
-/// Drains `node`, or balances all leaders.
-pub(crate) async fn move_leaders(session: &Session, node: Option<u64>) -> Result<(), Failure> {
+/// Drains a node, with or without force, or balances all leaders.
+pub(crate) async fn move_leaders(
+    session: &Session,
+    drained: Option<(u64, bool)>,
+) -> Result<(), Failure> {
     #[derive(Deserialize)]
     struct Outcome {
         moved: bool,
         problem: Option<String>,
     }
 
-    let (route, body, timeout) = match node {
+    let (route, body, timeout) = match drained {
         // A drain keeps trying until its deadline, even if no other node can lead.
-        Some(node) => (
+        Some((node, is_forced)) => (
             "drain",
-            json!({ "node": node }),
+            with(json!({ "node": node }), "force", is_forced.then_some(true)),
             session.timeout().min(DRAIN_TIMEOUT),
         ),
         None => ("balance", Value::Null, session.timeout()),
@@ -270,13 +281,18 @@ pub(crate) async fn rebuild(
     session: &Session,
     group: &GroupName,
     node: u64,
+    source: Option<u64>,
 ) -> Result<(), Failure> {
+    let from = source.map_or_else(|| "the leader".to_owned(), |it| format!("node {it}"));
     session.confirm(&format!(
-        "This deletes the replica of {group} on node {node}, and copies it again."
+        "This deletes the replica of {group} on node {node}, and copies it again from {from}."
     ))?;
     eprintln!("rebuilding the replica");
-    // A second attempt would delete the new replica, so there is only one.
-    let (client, body) = (session.client()?, json!({ "group": group, "node": node }));
+    // A second attempt might delete the new replica, so there is only one.
+    let (client, body) = (
+        session.client()?,
+        with(json!({ "group": group, "node": node }), "source", source),
+    );
     let rebuilt = client.request(Method::POST, "/admin/rebuild", &body, session.timeout());
     let rebuilt: Value = rebuilt.await?;
     session.print(

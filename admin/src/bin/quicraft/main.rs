@@ -7,6 +7,7 @@
 mod arguments;
 mod changes;
 mod files;
+mod operations;
 mod reports;
 mod session;
 
@@ -39,7 +40,9 @@ async fn run(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Add(new) => changes::add(session, None, new).await,
         Command::Replace { old, new } => changes::add(session, Some(old), new).await,
         Command::Remove { nodes } => changes::remove(session, &nodes).await,
-        Command::Drain { node } => changes::move_leaders(session, Some(node)).await,
+        Command::Drain { node, force } => changes::move_leaders(session, Some((node, force))).await,
+        Command::Operations => operations::show(session).await,
+        Command::Cancel { id } => operations::cancel(session, id).await,
         Command::Balance => changes::move_leaders(session, None).await,
         Command::Zones { action: None } => reports::zones(session).await,
         Command::Zones {
@@ -61,7 +64,9 @@ async fn run(session: &Session, command: Command) -> Result<(), Failure> {
             action: Some(action),
         } => changes::pause(session, action == Rebalance::Pause).await,
         Command::Compare => changes::compare(session).await,
-        Command::Rebuild { group, node } => changes::rebuild(session, &group, node).await,
+        Command::Rebuild { group, node, from } => {
+            changes::rebuild(session, &group, node, from).await
+        }
         Command::Forget { node } => changes::forget(session, node).await,
         Command::FinishRestore => changes::finish_restore(session).await,
         Command::Backup { out, partial } => files::backup(session, &out, partial).await,
