@@ -136,6 +136,9 @@ pub struct Plan {
     pub uses_api: bool,
     /// The features of that crate that the nodes use. All are off unless `uses_api` is set.
     pub features: Features,
+    /// Whether nodes that use the manager directly switch to the newest protocol version, and
+    /// therefore record operations. The `quicraft` crate always does.
+    pub switches_protocol: bool,
     /// Whether the manager keeps its default intervals, instead of ones that suit a short run.
     pub has_defaults: bool,
 }
@@ -164,12 +167,18 @@ impl Plan {
             has_zones: false,
             uses_api: false,
             features: Features::default(),
+            switches_protocol: false,
             has_defaults: false,
             protocol: Protocol::default(),
             managed: true,
             // Switch every 40 seeds, so that each kind of run occurs with and without host names.
             has_names: (seed / 40).is_multiple_of(2),
         }
+    }
+
+    /// Returns whether the replicas of a node that stays down are rebuilt on other nodes.
+    pub const fn rebuilds_lost_nodes(&self) -> bool {
+        self.seed.is_multiple_of(3)
     }
 
     /// Returns the groups that are created or deleted during the run.

@@ -67,12 +67,12 @@ impl Cluster {
     pub(super) fn node_config(&self, id: u64, socket: SocketOptions) -> NodeConfig {
         let state = &self.states[&id];
         let mut manager = state.preset().manager();
-        manager.activates_releases = self.plan.uses_api;
+        manager.activates_releases = self.plan.uses_api || self.plan.switches_protocol;
         manager.balances_leaders = self.plan.uses_api;
         if !self.plan.has_defaults {
             manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
             manager.rebalance_delay = REBALANCE_DELAY;
-            manager.rebuild_after = self.plan.seed.is_multiple_of(3).then_some(REBALANCE_DELAY);
+            manager.rebuild_after = self.plan.rebuilds_lost_nodes().then_some(REBALANCE_DELAY);
         }
         NodeConfig {
             members: self.cluster_spec(id).members,

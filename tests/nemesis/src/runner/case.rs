@@ -87,6 +87,7 @@ impl Case {
             plan.protocol = Protocol::Previous;
         }
         (plan.uses_api, plan.features) = (spec.kind == Kind::Node, spec.features);
+        plan.switches_protocol = spec.kind.switches_protocol(seed);
         plan.preset = self.preset;
         plan.has_zones = spec.has_zones(seed);
         plan.grows = !spec.kind.damages_disks() && spec.kind != Kind::Disasters;

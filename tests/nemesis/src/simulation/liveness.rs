@@ -10,6 +10,7 @@ use super::injector::{Injector, Majority};
 use super::observe::Observer;
 use super::play::CHECK_INTERVAL;
 use super::schedule::{LastingFault, Outage};
+use super::steady;
 use crate::clients::Clients;
 use crate::cluster::{Cluster, Tail};
 use crate::trace::Trace;
@@ -52,6 +53,7 @@ pub(super) async fn check(
         if problems.is_empty() {
             let since = *serves_since.get_or_insert(round);
             if since.elapsed() >= HOLD {
+                steady::check(outage, &majority, injector, observer).await;
                 return Some(since - began);
             }
         } else if majority.is_outvoted(&injector.cluster) {
@@ -71,7 +73,7 @@ pub(super) async fn check(
 }
 
 /// Observes the cluster until `work` is done. No operator repairs anything in the meantime.
-async fn observing<T>(
+pub(super) async fn observing<T>(
     injector: &mut Injector,
     observer: &mut Observer,
     work: impl Future<Output = T>,
@@ -85,6 +87,10 @@ async fn observing<T>(
             () = sleep(CHECK_INTERVAL) => {}
         }
         injector.cluster.tick();
+        injector.follow_cancellations();
+        for problem in injector.watch_tolerance() {
+            observer.violate(problem);
+        }
         observer.check(&injector.cluster);
     }
 }

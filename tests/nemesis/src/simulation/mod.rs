@@ -22,6 +22,7 @@ mod replicas;
 mod report;
 mod schedule;
 mod spec;
+mod steady;
 mod view;
 
 pub use self::impairment::Impairment;

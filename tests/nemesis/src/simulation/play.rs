@@ -279,7 +279,7 @@ impl Simulation {
         }
     }
 
-    /// Waits until interrupted membership changes have been retried and completed.
+    /// Waits until all membership changes are complete.
     async fn members(&self, injector: &mut Injector, observer: &mut Observer) {
         let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
         while !injector.settle() {
@@ -421,7 +421,9 @@ async fn watch(injector: &mut Injector, observer: &mut Observer, until: Instant)
 /// Advances the clocks, lets the operator repair damage, and observes the cluster.
 fn tick(injector: &mut Injector, observer: &mut Observer) {
     injector.cluster.tick();
+    injector.follow_cancellations();
     let mut problems = injector.repair();
+    problems.extend(injector.watch_tolerance());
     problems.extend(injector.watch_protocol());
     if injector.cluster.plan().features.has_releases {
         problems.extend(injector.watch_releases());

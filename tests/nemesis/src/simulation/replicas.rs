@@ -82,11 +82,6 @@ async fn find_flaw(cluster: &Cluster, group: &GroupName) -> Result<(), String> {
         ));
     }
     let options = ChangeOptions::until(Instant::now() + REBUILD_TIMEOUT);
-    if cluster.plan().features.has_factor {
-        // The manual asks for this, because the rebalancer would add the replica back too early.
-        let paused = node.manager.pause_rebalancing(true, options.deadline).await;
-        paused.map_err(|error| format!("node {id} cannot pause the rebalancing: {error}"))?;
-    }
     let rebuilt = node.manager.rebuild_replica(group, id, &options).await;
     rebuilt.map_err(|error| format!("node {id} cannot rebuild {group}: {error}"))
 }

@@ -83,7 +83,7 @@ pub enum Step {
     EndDuplicate(u64),
     /// Transfers a group's leadership to a node.
     Transfer(u32, u64),
-    /// Transfers the leadership of all groups away from a node.
+    /// Drains a node, by force if its ID is odd.
     Drain(u64),
     /// Makes a node take a snapshot of a group.
     Snapshot(u32, u64),
@@ -93,6 +93,8 @@ pub enum Step {
     Add(u64),
     /// Removes a node through another node's manager.
     Remove(u64),
+    /// Cancels the operations that add, remove, drain or rebuild a node.
+    Cancel(u64),
     /// Sets a node's role in some groups, or removes it from them.
     Place(Place),
     /// Crashes a node and restarts it at the same instant.

@@ -100,6 +100,12 @@ impl Kind {
         matches!(self, Self::Losses | Self::Restores)
     }
 
+    /// Returns whether a run on the manager records its operations. That activates the application's
+    /// release too, so runs that roll it back do not.
+    pub const fn switches_protocol(self, seed: u64) -> bool {
+        (matches!(self, Self::Moves) || self.damages_disks()) && round(seed) % 5 < 3
+    }
+
     /// Returns whether the groups of the run for `seed` start without a managed cluster.
     pub const fn starts_unmanaged(self, seed: u64) -> bool {
         matches!(self, Self::Takeovers) || (self.damages_disks() && round(seed) % 3 == 1)

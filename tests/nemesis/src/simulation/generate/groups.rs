@@ -62,9 +62,27 @@ impl Generator {
         if may_go && (self.removed.is_empty() || !is_fragile) && self.rng.random() {
             self.removed.insert(node);
             self.step(Duration::ZERO, Step::Remove(node));
-        } else {
+            self.maybe_cancel(node);
+        } else if self.added < ADDED_MAX {
             self.add_node();
+            // A node whose addition is cancelled is removed again.
+            let added = self.nodes + self.added;
+            if self.maybe_cancel(added) {
+                self.removed.insert(added);
+            }
         }
+    }
+
+    /// Sometimes cancels the operation that has just been requested for `node`, and returns whether
+    /// it does.
+    pub(super) fn maybe_cancel(&mut self, node: u64) -> bool {
+        let is_cancelled = self.rng.random_ratio(1, 4);
+        if is_cancelled {
+            let longest = [100, 3_000][self.rng.random_range(0..2)];
+            let after = self.milliseconds(10, longest);
+            self.step(after, Step::Cancel(node));
+        }
+        is_cancelled
     }
 
     pub(super) fn add_node(&mut self) {
@@ -154,5 +172,8 @@ impl Generator {
             _ => Step::Elect(group, node),
         };
         self.step(Duration::ZERO, step);
+        if step == Step::Drain(node) {
+            self.maybe_cancel(node);
+        }
     }
 }

@@ -79,6 +79,7 @@ impl Generator {
     pub(super) fn rebuild_replica(&mut self) {
         let (group, node) = (self.rng.random_range(0..self.groups), self.node());
         self.step(Duration::ZERO, Step::Rebuild(group, node));
+        self.maybe_cancel(node);
     }
 
     /// Restarts some or all nodes in turn with release 2. There is no way back, because the log may

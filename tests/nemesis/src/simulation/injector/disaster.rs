@@ -109,6 +109,7 @@ impl Injector {
         disaster: Disaster,
     ) -> Result<Contents, Box<dyn Error + Send + Sync>> {
         self.forget_switches();
+        self.tolerance.start_over();
         self.cluster.leaderships.start_over();
         // Fencing tokens keep rising only if the clocks of the new cluster are right.
         self.cluster.wall.set_right();

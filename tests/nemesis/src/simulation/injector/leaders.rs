@@ -43,7 +43,7 @@ impl Injector {
                     return;
                 };
                 node.run(move |manager| async move {
-                    drop(manager.drain(id, deadline).await);
+                    drop(manager.drain_node(id, id % 2 == 1, deadline).await);
                 });
             }
             Step::Snapshot(group, id) | Step::Elect(group, id) => {

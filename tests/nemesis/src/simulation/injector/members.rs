@@ -1,5 +1,7 @@
-//! Requests membership changes for the cluster and its groups, and retries until they take effect.
+//! Requests membership changes for the cluster and its groups. Repeats the requests that the cluster
+//! has not recorded, until they take effect.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quicraft_manager::zones::ZonePolicy;
@@ -56,7 +58,12 @@ impl Injector {
         let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
         let groups = (0..).zip(&self.groups);
         let groups = groups.filter(|(number, _)| place.groups & (1 << number) != 0);
-        let groups = GroupSelection::Some(groups.map(|(_, name)| name.clone()).collect());
+        let groups = BTreeSet::from_iter(groups.map(|(_, name)| name.clone()));
+        for group in &groups {
+            self.tolerance.allow(group, place.node);
+        }
+        self.forced_until = options.deadline;
+        let groups = GroupSelection::Some(groups);
         if let Some(node) = self.member_from(place.by) {
             node.run(move |manager| async move {
                 drop(
@@ -72,6 +79,7 @@ impl Injector {
     pub(super) fn rebuild_replica(&mut self, group: u32, node: u64) {
         let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
         let group = self.groups[group as usize].clone();
+        self.tolerance.allow(&group, node);
         if let Some(by) = self.member_from(node + 1) {
             by.run(move |manager| async move {
                 drop(manager.rebuild_replica(&group, node, &options).await);
@@ -141,7 +149,8 @@ impl Injector {
         });
     }
 
-    /// Retries incomplete membership changes and returns whether the membership has settled.
+    /// Repeats the membership changes that were lost, refused or cancelled, and returns whether the
+    /// membership has settled.
     ///
     /// It has settled when exactly the desired nodes are members, their addresses are current, they
     /// all vote in every group, no node is damaged, and the scratch group is deleted. Earlier
@@ -184,6 +193,9 @@ impl Injector {
         let moved: Vec<_> = self.members.iter().copied().filter(moved).collect();
         for &id in &moved {
             self.announce_address(id);
+        }
+        if !self.has_finished_operations() {
+            return false;
         }
         let standing = |id: u64| state.nodes.get(&id).map(|entry| entry.standing);
         let wrong = (1..=self.nodes).filter(|id| {
@@ -249,7 +261,21 @@ impl Injector {
                 groups.join(", ")
             )]
         });
-        let views = self.repairs.pending().into_iter().chain(views);
+        let operations = self
+            .member_from(1)
+            .and_then(|it| it.manager.list_operations().ok());
+        let operations = operations
+            .into_iter()
+            .flatten()
+            .filter(|it| it.outcome.is_none());
+        let operations =
+            operations.map(|it| format!("{} is unfinished: {}", it.intent, it.progress));
+        let views = self
+            .repairs
+            .pending()
+            .into_iter()
+            .chain(operations)
+            .chain(views);
         let moves = self
             .member_from(1)
             .filter(|_| self.cluster.plan().features.has_factor);

@@ -4,10 +4,12 @@ mod disaster;
 mod leaders;
 mod members;
 mod network;
+mod operations;
 mod outage;
 mod releases;
 mod repair;
 mod scaling;
+mod tolerance;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,6 +25,7 @@ pub(super) use self::disaster::Promise;
 pub(super) use self::outage::Majority;
 use self::releases::Releases;
 use self::repair::Repairs;
+use self::tolerance::Tolerance;
 use super::impairment::Impairment;
 use super::schedule::Step;
 use crate::cluster::{Cluster, Directory, Next, Protocol, Tail, zone_of};
@@ -59,6 +62,11 @@ pub(super) struct Injector {
     stateless: Option<u64>,
     /// Whether the replicas have been spread evenly since the faults ended.
     has_balanced: bool,
+    /// The nodes whose operations the operator has tried to cancel.
+    given_up: BTreeSet<u64>,
+    tolerance: Tolerance,
+    /// The time until which the operator's latest request for a role may take effect.
+    forced_until: Instant,
 }
 
 impl Injector {
@@ -71,6 +79,9 @@ impl Injector {
             releases: Releases::default(),
             stateless: None,
             has_balanced: false,
+            given_up: BTreeSet::new(),
+            tolerance: Tolerance::default(),
+            forced_until: Instant::now(),
             cluster,
             cuts: BTreeMap::new(),
             impairment: Vec::new(),
@@ -167,6 +178,7 @@ impl Injector {
                 self.members.remove(&node);
                 self.change_member(node);
             }
+            Step::Cancel(node) => self.cancel_operations_of(node),
             Step::Install(node, version) => {
                 self.cluster.stop(node, STOP).await;
                 self.cluster.prepare(node, Next::Version(version));

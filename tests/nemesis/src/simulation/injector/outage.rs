@@ -18,12 +18,15 @@ const HANG: Duration = Duration::from_secs(50);
 #[derive(Debug)]
 pub(in crate::simulation) struct Majority {
     pub(in crate::simulation) nodes: BTreeSet<u64>,
-    /// Whether a membership change from before the outage may still change the voters.
-    may_change: bool,
+    /// Whether a node that was down may have had a newer membership than any that ran, or the
+    /// operator has forced a change of voters that may still take effect.
+    may_be_wrong: bool,
 }
 
 /// Returns the most advanced replica of each group among `nodes`, by group ID.
-fn newest_replicas<'a>(nodes: impl Iterator<Item = &'a Node>) -> BTreeMap<u64, GroupSample> {
+pub(super) fn newest_replicas<'a>(
+    nodes: impl Iterator<Item = &'a Node>,
+) -> BTreeMap<u64, GroupSample> {
     let mut samples: Vec<_> = nodes.flat_map(replicas).collect();
     samples.sort_by_key(|it| (it.status.applied_index, it.status.last_log_index));
     let by_id = samples.into_iter().map(|it| (it.status.id.get(), it));
@@ -52,6 +55,14 @@ impl Majority {
         self.nodes.iter().filter_map(|&id| cluster.running(id))
     }
 
+    /// Returns the most advanced replica of each group among the healthy nodes, by group ID.
+    pub(in crate::simulation) fn newest_replicas(
+        &self,
+        cluster: &Cluster,
+    ) -> BTreeMap<u64, GroupSample> {
+        newest_replicas(self.running(cluster))
+    }
+
     /// Returns the healthy nodes that currently vote in `group`. Returns all of them if none knows,
     /// or if nodes without a replica serve queries.
     pub(in crate::simulation) fn voters_of(
@@ -59,7 +70,7 @@ impl Majority {
         cluster: &Cluster,
         group: &GroupName,
     ) -> Vec<u64> {
-        let newest = newest_replicas(self.running(cluster));
+        let newest = self.newest_replicas(cluster);
         let replica = newest.values().find(|it| it.status.name == *group);
         let replica = replica.filter(|_| !cluster.plan().uses_api);
         let votes = |id: &u64| replica.is_none_or(|it| it.status.voters.contains(id));
@@ -73,22 +84,23 @@ impl Majority {
         group: &GroupName,
         id: u64,
     ) -> bool {
-        let newest = newest_replicas(self.running(cluster));
+        let newest = self.newest_replicas(cluster);
         let mut statuses = newest.values().map(|it| &it.status);
         statuses
             .any(|it| it.name == *group && (it.voters.contains(&id) || it.learners.contains(&id)))
     }
 
-    /// Returns whether an earlier membership change has left these nodes without a majority.
+    /// Returns whether these nodes have turned out not to be a majority, through no fault of the
+    /// cluster.
     pub(in crate::simulation) fn is_outvoted(&self, cluster: &Cluster) -> bool {
         let groups = || newest_replicas(cluster.nodes());
-        self.may_change && !is_majority_of_all(&self.nodes, &groups())
+        self.may_be_wrong && !is_majority_of_all(&self.nodes, &groups())
     }
 
     /// Returns whether the node `id` is in the middle of a membership change, which an operator must
     /// repeat. Until then, the node does not have to report that it is ready.
     pub(in crate::simulation) fn awaits_operator(&self, cluster: &Cluster, id: u64) -> bool {
-        let newest = newest_replicas(self.running(cluster));
+        let newest = self.newest_replicas(cluster);
         let Some(state) = cluster.running(id).map(|node| node.cluster_state()) else {
             return false;
         };
@@ -111,15 +123,16 @@ impl Injector {
     pub(in crate::simulation) async fn begin_outage(&mut self, outage: Outage) -> Option<Majority> {
         let groups = newest_replicas(self.cluster.nodes().filter(|node| !node.is_alone));
         let nodes = self.choose_majority(outage.node, &groups)?;
-        let moves_voters = self.cluster.plan().has_zones || self.cluster.plan().features.has_factor;
-        let is_changing = self.cluster.nodes().any(Node::is_busy);
-        let is_joint = groups.values().any(|group| group.voter_sets.len() > 1);
-        // A node that is down may have a newer membership than any that runs.
         let is_hidden = nodes.iter().any(|&id| self.cluster.running(id).is_none());
         let majority = Majority {
-            may_change: moves_voters || is_changing || is_joint || is_hidden || self.is_joining(),
+            may_be_wrong: is_hidden || Instant::now() < self.forced_until,
             nodes,
         };
+        let moves_voters = self.cluster.plan().has_zones || self.cluster.plan().features.has_factor;
+        let is_changing = self.cluster.nodes().any(Node::is_busy)
+            || groups.values().any(|group| group.voter_sets.len() > 1)
+            || !self.running_operations().is_empty();
+        let may_change = majority.may_be_wrong || moves_voters || is_changing || self.is_joining();
         for &id in &majority.nodes {
             self.update_member_list(id, &majority.nodes);
         }
@@ -127,7 +140,7 @@ impl Injector {
         // Another fault could hide the damage from the node or from its peers.
         if self.repairs.damaged().is_none() {
             self.break_others(outage.fault, &majority).await;
-            if outage.fault == LastingFault::HungDisk && !majority.may_change {
+            if outage.fault == LastingFault::HungDisk && !may_change {
                 self.remove_needed_voter(&majority);
             }
         }
@@ -146,7 +159,8 @@ impl Injector {
         majority.nodes.retain(|&id| !is_removed(id));
     }
 
-    /// Returns a set of undamaged nodes that is a majority in all `groups` and has no node to spare.
+    /// Returns a set of undamaged nodes that is a majority in all `groups`, both before and after the
+    /// changes in progress, and has no node to spare.
     fn choose_majority(
         &self,
         first_out: u64,
@@ -162,13 +176,31 @@ impl Injector {
         if !(self.repairs.has_formed && is_known && is_majority_of_all(&nodes, groups)) {
             return None;
         }
+        let recorded = self.recorded_voters();
+        let is_enough = |nodes: &BTreeSet<u64>| {
+            is_majority_of_all(nodes, groups) && recorded.iter().all(|it| is_majority(nodes, it))
+        };
         let departing = (1..=self.nodes).filter(|id| !self.members.contains(id));
         for id in departing.chain(first_out..=self.nodes).chain(1..first_out) {
-            if nodes.remove(&id) && !is_majority_of_all(&nodes, groups) {
+            if nodes.remove(&id) && !is_enough(&nodes) {
                 nodes.insert(id);
             }
         }
         Some(nodes)
+    }
+
+    /// Returns the voters that the groups will have once their recorded changes have taken effect.
+    fn recorded_voters(&self) -> BTreeSet<BTreeSet<u64>> {
+        let mut sets = BTreeSet::new();
+        for node in self.cluster.nodes().filter(|node| !node.is_alone) {
+            let state = node.cluster_state();
+            for (name, group) in &state.groups {
+                let moving = state.replication.as_ref().and_then(|it| it.moves.get(name));
+                let stays = |&&it: &&u64| moving.is_none_or(|moving| moving.from != Some(it));
+                sets.insert(group.voters.iter().filter(stays).copied().collect());
+            }
+        }
+        sets
     }
 
     /// Returns whether any node sees a node that has not finished joining. The cluster adds such a

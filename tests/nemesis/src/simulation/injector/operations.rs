@@ -1,0 +1,77 @@
+//! Cancels recorded operations as an operator would, and leaves all others to the cluster.
+
+use std::collections::BTreeSet;
+
+use quicraft_manager::NodeStanding;
+use quicraft_manager::operations::{Intent, Operation};
+use tokio::time::Instant;
+
+use super::Injector;
+use super::members::CHANGE_TIMEOUT;
+
+/// Returns the node that an operation adds, removes, drains or rebuilds. A replacement is a repair,
+/// which the operator never gives up.
+fn subject(operation: &Operation) -> Option<u64> {
+    match &operation.intent {
+        Intent::Add { record, .. } => Some(record.node),
+        Intent::Remove { node } | Intent::Drain { node, .. } | Intent::Rebuild { node, .. } => {
+            Some(*node)
+        }
+        _ => None,
+    }
+}
+
+impl Injector {
+    /// Returns the operations that any member knows to be in progress.
+    pub(super) fn running_operations(&self) -> Vec<Operation> {
+        let members = self
+            .members
+            .iter()
+            .filter_map(|&it| self.cluster.running(it));
+        let running = members.flat_map(|it| it.cluster_state().operations.running.clone());
+        running.collect()
+    }
+
+    /// Asks the next running member to cancel the operations that concern `node`.
+    pub(super) fn cancel_operations_of(&mut self, node: u64) {
+        self.given_up.insert(node);
+        self.cancel(node + 1, |it| subject(it) == Some(node));
+    }
+
+    /// Asks the manager of `by`, or of the next running member, to cancel the chosen operations.
+    fn cancel(&self, by: u64, is_chosen: impl Fn(&Operation) -> bool) {
+        let running = self.running_operations().into_iter();
+        let ids = BTreeSet::from_iter(running.filter(is_chosen).map(|it| it.id));
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        for (id, node) in ids
+            .into_iter()
+            .zip(self.member_from(by).into_iter().cycle())
+        {
+            node.run(move |it| async move { drop(it.cancel_operation(id, deadline).await) });
+        }
+    }
+
+    /// Stops counting on the nodes whose addition was cancelled in time.
+    pub(in crate::simulation) fn follow_cancellations(&mut self) {
+        for id in self.given_up.clone() {
+            let is_out = self.cluster.nodes().any(|node| {
+                let state = node.cluster_state();
+                let mut running = state.operations.running.iter();
+                matches!(
+                    state.standing(id),
+                    Some(NodeStanding::Leaving | NodeStanding::Removed)
+                ) || running.any(|it| it.intent == Intent::Remove { node: id })
+            });
+            if is_out {
+                self.members.remove(&id);
+            }
+        }
+    }
+
+    /// Ends the drains, and returns whether the cluster has finished all other operations. The
+    /// operator repeats none of them.
+    pub(super) fn has_finished_operations(&self) -> bool {
+        self.cancel(1, |it| matches!(it.intent, Intent::Drain { .. }));
+        self.running_operations().is_empty()
+    }
+}

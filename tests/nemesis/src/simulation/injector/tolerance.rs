@@ -1,0 +1,137 @@
+//! Checks that no change of voters passes through a membership that tolerates fewer failures than
+//! the memberships before and after it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quicraft_manager::zones::Zone;
+use quicraft_manager::{GroupName, MetaState};
+
+use super::Injector;
+use super::outage::newest_replicas;
+use crate::cluster::Protocol;
+
+type Voters = BTreeSet<u64>;
+
+/// The voters that each group has had.
+#[derive(Debug, Default)]
+pub(super) struct Tolerance {
+    groups: BTreeMap<u64, History>,
+    /// The nodes whose role in a group the operator has set directly.
+    placed: BTreeSet<(GroupName, u64)>,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    applied_index: Option<u64>,
+    factor: Option<usize>,
+    /// The latest memberships under that factor, oldest first. A joint membership needs only the
+    /// majorities of its neighbours, so it is left out.
+    voters: Vec<Voters>,
+}
+
+impl Tolerance {
+    /// Records that the operator has asked for a change to the role of `node` in `group`.
+    pub(super) fn allow(&mut self, group: &GroupName, node: u64) {
+        self.placed.insert((group.clone(), node));
+    }
+
+    /// Forgets the memberships of a cluster that was lost.
+    pub(super) fn start_over(&mut self) {
+        self.groups.clear();
+    }
+}
+
+/// Returns whether a group that passes through these memberships ends up with as many voters as it
+/// began with, but tolerates fewer failures of nodes or zones in between.
+fn is_dip<Z: Eq>(memberships: [&Voters; 3], zone_of: impl Fn(u64) -> Z) -> bool {
+    let [before, between, after] = memberships;
+    let survives_any_zone = |voters: &Voters| {
+        let size = |node| {
+            voters
+                .iter()
+                .filter(|&&it| zone_of(it) == zone_of(node))
+                .count()
+        };
+        voters.iter().all(|&node| size(node) * 2 < voters.len())
+    };
+    let spare = |voters: &Voters| voters.len().saturating_sub(1) / 2;
+    before.len() == after.len()
+        && before.len() != between.len()
+        && (spare(between) < spare(before)
+            || memberships.map(survives_any_zone) == [true, false, true])
+}
+
+/// Returns the zone of `node` if the voters are spread across zones.
+fn spread_zone(state: &MetaState, node: u64) -> Option<&Zone> {
+    let spreads = state.zones.as_ref().is_some_and(|it| it.policy.spread);
+    state.zone(node).filter(|_| spreads)
+}
+
+impl Injector {
+    /// Records the voters of every group, and describes the dips in fault tolerance that the operator
+    /// has not asked for.
+    pub(in crate::simulation) fn watch_tolerance(&mut self) -> Vec<String> {
+        let cluster = &self.cluster;
+        let nodes = || cluster.nodes().filter(|node| !node.is_alone);
+        // An older leader cannot make joint changes.
+        let is_current = |id| cluster.protocol(id) == Protocol::Current;
+        let (Some(node), true) = (self.member_from(1), (1..=self.nodes).all(is_current)) else {
+            self.tolerance.start_over();
+            return Vec::new();
+        };
+        let (state, mut problems) = (node.cluster_state(), Vec::new());
+        for (id, sample) in newest_replicas(nodes()) {
+            let (name, history) = (
+                &sample.status.name,
+                self.tolerance.groups.entry(id).or_default(),
+            );
+            let factor = state.replication_factor(name);
+            if std::mem::replace(&mut history.factor, factor) != factor {
+                history.voters.clear();
+            }
+            let is_newer = sample.status.applied_index >= history.applied_index;
+            let ([voters], true) = (&*sample.voter_sets, is_newer) else {
+                continue;
+            };
+            history.applied_index = sample.status.applied_index;
+            if history.voters.last() == Some(voters) {
+                continue;
+            }
+            history.voters.push(voters.clone());
+            let [.., before, between, after] = &*history.voters else {
+                continue;
+            };
+            let is_requested = |node: &u64| {
+                self.tolerance.placed.contains(&(name.clone(), *node))
+                    || before.contains(node) && !self.members.contains(node)
+            };
+            if is_dip([before, between, after], |node| spread_zone(&state, node))
+                && !before.symmetric_difference(between).any(is_requested)
+            {
+                problems.push(format!(
+                    "{name} tolerated fewer failures with the voters {between:?}, between {before:?} \
+                     and {after:?}"
+                ));
+            }
+        }
+        problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn dips(memberships: [&[u64]; 3]) -> bool {
+        let sets = memberships.map(|it| Voters::from_iter(it.iter().copied()));
+        is_dip(sets.each_ref(), |node| node % 3)
+    }
+
+    #[test]
+    fn exchange_dips_if_it_passes_through_a_weaker_membership() {
+        assert!(dips([&[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]]));
+        assert!(dips([&[1, 2, 3], &[2, 3], &[2, 3, 4]]));
+        assert!(!dips([&[1, 2, 4], &[1, 2, 3, 4], &[1, 2, 3]]));
+        assert!(!dips([&[1, 2, 3], &[1, 2, 3, 4], &[1, 2, 3, 4, 5]]));
+    }
+}
