@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quicraft_transport::Event;
 use quicraft_transport::close::CloseCode;
+use quicraft_transport::{Event, Standing};
 use tokio::sync::broadcast::error::RecvError;
 
 use super::Cluster;
@@ -62,7 +62,9 @@ pub(super) async fn fail_requests(local: &LocalGroups, replicas: &Replicas) {
 fn is_confirmed(state: &MetaState, me: u64, reporters: &BTreeSet<u64>) -> bool {
     let is_member = state.standing(me) == Some(NodeStanding::Member);
     let has_two_peers = state.admitted().count() > 2;
-    reporters.len() > usize::from(is_member && has_two_peers)
+    // The word of a peer that has since been removed would count as that of the only one left.
+    let is_removed = |&&peer: &&u64| state.standing(peer) == Some(NodeStanding::Removed);
+    reporters.iter().filter(|it| !is_removed(it)).count() > usize::from(is_member && has_two_peers)
 }
 
 /// Returns the peer that reports in `event` that this node was removed. Peers are authenticated by
@@ -72,9 +74,10 @@ fn reporter(cluster: &Cluster, event: &Event) -> Option<u64> {
         Event::RefusedByPeer { peer, code, .. } | Event::Parked { peer, code, .. } => {
             (peer, *code == CloseCode::Removed)
         }
-        // The node that removes a peer also sees the link go down with this code.
+        // The node that removes a peer also sees the link go down with this code. After a crash, its
+        // roster may know of the removal before its cluster state does.
         Event::LinkDown { peer, code, .. } => {
-            let ours = cluster.meta.state().standing(peer.get()) == Some(NodeStanding::Removed);
+            let ours = cluster.transport().roster().standing(*peer) == Standing::Removed;
             (peer, *code == Some(CloseCode::Removed) && !ours)
         }
         _ => return None,

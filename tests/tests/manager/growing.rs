@@ -335,3 +335,18 @@ async fn node_is_added_to_many_groups_concurrently() {
     }
     assert!(took[1] <= 2 * took[0], "{took:?}");
 }
+
+/// After a crash, a node bans a removed peer before it has replayed the removal.
+#[tokio::test(start_paused = true)]
+async fn node_that_bans_a_peer_early_does_not_consider_itself_removed() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.node(2).transport.roster().remove(node_id(3));
+    cluster.node(2).link_down(3).await;
+    cluster.crash(3);
+    cluster.remove(1, 3).await.unwrap();
+    until!(cluster.standing(2, 3) == Some(NodeStanding::Removed));
+    cluster.restart(1).await;
+    cluster.node(2).link_up(1).await;
+    cluster.all_formed().await;
+    cluster.write(2, "entry").await;
+}
