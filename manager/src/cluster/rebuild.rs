@@ -72,6 +72,10 @@ async fn accept(
     }
     let (groups, role) = (only(group), None);
     state.check(&MetaCommand::Place { node, groups, role })?;
+    // Without a record, this call is also how an interrupted rebuild gets its node back.
+    let role = state.groups.get(group).and_then(|it| it.role(node));
+    let role = role.or_else(|| (!state.records_operations()).then_some(GroupRole::Voter));
+    let role = role.ok_or_else(|| refused("the node has no replica of that group".into()))?;
     let client = cluster
         .directory
         .placed(group)
@@ -90,12 +94,10 @@ async fn accept(
             chosen => break chosen.map_err(refused)?,
         }
     };
-    // Without a record, this call is also how an interrupted rebuild gets its node back.
-    let role = state.groups.get(group).and_then(|it| it.role(node));
     Ok(Intent::Rebuild {
         group: group.clone(),
         node,
-        role: role.unwrap_or(GroupRole::Voter),
+        role,
         source,
         is_trusted: named.is_some(),
     })
