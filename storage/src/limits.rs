@@ -24,6 +24,10 @@ pub const SNAPSHOT_SYNC_BYTES: u64 = 16 << 20;
 /// The maximum number of entries that a state machine applies before it lets reads run: 256.
 pub const APPLY_ENTRIES_MAX: usize = 256;
 
+/// How long a batch of entries may occupy an async worker: 10 ms. After a slower one, a state machine
+/// applies its entries on the blocking thread pool until it is fast again.
+pub const APPLY_INLINE_MAX: Duration = Duration::from_millis(10);
+
 /// The pause after a failed attempt to replace a snapshot that cannot be read: 5 s. Without it, a
 /// follower that needs the snapshot would keep the leader serializing its state.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(5);

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 pub use self::digest::{Digest, Digests, TakenDigest};
 use self::durable::Durability;
 pub use self::state::{Checkpoint, Durable, State};
-use crate::limits::APPLY_ENTRIES_MAX;
+use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX};
 use crate::lock::lock;
 use crate::runner::catch_panic;
 use crate::snapshot::Contents;
@@ -57,6 +57,8 @@ struct Shared<C: RaftTypeConfig, S> {
 struct Applied<C: RaftTypeConfig, S> {
     state: S,
     position: SnapshotMetaOf<C>,
+    /// Whether the latest batch of entries took longer than [`APPLY_INLINE_MAX`].
+    was_slow: bool,
 }
 
 impl<C: RaftTypeConfig, S> Clone for Machine<C, S> {
@@ -89,7 +91,11 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         Self(Arc::new(Shared {
             group,
             may_block: state.may_block() || state.durable().is_some(),
-            applied: Arc::new(RwLock::new(Applied { state, position })),
+            applied: Arc::new(RwLock::new(Applied {
+                state,
+                position,
+                was_slow: false,
+            })),
             failure: SetOnce::new(),
             snapshots,
             snapshot_turn: Arc::default(),
@@ -272,7 +278,11 @@ where
             durability.log.synced(last).await?;
         }
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
-        if !self.0.may_block {
+        let is_slow = |(entry, _): &EntryResponder<C>| match &entry.payload {
+            EntryPayload::Normal(command) => applied.state.is_slow(command),
+            EntryPayload::Blank | EntryPayload::Membership(_) => false,
+        };
+        if !(self.0.may_block || applied.was_slow || batch.iter().flatten().any(is_slow)) {
             return self.apply_batch(&mut applied, batch);
         }
         let this = self.clone();
@@ -314,7 +324,9 @@ where
             }
         }
         let committed = catch_panic(|| self.commit(applied, false));
-        self.0.apply_seconds.record(started.elapsed());
+        let took = started.elapsed();
+        applied.was_slow = took > APPLY_INLINE_MAX;
+        self.0.apply_seconds.record(took);
         Ok(committed.map_err(|source| self.fail_files("commit to", source))?)
     }
 }

@@ -60,6 +60,13 @@ pub trait State: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether applying `command` may take long, although most commands do not. If so, it runs
+    /// on tokio's blocking thread pool. Defaults to `false`.
+    fn is_slow(&self, command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
+
     /// Returns the state itself if it survives a restart. The result must never change between
     /// `Some` and `None`. Defaults to `None`.
     fn durable(&mut self) -> Option<&mut dyn Durable> {

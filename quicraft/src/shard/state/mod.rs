@@ -281,6 +281,12 @@ impl State for ShardState {
         self.constructor.kind != Kind::InMemory
     }
 
+    /// A command that switches the release runs the application's migration.
+    fn is_slow(&self, command: &Command) -> bool {
+        let active = self.tables.header.release;
+        active < self.settings.release && command.parts().is_some_and(|it| it.release > active)
+    }
+
     fn durable(&mut self) -> Option<&mut dyn Durable> {
         (self.constructor.kind == Kind::Durable).then_some(self)
     }
