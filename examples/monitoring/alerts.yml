@@ -71,6 +71,15 @@ groups:
           summary: "The disk of {{ $labels.instance }} keeps exceeding its deadline."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
+      - alert: QuicraftGroupStuck
+        expr: quicraft_health_reason{reason=~"starting|catching_up"} == 1 and ignoring (reason) quicraft_ready == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is ready, but one of its groups has not served for 10 minutes."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
       - alert: QuicraftNotReady
         expr: quicraft_ready == 0
         for: 10m

@@ -374,6 +374,28 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="catching_up"}'
+        values: 0 1x15
+      - series: 'quicraft_ready{instance="a"}'
+        values: 1x16
+      - series: 'quicraft_health_reason{instance="b",reason="catching_up"}'
+        values: 1x16
+      - series: 'quicraft_ready{instance="b"}'
+        values: 0x16
+    alert_rule_test:
+      - alertname: QuicraftGroupStuck
+        eval_time: 10m
+        exp_alerts: []
+      - alertname: QuicraftGroupStuck
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: catching_up, severity: warning }
+            exp_annotations:
+              summary: "a is ready, but one of its groups has not served for 10 minutes."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
       - series: 'quicraft_ready{instance="a"}'
         values: 1 0x15
     alert_rule_test:

@@ -363,14 +363,9 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
         room: Some(-2),
         troubles: BTreeMap::from([(7, Trouble::Stuck)]),
         operations: BTreeMap::from([(2, "a".to_owned())]),
+        is_impaired: true,
+        down: BTreeSet::from([5]),
     };
-    all_variants(&[
-        (Trouble::Behind, "00"),
-        (Trouble::Stuck, "01"),
-        (Trouble::Outvoted, "02"),
-        (Trouble::Full, "03"),
-        (Trouble::Failed, "04"),
-    ]);
     vec![
         (
             "SNAPSHOT",
@@ -423,7 +418,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             (encoded(&()), ""),
             (
                 encoded(&(crate::monitor::PeerReport::default(), condition)),
-                "00 00 00 00 01 01 03 01 07 01 01 02 01 61",
+                "00 00 00 00 01 01 03 01 07 01 01 02 01 61 01 01 05",
             ),
         ),
     ]
@@ -672,8 +667,20 @@ fn replication_has_golden_bytes() {
     let stored = "01 01 01 61 03 01 01 04 01 03 612f31 01 01 00 02";
     has_bytes(
         &(state, 9_u8),
-        &format!("00 00 00 00 02 {marker} 01 {stored} 09"),
+        &format!("00 00 00 00 02 {marker} {stored} 09"),
     );
+}
+
+/// Protocol rule M14: the troubles of replicas have a fixed encoding.
+#[test]
+fn troubles_have_golden_bytes() {
+    all_variants(&[
+        (Trouble::Behind, "00"),
+        (Trouble::Stuck, "01"),
+        (Trouble::Outvoted, "02"),
+        (Trouble::Full, "03"),
+        (Trouble::Failed, "04"),
+    ]);
 }
 
 /// Protocol rule M16: the intents, stages and outcomes of operations have a fixed encoding.
@@ -768,7 +775,7 @@ fn operations_have_golden_bytes() {
     );
     has_bytes(
         &(state, 9_u8),
-        &format!("00 00 00 00 02 {marker} {stored} 09"),
+        &format!("00 00 00 00 02 {marker} 01 {stored} 09"),
     );
 }
 

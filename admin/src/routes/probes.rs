@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use quicraft_manager::health::Reason;
+use quicraft_manager::health::{Health, Reason};
 use serde::Serialize;
 
 use super::context::Context;
@@ -22,24 +22,29 @@ pub(super) struct Passed {
 
 /// Succeeds unless restarting the node may help, or the application is stopping.
 pub(super) async fn live(State(context): State<Context>) -> Result<Json<Passed>, Refusal> {
-    probe(&context, Reason::affects_liveness)
+    probe(&context, Health::is_live, Reason::affects_liveness)
 }
 
 /// Succeeds if the node can serve clients.
 pub(super) async fn ready(State(context): State<Context>) -> Result<Json<Passed>, Refusal> {
-    probe(&context, Reason::affects_readiness)
+    probe(&context, Health::is_ready, Reason::affects_readiness)
 }
 
-/// Returns a 503 response that lists the reasons for which `fails` is `true`, if there are any.
-fn probe(context: &Context, fails: fn(&Reason) -> bool) -> Result<Json<Passed>, Refusal> {
+/// Unless the node's health `passes`, returns a 503 response that lists the reasons for which `fails`
+/// is `true`.
+fn probe(
+    context: &Context,
+    passes: fn(&Health) -> bool,
+    fails: fn(&Reason) -> bool,
+) -> Result<Json<Passed>, Refusal> {
     let refusal = |error: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error);
     if context.application.is_stopping() {
         return Err(refusal(Reason::Stopping.to_string()));
     }
     let health = context.manager.health();
-    let failed = health.reasons.iter().filter(|reason| fails(reason));
-    let failed: Vec<_> = failed.map(Reason::to_string).collect();
-    if !failed.is_empty() {
+    if !passes(&health) {
+        let failed = health.reasons.iter().filter(|reason| fails(reason));
+        let failed: Vec<_> = failed.map(Reason::to_string).collect();
         return Err(refusal(failed.join("; and ")));
     }
     let state = context.manager.cluster_state().unwrap_or_default();

@@ -160,6 +160,29 @@ impl GroupClient {
     ///
     /// This method is cancel safe.
     pub async fn query(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
+        self.send_query(query, deadline, |_| true).await
+    }
+
+    /// Works like [`GroupClient::query`], for a query whose response the leader holds back on purpose.
+    /// Its duration is left out of the metrics.
+    ///
+    /// # Errors
+    ///
+    /// See [`GroupClient::query`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn long_poll(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
+        self.send_query(query, deadline, |_| false).await
+    }
+
+    async fn send_query(
+        &self,
+        query: Bytes,
+        deadline: Instant,
+        is_measured: fn(&Bytes) -> bool,
+    ) -> Result<Bytes, RequestError> {
         let question = Question {
             method: method::QUERY,
             repeatable: true,
@@ -167,7 +190,7 @@ impl GroupClient {
             here: None::<Nowhere>,
             body: &|_| Ok(query.clone()),
         };
-        Ok(self.ask(&question, |_| true).await?.1)
+        Ok(self.ask(&question, is_measured).await?.1)
     }
 
     /// Sends a request to the leader, and returns the leader's ID and its response.

@@ -18,12 +18,20 @@ use crate::{GroupName, NodeAt};
 /// fields `ready`, `live`, `reasons` and `groups_without_leader`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[expect(
+    clippy::partial_pub_fields,
+    reason = "the verdicts are read through methods"
+)]
 pub struct Health {
     /// Everything that keeps this node from serving normally. The list is empty on a healthy node.
     pub reasons: Vec<Reason>,
     /// The groups on this node that have no known leader or no recent evidence of a quorum, sorted
     /// by name. Unlike [`Reason::NoQuorum`], this includes groups that are holding an election.
     pub groups_without_leader: Vec<GroupName>,
+    /// Whether the reasons concern only some groups, and leave this node as good as the others.
+    pub(crate) is_confined: bool,
+    /// Whether the groups that have failed would fail again after a restart.
+    pub(crate) is_restart_futile: bool,
 }
 
 impl Health {
@@ -31,14 +39,23 @@ impl Health {
     ///
     /// A node stays ready during a normal election. It also stays ready when it is low on disk
     /// space, because it still serves reads and the deletes that free space.
+    ///
+    /// The trouble of some groups makes a node of a cluster unready only if most nodes are better
+    /// off, if it has no other group to serve, or if it has just started and other nodes serve those
+    /// groups. Check [`reasons`](Self::reasons) to learn whether every group is healthy.
     pub fn is_ready(&self) -> bool {
-        !self.reasons.iter().any(Reason::affects_readiness)
+        self.is_confined || !self.reasons.iter().any(Reason::affects_readiness)
     }
 
-    /// Returns `false` if restarting the process may help. The state of other nodes never affects
-    /// the result.
+    /// Returns `false` if restarting the process may help. That is not the case for a group that has
+    /// also failed on another node, or that failed while this node started.
     pub fn is_live(&self) -> bool {
-        !self.reasons.iter().any(Reason::affects_liveness)
+        let is_futile =
+            |it: &Reason| self.is_restart_futile && matches!(it, Reason::GroupFailed { .. });
+        !self
+            .reasons
+            .iter()
+            .any(|it| it.affects_liveness() && !is_futile(it))
     }
 
     /// Returns the reasons that need an operator's attention.
@@ -218,7 +235,7 @@ impl Reason {
         }]
     }
 
-    /// Returns whether this reason makes [`Health::is_ready`] return `false`.
+    /// Returns whether this reason can make [`Health::is_ready`] return `false`.
     pub const fn affects_readiness(&self) -> bool {
         match self {
             Self::LowDiskSpace { .. }
@@ -229,7 +246,7 @@ impl Reason {
         }
     }
 
-    /// Returns whether this reason makes [`Health::is_live`] return `false`. That is the case for a
+    /// Returns whether this reason can make [`Health::is_live`] return `false`. That is the case for a
     /// failed group, and for a disk that has been stalled for [`DISK_STALL_MAX`].
     pub fn affects_liveness(&self) -> bool {
         match self {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::io::AsyncWrite;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::RaftManager;
@@ -199,6 +200,13 @@ impl RaftManager {
     /// While 64 or more groups are awake, the report may be up to 500 ms old.
     pub fn health(&self) -> Health {
         self.monitor().health()
+    }
+
+    /// Returns a watch of the groups whose replicas on this node have failed, are outvoted or are far
+    /// behind, while a replica on another node serves. Send their requests to the
+    /// [other replicas](Self::placed). The set is updated twice per second.
+    pub fn bypassed_groups(&self) -> watch::Receiver<BTreeSet<GroupName>> {
+        self.monitor().bypassed.subscribe()
     }
 
     /// Asks `node`, which may be this node, for the reasons in its health report that need an

@@ -1,6 +1,7 @@
 //! Builds the health report from the manager's groups, cluster and disks, and publishes it.
 
 mod assess;
+mod confinement;
 mod gauges;
 mod other_cluster;
 mod probe;
@@ -14,9 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join_all;
 use quicraft_transport::{GroupId, TransportHandle};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::assess::{Assessment, Assessor};
+use self::confinement::{Situation, Verdict};
 use self::gauges::HealthGauges;
 use self::probe::Response;
 use crate::directory::Directory;
@@ -41,6 +44,8 @@ pub(crate) struct Monitor {
     is_any_low: AtomicBool,
     /// Whether one of this node's disks was almost full at the last call to `spare_disk`.
     is_almost_full: AtomicBool,
+    /// The groups whose local replicas cannot serve, although another replica can.
+    pub(crate) bypassed: watch::Sender<BTreeSet<GroupName>>,
     state: Mutex<State>,
 }
 
@@ -57,6 +62,10 @@ struct State {
     was_ready: bool,
     /// Whether any report since the start has been ready.
     has_served: bool,
+    /// Whether the latest assessment found trouble in a group that other nodes serve.
+    is_impaired: bool,
+    /// The groups that had failed before the node was first ready.
+    failed_at_start: BTreeSet<GroupName>,
     /// The time until which callers get `health` instead of a new report.
     current_until: Instant,
     /// When this node and all its groups were last found to be formed, unless a later check failed.
@@ -71,6 +80,7 @@ impl Monitor {
             me,
             is_any_low: AtomicBool::new(false),
             is_almost_full: AtomicBool::new(false),
+            bypassed: watch::Sender::default(),
             state: Mutex::new(State {
                 assessor: Assessor::new(me, grace),
                 disks: Vec::new(),
@@ -80,6 +90,8 @@ impl Monitor {
                 health: Health::default(),
                 was_ready: false,
                 has_served: false,
+                is_impaired: true,
+                failed_at_start: BTreeSet::new(),
                 current_until: Instant::now(),
                 formed_at: None,
             }),
@@ -252,9 +264,9 @@ impl Monitor {
         // A follower whose Raft is stuck seems to be at rest. Only its leader knows better.
         let awake = lock(&self.state).assessor.awake_elsewhere();
         let groups = table.active_and(awake.into_iter().map(GroupId::new));
-        let (formed_at, was_ready, has_served) = {
-            let state = lock(&self.state);
-            (state.formed_at, state.was_ready, state.has_served)
+        let (formed_at, was_ready, has_served, was_impaired) = {
+            let it = lock(&self.state);
+            (it.formed_at, it.was_ready, it.has_served, it.is_impaired)
         };
         // A new group has no clients before it is bootstrapped. If its bootstrap node fails first,
         // that must not take the other nodes out of service.
@@ -271,24 +283,18 @@ impl Monitor {
         let samples = samples.filter(|it| it.status.failure.is_some() || has_clients(it));
         let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
         let (counts, failed_snapshots) = (table.counts(), self.failed_snapshots());
-        let of_node = match table.is_stopping() {
-            true => Some(Reason::Stopping),
-            false => membership(&self.directory, samples.len() + counts.resting),
-        };
+        let (of_node, is_out) = self.reason_of_node(samples.len() + counts.resting);
         let other_cluster = other_cluster::reason(&self.directory);
-        let progress = self.directory.cluster();
-        let misfit = progress.as_ref().and_then(|it| it.misfit());
-        let is_out =
-            table.is_stopping() || misfit.is_some() || progress.is_some_and(|it| !it.is_running());
-        let of_node = of_node.or_else(|| misfit.map(|detail| Reason::Starting { detail }));
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
+        // One pending group that other nodes serve is enough to keep the node from becoming ready.
+        let is_brief = !was_ready && was_impaired;
         let pending = match (&of_node, formed_at) {
-            (None, None) if was_ready => pending_groups(&self.directory, is_exempt, usize::MAX),
-            // One pending group is enough to keep the node from becoming ready.
-            (None, None) => pending_groups(&self.directory, is_exempt, 1),
+            (None, None) => pending_groups(&self.directory, is_exempt, is_brief),
             _ => BTreeMap::new(),
         };
+        let is_whole =
+            of_node.is_none() && other_cluster.is_none() && (!is_brief || pending.is_empty());
         let mut state = lock(&self.state);
         let is_formed = of_node.is_none() && pending.is_empty();
         state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
@@ -315,15 +321,78 @@ impl Monitor {
         }
         reasons.extend(self.update_low_peers(&state));
 
-        let health = Health {
+        let mut health = Health {
             reasons,
             groups_without_leader: groups.without_leader.clone(),
+            ..Health::default()
         };
+        if let Some(cluster) = &cluster {
+            self.confine(&mut state, cluster, &groups, &mut health);
+            health.is_confined &= is_whole && !is_stalled(&health);
+        }
         let disk = Disk::new(is_stalled(&health), state.is_low());
         let condition = state.condition(local, take(&mut groups.troubles), is_out);
         local.peers.record(self.me, disk, condition);
         state.publish(local, groups, &health);
         health
+    }
+
+    /// Returns the reason why this node as a whole cannot serve, if there is one, and whether that
+    /// reason will last. `running` is the number of its groups.
+    fn reason_of_node(&self, running: usize) -> (Option<Reason>, bool) {
+        if self.local().table.is_stopping() {
+            return (Some(Reason::Stopping), true);
+        }
+        let progress = self.directory.cluster();
+        let misfit = progress.as_ref().and_then(|it| it.misfit());
+        let is_out = misfit.is_some() || progress.is_some_and(|it| !it.is_running());
+        let misfit = misfit.map(|detail| Reason::Starting { detail });
+        (membership(&self.directory, running).or(misfit), is_out)
+    }
+
+    /// Records in `health` how far the trouble of `groups` affects the whole node.
+    fn confine(
+        &self,
+        state: &mut State,
+        cluster: &MetaState,
+        groups: &Assessment,
+        health: &mut Health,
+    ) {
+        let mut verdict = Verdict::default();
+        let is_old = |name: &GroupName| !state.has_served || state.failed_at_start.contains(name);
+        state.failed_at_start = groups
+            .failed
+            .keys()
+            .filter(|it| is_old(it))
+            .cloned()
+            .collect();
+        if !health.is_ready() {
+            let (me, table) = (self.me, &self.local().peers.table());
+            let outvoted = cluster
+                .groups
+                .iter()
+                .filter(|it| table.outvoted.contains(&(it.1.id, me)));
+            let (outvoted, has_served) = (
+                &Vec::from_iter(outvoted.map(|it| it.0.clone())),
+                state.has_served,
+            );
+            let situation = Situation {
+                me,
+                cluster,
+                table,
+                groups,
+                outvoted,
+                has_served,
+            };
+            let recurs =
+                |it| state.failed_at_start.contains(it) || situation.has_failed_elsewhere(it);
+            health.is_restart_futile = groups.failed.keys().all(recurs);
+            verdict = situation.verdict();
+        }
+        (state.is_impaired, health.is_confined) = (verdict.is_impaired, verdict.is_confined);
+        if *self.bypassed.borrow() != verdict.bypassed {
+            self.bypassed.send_replace(verdict.bypassed);
+        }
     }
 
     /// Records whether any node is low on space, and returns the reason that names such peers.
@@ -365,6 +434,7 @@ impl State {
                 .map(|it| signed(it.free) - signed(it.needed(true)))
                 .min(),
             troubles,
+            is_impaired: self.is_impaired,
             ..Condition::default()
         }
     }
@@ -463,12 +533,12 @@ fn membership(directory: &Directory, running: usize) -> Option<Reason> {
     }
 }
 
-/// Returns the first `count` groups whose formation is incomplete and that are not exempt, each with
-/// the cause.
+/// Returns the groups whose formation is incomplete and that are not exempt, each with the cause.
+/// Returns only the first one if the search `is_brief`.
 fn pending_groups(
     directory: &Directory,
     is_exempt: impl Fn(&GroupName) -> bool,
-    count: usize,
+    is_brief: bool,
 ) -> BTreeMap<GroupName, String> {
     let Some(cluster) = directory.cluster() else {
         return BTreeMap::new();
@@ -483,5 +553,7 @@ fn pending_groups(
             Some((name.clone(), cause))
         }
     });
-    pending.take(count).collect()
+    pending
+        .take(if is_brief { 1 } else { usize::MAX })
+        .collect()
 }

@@ -136,9 +136,17 @@ impl Peers {
         }
     }
 
-    /// Returns this node's own condition.
+    /// Returns the condition that this node reports to its peers.
     pub(crate) fn own_condition(&self) -> Condition {
-        lock(&self.state).condition_of_self(self.me())
+        let (cluster, condition) = (
+            self.cluster(),
+            lock(&self.state).condition_of_self(self.me()),
+        );
+        let members = cluster.admitted().map(|it| it.record.node);
+        let down = members
+            .filter(|&it| !reaches(&self.transport, it))
+            .collect();
+        Condition { down, ..condition }
     }
 
     /// Returns whether this node's own row shows any reason to give up leaderships. This is much

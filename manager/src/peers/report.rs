@@ -1,6 +1,6 @@
 //! The facts that a node reports about itself, for the tables of its peers (PROTOCOL.md, M14).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -52,4 +52,8 @@ pub(crate) struct Condition {
     pub(crate) troubles: BTreeMap<u64, Trouble>,
     /// The progress of each operation that the node is carrying out, by the operation's ID.
     pub(crate) operations: BTreeMap<u64, String>,
+    /// Whether the node has trouble in a group that other nodes serve.
+    pub(crate) is_impaired: bool,
+    /// The members to which the node has no link.
+    pub(crate) down: BTreeSet<u64>,
 }

@@ -89,6 +89,17 @@ impl Table {
         self.holds(node, |row| row.link != Link::Down)
     }
 
+    /// Returns whether another node that responds has no link to `node` either.
+    pub(crate) fn is_reported_down(&self, node: u64) -> bool {
+        let mut rows = self.rows.values().filter(|row| row.link != Link::Down);
+        rows.any(|row| row.condition.down.contains(&node))
+    }
+
+    /// Returns whether `node` works, and serves every group that other nodes serve.
+    pub(crate) fn is_sound(&self, node: u64) -> bool {
+        self.holds(node, |row| row.is_working() && !row.condition.is_impaired)
+    }
+
     pub(crate) fn is_lost(&self, node: u64) -> bool {
         !self.holds(node, |row| !row.is_lost)
     }

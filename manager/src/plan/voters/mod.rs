@@ -15,7 +15,7 @@
 mod changes;
 mod commands;
 #[cfg(test)]
-pub(super) mod factor_tests;
+pub(crate) mod factor_tests;
 mod model;
 mod new_groups;
 #[cfg(test)]

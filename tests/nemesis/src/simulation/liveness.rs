@@ -133,7 +133,9 @@ fn unready_nodes(cluster: &Cluster, majority: &Majority) -> Vec<String> {
             };
             health.reasons.retain(|reason| !is_expected(reason));
         }
-        (!health.is_ready()).then(|| format!("node {id} is not ready: {:?}", health.reasons))
+        // A node may stay ready despite the trouble of a group, but here no group may have any.
+        let is_troubled = health.reasons.iter().any(Reason::affects_readiness);
+        is_troubled.then(|| format!("node {id} is not ready: {:?}", health.reasons))
     });
     problems.collect()
 }
