@@ -44,4 +44,12 @@ pub trait Queryable: StreamingStateMachine {
 
     /// Runs a query. The shard's commands wait until this method returns, so keep it short.
     fn query(&self, query: &Self::Query) -> Self::Output;
+
+    /// Returns whether [`Shard::wait_for_answer`](crate::Shard::wait_for_answer) should run `query`
+    /// now, rather than keep waiting. Defaults to `true`. This is called for every waiting query when
+    /// the state has changed, so keep it short.
+    fn has_answer(&self, query: &Self::Query) -> bool {
+        let _ = query;
+        true
+    }
 }

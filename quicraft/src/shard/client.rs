@@ -22,7 +22,7 @@ use super::host::Host;
 use super::payload::Payload;
 use super::releases::{Active, commit_marker};
 use super::session::Session;
-use super::slot::{Local, Replica, Slot};
+use super::slot::{Local, Replica, Slot, is_out_of_service};
 use super::time::has_time;
 use crate::error::Problem;
 use crate::{Error, ErrorKind};
@@ -182,8 +182,8 @@ impl Client {
                 if is_first && !error.is_unknown() {
                     *progress = Progress::NotApplied;
                 }
-                // The replica has moved or is being rebuilt, and the other replicas take over.
-                if cell.has_lost_replica() && self.replica().is_ok() && Instant::now() < deadline {
+                // The replica has moved, is outvoted or is being rebuilt, and the other replicas take over.
+                if cell.has_lost_replica() && self.route().is_ok() && Instant::now() < deadline {
                     slot.discard_session(&cell);
                     return Ok(None);
                 }
@@ -325,8 +325,7 @@ impl Client {
                 }
             };
             match ClientSession::open(&group, limits, deadline).await {
-                // The replica has moved to another node in the meantime.
-                Err(_) if group.check_running().is_err() => {}
+                Err(_) if is_out_of_service(&group) => {}
                 opened => break opened.inspect(|_| drop(cell.local.set(group))),
             }
         };
@@ -369,20 +368,56 @@ impl Client {
         }))
     }
 
-    /// Returns the local replica if it can serve, and otherwise the replicas on other nodes.
-    pub(super) fn route(&self) -> Result<Option<Route>, Error> {
-        if let Some(replica) = self.replica()?
-            && replica.group.check_running().is_ok()
-            && !self.is_elsewhere(&self.scope.node.host().meta.state())
-        {
-            return Ok(Some(Route::Local(replica)));
+    /// Returns whether the local replica cannot serve, although one on another node can.
+    fn is_bypassed(&self) -> bool {
+        let (node, name) = (&self.scope.node, &self.slot().name);
+        node.manager().bypassed_groups().borrow().contains(name)
+            && !node.host().stopped.initialized()
+    }
+
+    /// Waits until a query should no longer go to `replica`.
+    pub(super) async fn left_behind(&self, replica: &Arc<Replica>) {
+        let mut bypassed = self.scope.node.manager().bypassed_groups();
+        tokio::select! {
+            biased;
+            () = self.slot().replaced(replica) => {}
+            true = bypassed.wait_for(|it| it.contains(&self.slot().name)).map(|it| it.is_ok()) => {}
         }
+    }
+
+    /// Returns the route of a proposal. A replica that is behind still knows the leader best.
+    fn route(&self) -> Result<Option<Route>, Error> {
+        let replica = match self.replica() {
+            Err(_) if self.is_bypassed() => None,
+            replica => replica?,
+        };
+        match replica.filter(|it| self.is_in_service(it)) {
+            Some(replica) => Ok(Some(Route::Local(replica))),
+            None => Ok(self.remote_route()),
+        }
+    }
+
+    /// Returns the route of a query.
+    pub(super) fn query_route(&self) -> Result<Option<Route>, Error> {
+        match self.is_bypassed() {
+            true => Ok(self.remote_route()),
+            false => self.route(),
+        }
+    }
+
+    /// Returns whether requests may go to `replica` rather than to other nodes.
+    pub(super) fn is_in_service(&self, replica: &Replica) -> bool {
+        !is_out_of_service(&replica.group)
+            && !self.is_elsewhere(&self.scope.node.host().meta.state())
+    }
+
+    fn remote_route(&self) -> Option<Route> {
         let session = self.slot().session();
         let remote = session.remote.get().cloned().or_else(|| {
             let group = self.scope.node.manager().placed(&self.slot().name).ok()?;
             Some(session.remote.get_or_init(|| group).clone())
         });
-        Ok(remote.map(Route::Remote))
+        remote.map(Route::Remote)
     }
 
     /// Calls `find` after every change to the shard or the cluster, until it returns a value.

@@ -21,7 +21,7 @@ use super::application::Kind;
 use super::entry::Types;
 use super::family::Families;
 use super::files::{Files, remove_directory};
-use super::queries::Responder;
+use super::queries::{Responder, Subscriptions};
 use super::releases::ActiveRelease;
 use super::slot::{Local, Replica, ShardMachine, Slot};
 use super::snapshots::CONCURRENT_SNAPSHOTS_MAX;
@@ -207,7 +207,11 @@ impl Host {
         let (mut spec, published) = self.load_or_copy(&manager, slot, id).await?;
         let (log, machine) = (spec.log.sizes(), spec.machine.clone());
         let frame = manager.transport().config().frame_bytes_max;
-        let serving = |it: Responder| it.serving(machine.clone(), Arc::clone(&published), frame);
+        let subscriptions = Arc::<Subscriptions>::default();
+        let serving = |it: Responder| {
+            let (published, subscriptions) = (Arc::clone(&published), Arc::clone(&subscriptions));
+            it.serving(machine.clone(), published, subscriptions, frame)
+        };
         spec.queries = family.responder.map(serving);
         let (meta, clock_id) = (self.meta.clone(), manager.clock().id());
         let clock = Arc::new(ShardClock::new(Arc::clone(&published), meta, clock_id));
@@ -225,7 +229,7 @@ impl Host {
                 return Err(self.fail(slot, error.into()).into());
             }
         };
-        let waiters = Arc::default();
+        let waiters = Arc::clone(&subscriptions.waiters);
         let supervisor = Supervisor {
             host: Arc::clone(&self),
             slot: Arc::clone(slot),
@@ -236,7 +240,7 @@ impl Host {
             kind: family.constructor.kind,
             published: Arc::clone(&published),
             clock,
-            waiters: Arc::clone(&waiters),
+            subscriptions,
         };
         slot.set(Local::Running(Arc::new(Replica {
             group,

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::TIMEOUT;
 use super::entry::{Command, Origin, Parts, Stamp, Types};
 use super::payload::INLINE_BYTES;
-use super::slot::ShardMachine;
+use super::slot::{ShardMachine, is_out_of_service};
 
 /// The size in bytes of the responses that are worth an extra log entry to release.
 const RETAINED_BYTES_MAX: u64 = 64 << 10;
@@ -37,10 +37,9 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Returns whether the session proposes through a local replica that has stopped.
+    /// Returns whether the session proposes through a local replica that no longer serves.
     pub(super) fn has_lost_replica(&self) -> bool {
-        let group = self.local.get();
-        group.is_some_and(|group| group.check_running().is_err())
+        self.local.get().is_some_and(is_out_of_service)
     }
 
     /// Records that a new command acknowledges all earlier responses.

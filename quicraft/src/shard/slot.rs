@@ -3,12 +3,13 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quicraft_manager::{Group, GroupName};
+use quicraft_manager::{Group, GroupName, RequestError};
 use quicraft_storage::{LogSizes, Machine};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Types;
+use super::queries::Subscriber;
 use super::session::Session;
 use super::state::{Published, ShardState};
 use super::waiters::Waiters;
@@ -47,6 +48,12 @@ impl Replica {
     }
 }
 
+/// Returns whether a local replica has stopped or is outvoted, so that requests must go elsewhere.
+pub(super) fn is_out_of_service(group: &Group<Types, ShardMachine>) -> bool {
+    let is_outvoted = matches!(group.check_serving(), Err(RequestError::Outvoted { .. }));
+    is_outvoted || group.check_running().is_err()
+}
+
 /// The state of a shard on this node.
 #[derive(Clone, Debug)]
 pub(crate) enum Local {
@@ -64,6 +71,7 @@ pub(crate) struct Slot {
     /// The highest log index of a command that this node has acknowledged.
     pub(crate) acknowledged: AtomicU64,
     pub(super) first_checks: Semaphore,
+    pub(super) subscriber: Arc<Subscriber>,
     local: watch::Sender<Local>,
     session: Mutex<Arc<Session>>,
 }
@@ -74,6 +82,7 @@ impl Slot {
             name,
             acknowledged: AtomicU64::new(0),
             first_checks: Semaphore::new(FIRST_CHECKS_MAX),
+            subscriber: Arc::default(),
             local: watch::Sender::new(Local::Absent),
             session: Mutex::default(),
         }
@@ -142,6 +151,7 @@ impl Slot {
         });
         // A session is tied to the replica, or to the absence of one.
         self.discard_session(&self.session());
+        self.subscriber.reset();
     }
 
     pub(crate) fn session(&self) -> Arc<Session> {

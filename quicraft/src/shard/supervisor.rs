@@ -4,7 +4,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join5;
+use futures_util::future::{join, join5};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use quicraft_manager::{FactoryError, Group, MetaState, RaftManager};
@@ -13,13 +13,13 @@ use quicraft_storage::LogSizes;
 use super::application::Kind;
 use super::entry::Types;
 use super::host::Host;
+use super::queries::Subscriptions;
 use super::releases::commit_markers;
 use super::slot::{ShardMachine, Slot};
 use super::snapshots::Schedule;
 use super::state::Published;
 use super::time::ShardClock;
 use super::timers::Timers;
-use super::waiters::Waiters;
 use crate::error::Problem;
 
 pub(super) struct Supervisor {
@@ -32,7 +32,7 @@ pub(super) struct Supervisor {
     pub(super) kind: Kind,
     pub(super) published: Arc<Published>,
     pub(super) clock: Arc<ShardClock>,
-    pub(super) waiters: Arc<Waiters>,
+    pub(super) subscriptions: Arc<Subscriptions>,
 }
 
 impl Supervisor {
@@ -99,7 +99,10 @@ impl Supervisor {
             commit_markers(group, manager, &published.release),
             timers.run(),
             self.adopt_proposals(me),
-            self.waiters.run(group, &self.machine),
+            join(
+                self.subscriptions.waiters.run(group, &self.machine),
+                self.subscriptions.expire(group),
+            ),
         )
         .await;
     }

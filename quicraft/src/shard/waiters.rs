@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quicraft_manager::Group;
@@ -56,12 +56,13 @@ impl fmt::Debug for Waiters {
 }
 
 /// Removes a check when it is dropped.
-pub(super) struct Waiting<'a> {
-    waiters: &'a Waiters,
+#[derive(Debug)]
+pub(super) struct Waiting {
+    waiters: Arc<Waiters>,
     number: u64,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for Waiting {
     fn drop(&mut self) {
         let check = self.waiters.checks().by_number.remove(&self.number);
         drop(check);
@@ -75,7 +76,7 @@ impl Waiters {
 
     /// Adds a check, unless there are too many. The caller must hold the state in which the
     /// condition was false, so that no change can be missed.
-    pub(super) fn add(&self, check: Check) -> Option<Waiting<'_>> {
+    pub(super) fn add(self: &Arc<Self>, check: Check) -> Option<Waiting> {
         let mut checks = self.checks();
         if checks.by_number.len() >= WAITERS_MAX {
             return None;
@@ -85,7 +86,7 @@ impl Waiters {
         checks.by_number.insert(number, check);
         self.added.notify_one();
         Some(Waiting {
-            waiters: self,
+            waiters: Arc::clone(self),
             number,
         })
     }
@@ -163,7 +164,7 @@ mod tests {
 
     #[test]
     fn waiters_are_limited_until_one_leaves() {
-        let waiters = Waiters::default();
+        let waiters = Arc::new(Waiters::default());
         let add = || waiters.add(Box::new(|_| false));
         let mut waiting: Vec<_> = (0..WAITERS_MAX).map(|_| add().unwrap()).collect();
         assert!(add().is_none());

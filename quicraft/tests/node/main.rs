@@ -9,6 +9,7 @@ mod disk_space;
 mod durable;
 mod failures;
 mod file_state;
+mod isolation;
 mod limits;
 mod placement;
 mod releases;
@@ -18,6 +19,7 @@ mod requests;
 mod scaling;
 mod time;
 mod waiting;
+mod waiting_queries;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

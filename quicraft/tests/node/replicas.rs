@@ -8,9 +8,9 @@ use futures_util::FutureExt as _;
 use quicraft::manager::health::Reason;
 use quicraft::manager::{Comparison, GroupName, SessionLimits};
 use quicraft::testing::TestCluster;
-use quicraft::{ErrorKind, Node, NodeBuilder, Shard, StateMachine};
+use quicraft::{ErrorKind, Node, NodeBuilder, Queryable, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::file_state::FileState;
 use crate::{PATIENCE, assert_error, eventually, transfer};
@@ -39,9 +39,18 @@ impl StateMachine for Users {
     }
 }
 
+impl Queryable for Users {
+    type Query = ();
+    type Output = u64;
+
+    fn query(&self, (): &()) -> u64 {
+        self.damage.load(Ordering::Relaxed)
+    }
+}
+
 fn on_request(node: NodeBuilder) -> NodeBuilder {
     let node = node.configure_manager(|it| it.compare_interval = None);
-    node.shards::<Users>("users", 1)
+    node.shards::<Users>("users", 1).queries::<Users>()
 }
 
 fn name() -> GroupName {
@@ -62,6 +71,18 @@ async fn damage(node: &Node) {
 
 async fn compare(node: &Node) -> Comparison {
     node.compare_replicas().await.remove(0).result.unwrap()
+}
+
+/// Checks that a proposal and a query on `node` are served by an undamaged replica.
+async fn assert_bypassed(node: &Node) {
+    let mut bypassed = node.manager().bypassed_groups();
+    drop(
+        timeout(PATIENCE, bypassed.wait_for(|it| it.contains(&name())))
+            .await
+            .unwrap(),
+    );
+    assert_eq!(users(node).propose("ann".to_owned()).await.unwrap(), 0);
+    assert_eq!(users(node).query(()).await.unwrap(), 0);
 }
 
 fn leader(node: &Node) -> Option<u64> {
@@ -142,8 +163,9 @@ async fn outvoted_leader_stops_serving_until_it_is_rebuilt() {
     for _ in 0..2 {
         let error = users(cluster.node(1)).read(|_| ()).await.unwrap_err();
         assert_error(&error, ErrorKind::Unavailable, "call rebuild_replica");
-        let health = cluster.node(1).health();
-        assert!(!health.is_ready() && health.is_live());
+        // The node leaves the load balancer once it has heard that the others are healthy.
+        eventually(|| !cluster.node(1).health().is_ready()).await;
+        assert!(cluster.node(1).health().is_live());
         cluster.restart(1).await.unwrap();
     }
 
@@ -174,6 +196,7 @@ async fn outvoted_replica_is_copied_only_if_it_is_named_as_the_source() {
     let (node, name) = (cluster.node(1), name());
     damage(cluster.node(3)).await;
     assert_eq!(compare(node).await.outvoted(), [3].into());
+    assert_bypassed(cluster.node(3)).await;
     node.rebuild_replica(&name, 2).await.unwrap();
     assert_eq!(compare(node).await.outvoted(), [3].into());
     for id in [1, 2] {
@@ -199,6 +222,7 @@ async fn replica_that_has_stopped_is_rebuilt_without_a_restart() {
         ErrorKind::ShardFailed,
         "is damaged",
     );
+    assert_bypassed(stopped).await;
     node.rebuild_replica(&name(), 3).await.unwrap();
     assert_eq!(users(stopped).read(|it| it.names.len()).await.unwrap(), 2);
     assert!(stopped.failed_shards().is_empty() && stopped.failed().now_or_never().is_none());

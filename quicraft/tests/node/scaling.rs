@@ -21,6 +21,10 @@ impl Queryable for Counters {
         let padding = if name == "large" { 9 << 20 } else { 0 };
         (self.0.get(name).copied().unwrap_or(0), " ".repeat(padding))
     }
+
+    fn has_answer(&self, name: &String) -> bool {
+        self.0.contains_key(name)
+    }
 }
 
 fn everywhere(node: NodeBuilder) -> NodeBuilder {

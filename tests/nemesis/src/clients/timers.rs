@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::while_up;
 use crate::cluster::{App, Cluster};
-use crate::ledger::{Action, AnyShard, Ledger};
+use crate::ledger::{Action, AnyShard, Ledger, Query};
 
 /// The longest pause between two timers of a group, and the pause before a retry.
 const REST: Duration = Duration::from_millis(600);
@@ -167,9 +167,14 @@ impl Client {
             ));
         }
         let has_fired = move |it: &Ledger| it.timers.get(&number).is_some_and(|it| it.fired > 0);
-        let wait = |shard: AnyShard| async move { shard.wait_for(has_fired).await };
-        self.persist(&mut rng, wait).await;
-        lock(&self.timers).insert(number, true);
+        let wait = |shard: AnyShard| async move {
+            match number % 2 {
+                0 => shard.wait_for(has_fired).await.map(|()| true),
+                _ => Ok(shard.wait_for_answer(Query::Fired(number)).await?.is_some()),
+            }
+        };
+        let is_seen = self.persist(&mut rng, wait).await;
+        lock(&self.timers).insert(number, is_seen);
     }
 
     /// Tries `request` on random nodes until it succeeds.

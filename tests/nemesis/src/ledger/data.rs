@@ -48,6 +48,15 @@ pub enum Action {
     Backlog(u32),
 }
 
+/// A question that any node can ask.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub enum Query {
+    /// Asks for the value of a register.
+    Register(u64),
+    /// Asks how often the timer with this number has fired. There is no answer before it has.
+    Fired(u64),
+}
+
 /// The result of an [`Action`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
@@ -130,6 +139,13 @@ mod shared_number {
 }
 
 impl Ledger {
+    pub(super) fn query(&self, query: Query) -> Option<u64> {
+        match query {
+            Query::Register(register) => self.content.value(register),
+            Query::Fired(timer) => Some(self.timers.get(&timer)?.fired.into()).filter(|&it| it > 0),
+        }
+    }
+
     pub(super) fn observe(&mut self, context: &Context) {
         self.observed = Some((context.index(), context.time()));
     }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use quicraft::{Context, Queryable, StateMachine};
 use serde::{Deserialize, Serialize};
 
-use super::data::{Command, Ledger, Response};
+use super::data::{Command, Ledger, Query, Response};
 use crate::kv::Version;
 
 /// A ledger in memory, on a node that runs release 2 if `IS_NEW` is set.
@@ -47,10 +47,14 @@ impl<const IS_NEW: bool> StateMachine for InMemory<IS_NEW> {
 }
 
 impl<const IS_NEW: bool> Queryable for InMemory<IS_NEW> {
-    type Query = u64;
+    type Query = Query;
     type Output = Option<u64>;
 
-    fn query(&self, register: &u64) -> Option<u64> {
-        self.0.content.value(*register)
+    fn query(&self, query: &Query) -> Option<u64> {
+        self.0.query(*query)
+    }
+
+    fn has_answer(&self, query: &Query) -> bool {
+        self.0.query(*query).is_some()
     }
 }

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use quicraft::{Bookmark, Context, Digest, DurableStateMachine, Queryable, StreamingStateMachine};
 use quicraft_transport::openraft_010::LargeValue;
 
-use super::data::{Command, Ledger, Response};
+use super::data::{Command, Ledger, Query, Response};
 use crate::disk::{Power, StateFile, StateFiles};
 use crate::kv::Version;
 
@@ -135,10 +135,14 @@ impl DurableStateMachine for OnDisk {
 }
 
 impl Queryable for OnDisk {
-    type Query = u64;
+    type Query = Query;
     type Output = Option<u64>;
 
-    fn query(&self, register: &u64) -> Option<u64> {
-        self.ledger.content.value(*register)
+    fn query(&self, query: &Query) -> Option<u64> {
+        self.ledger.query(*query)
+    }
+
+    fn has_answer(&self, query: &Query) -> bool {
+        self.ledger.query(*query).is_some()
     }
 }

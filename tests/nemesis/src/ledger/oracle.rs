@@ -60,9 +60,15 @@ impl Oracle {
         })));
     }
 
-    pub(super) fn get() -> Rc<Self> {
+    pub(crate) fn get() -> Rc<Self> {
         let oracle = ORACLE.with_borrow(Clone::clone);
         oracle.unwrap_or_else(|| panic!("this thread runs no simulated cluster"))
+    }
+
+    /// Returns whether `shard` has applied an event since it was restored or recovered.
+    pub(crate) fn has_resumed(&self, shard: &GroupName) -> bool {
+        let seeds = self.seeds.borrow();
+        seeds.keys().any(|it| it.0 == *shard && it.2.is_some())
     }
 
     pub(super) fn check(&self, holds: bool, problem: &str, context: &Context) {

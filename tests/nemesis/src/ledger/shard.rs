@@ -5,7 +5,7 @@ use std::time::Duration;
 use quicraft::{Error, Node, Shard, StreamingStateMachine};
 use quicraft_manager::GroupName;
 
-use super::{Action, Command, InMemory, Ledger, OnDisk, Outcome};
+use super::{Action, Command, InMemory, Ledger, OnDisk, Outcome, Query};
 
 /// The request timeout. It is longer than an election and shorter than many faults.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -58,7 +58,11 @@ impl AnyShard {
     }
 
     pub(crate) async fn query(&self, register: u64) -> Result<Option<u64>, Error> {
-        on_any!(self, it => it.query(register).await)
+        on_any!(self, it => it.query(Query::Register(register)).await)
+    }
+
+    pub(crate) async fn wait_for_answer(&self, query: Query) -> Result<Option<u64>, Error> {
+        on_any!(self, it => it.wait_for_answer(query).await)
     }
 
     pub(crate) async fn read<T>(&self, read: impl FnOnce(&Ledger) -> T) -> Result<T, Error> {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, FAMILY, Plan, Preset, REPLICAS, Tail, zone_of};
 use crate::kv::{Change, Encoding, KvCommand, Request};
-use crate::ledger::{Action, Command, InMemory};
+use crate::ledger::{Action, Command, InMemory, Query};
 
 /// The time allowed for forming or balancing the cluster.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -141,7 +141,10 @@ async fn serve(cluster: &Cluster, value: u64) -> Result<(), String> {
         change: Change::Write(value),
     };
     let use_shard = async |shard: Shard<InMemory<false>>| {
-        let found = shard.query(0).await.map_err(|error| format!("{error:#}"))?;
+        let found = shard
+            .query(Query::Register(0))
+            .await
+            .map_err(|error| format!("{error:#}"))?;
         if found.unwrap_or(0) != value - 1 {
             return Err(format!("{} holds {found:?}", shard.name()));
         }

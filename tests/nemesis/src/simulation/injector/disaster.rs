@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Injector, STOP};
 use crate::cluster::{Contents, Source};
+use crate::ledger::Oracle;
 use crate::simulation::schedule::{Disaster, Remedy};
 
 /// How long the survivors keep running before the operator stops them.
@@ -103,6 +104,14 @@ impl Injector {
         ))
     }
 
+    /// Sets all clocks back, unless a shard of a new cluster has yet to read them. Its fencing tokens
+    /// are only promised to rise if those clocks are not behind the old cluster's.
+    pub(super) fn set_clocks_back(&self, milliseconds: u32) {
+        if !self.is_rebuilt || self.groups.iter().all(|it| Oracle::get().has_resumed(it)) {
+            self.cluster.wall.set_back(milliseconds);
+        }
+    }
+
     /// Builds and starts the new cluster after [`Self::destroy`]. Returns its initial data.
     pub(in crate::simulation) async fn rebuild(
         &mut self,
@@ -110,6 +119,7 @@ impl Injector {
     ) -> Result<Contents, Box<dyn Error + Send + Sync>> {
         self.forget_switches();
         self.tolerance.start_over();
+        self.is_rebuilt = true;
         self.cluster.leaderships.start_over();
         // Fencing tokens keep rising only if the clocks of the new cluster are right.
         self.cluster.wall.set_right();

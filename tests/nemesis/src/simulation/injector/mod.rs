@@ -65,6 +65,8 @@ pub(super) struct Injector {
     /// The nodes whose operations the operator has tried to cancel.
     given_up: BTreeSet<u64>,
     tolerance: Tolerance,
+    /// Whether a new cluster has replaced the first one.
+    is_rebuilt: bool,
     /// The time until which the operator's latest request for a role may take effect.
     forced_until: Instant,
 }
@@ -81,6 +83,7 @@ impl Injector {
             has_balanced: false,
             given_up: BTreeSet::new(),
             tolerance: Tolerance::default(),
+            is_rebuilt: false,
             forced_until: Instant::now(),
             cluster,
             cuts: BTreeMap::new(),
@@ -125,7 +128,7 @@ impl Injector {
             }
             Step::Skew(node, seconds) => self.cluster.clocks.skew(node, seconds),
             Step::SetClock(node, error) => self.cluster.wall.set(node, error),
-            Step::SetClocksBack(milliseconds) => self.cluster.wall.set_back(milliseconds),
+            Step::SetClocksBack(milliseconds) => self.set_clocks_back(milliseconds),
             Step::LoseStates(node) => {
                 self.cluster.crash(node, Tail::Kept);
                 self.cluster.host(node).disk.lose_states();

@@ -101,13 +101,15 @@ impl Injector {
             let [.., before, between, after] = &*history.voters else {
                 continue;
             };
-            let is_requested = |node: &u64| {
-                self.tolerance.placed.contains(&(name.clone(), *node))
-                    || before.contains(node) && !self.members.contains(node)
-            };
-            if is_dip([before, between, after], |node| spread_zone(&state, node))
-                && !before.symmetric_difference(between).any(is_requested)
-            {
+            let is_placed = |&node: &u64| self.tolerance.placed.contains(&(name.clone(), node));
+            let is_requested = (before ^ between)
+                .iter()
+                .chain(&(between ^ after))
+                .any(is_placed)
+                || before
+                    .difference(between)
+                    .any(|it| !self.members.contains(it));
+            if is_dip([before, between, after], |node| spread_zone(&state, node)) && !is_requested {
                 problems.push(format!(
                     "{name} tolerated fewer failures with the voters {between:?}, between {before:?} \
                      and {after:?}"

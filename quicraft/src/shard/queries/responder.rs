@@ -1,0 +1,139 @@
+//! Serves the encoded queries of other nodes, on the shard's leader.
+
+use std::any::TypeId;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use quicraft_manager::Queries;
+
+use super::WAITING_QUERY_BYTES_MAX;
+use super::subscriptions::Subscriptions;
+use super::wire::{Request, Response, Ticket};
+use crate::Queryable;
+use crate::shard::HEADERS_BYTES_MAX;
+use crate::shard::entry::{decode, encode_response};
+use crate::shard::payload::Payload;
+use crate::shard::slot::ShardMachine;
+use crate::shard::state::{Published, ShardState};
+
+/// Runs the encoded queries of one type of state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Responder {
+    pub(in crate::shard) state: TypeId,
+    run: fn(&ShardState, &[u8]) -> Result<Payload, String>,
+    has_answer: fn(&ShardState, &[u8]) -> Option<bool>,
+}
+
+/// A replica that serves queries.
+struct Serving {
+    responder: Responder,
+    machine: ShardMachine,
+    published: Arc<Published>,
+    subscriptions: Arc<Subscriptions>,
+    output_bytes_max: usize,
+}
+
+impl Responder {
+    pub(crate) fn of<S: Queryable>() -> Self {
+        Self {
+            state: TypeId::of::<S>(),
+            run: |state, query| {
+                let query = decode(query).map_err(|error| error.in_full())?;
+                let state = state.get::<S>().ok_or("the state is closed")?;
+                encode_response(&state.query(&query)).map_err(|error| error.in_full())
+            },
+            has_answer: |state, query| Some(state.get::<S>()?.has_answer(&decode(query).ok()?)),
+        }
+    }
+
+    /// Returns the function that serves other nodes from a replica. An output may have at most
+    /// `bytes_max` bytes.
+    pub(in crate::shard) fn serving(
+        self,
+        machine: ShardMachine,
+        published: Arc<Published>,
+        subscriptions: Arc<Subscriptions>,
+        bytes_max: usize,
+    ) -> Queries {
+        let serving = Arc::new(Serving {
+            responder: self,
+            machine,
+            published,
+            subscriptions,
+            output_bytes_max: bytes_max.saturating_sub(HEADERS_BYTES_MAX),
+        });
+        Queries::new(move |request| {
+            let serving = Arc::clone(&serving);
+            async move { Ok(serving.respond(request).await?.encode()) }
+        })
+    }
+}
+
+impl Serving {
+    /// Returns the response to a request, or the reason why the caller should repeat it.
+    async fn respond(&self, request: Bytes) -> Result<Response, String> {
+        let (ticket, query) = match Request::decode(request).ok_or("it is malformed")? {
+            Request::Poll {
+                token,
+                epoch,
+                released,
+            } => {
+                return Ok(self.subscriptions.poll(token, epoch, &released).await);
+            }
+            // The shard's supervisor commits the switch, and the caller then tries again.
+            Request::Query { release, .. }
+                if self.published.release.load(Ordering::Acquire) < release =>
+            {
+                return Err("the shard has not switched to the active release yet".to_owned());
+            }
+            Request::Query { ticket, query, .. } => (ticket, query),
+        };
+        let run = |state: &_| catch_unwind(AssertUnwindSafe(|| self.run(state, ticket, &query)));
+        let response = self
+            .machine
+            .read(run)
+            .await
+            .map_err(|error| error.in_full())?;
+        response.unwrap_or_else(|_| Ok(Response::Refusal("the state machine panicked".to_owned())))
+    }
+
+    fn run(
+        &self,
+        state: &ShardState,
+        ticket: Option<Ticket>,
+        query: &[u8],
+    ) -> Result<Response, String> {
+        let (
+            Responder {
+                run, has_answer, ..
+            },
+            limit,
+        ) = (self.responder, self.output_bytes_max);
+        if let Some(ticket) = ticket.filter(|_| has_answer(state, query) == Some(false)) {
+            let is_small = query.len() <= WAITING_QUERY_BYTES_MAX;
+            let query = is_small
+                .then(|| query.to_vec())
+                .ok_or("it is too large to wait")?;
+            // After an error or a panic, the caller repeats the query and gets the refusal.
+            let has_answer = move |state: &ShardState| {
+                let checked = catch_unwind(AssertUnwindSafe(|| has_answer(state, &query)));
+                !matches!(checked, Ok(Some(false)))
+            };
+            let epoch = self.subscriptions.add(ticket, has_answer);
+            let epoch = epoch.ok_or("too many callers are waiting for the shard")?;
+            return Ok(Response::Pending { epoch });
+        }
+        Ok(match run(state, query) {
+            Ok(output) if output.len() <= limit => {
+                Response::Output(Bytes::copy_from_slice(&output))
+            }
+            Ok(output) => Response::Refusal(format!(
+                "its output has {} bytes, but the limit is {limit}",
+                output.len()
+            )),
+            Err(reason) => Response::Refusal(reason),
+        })
+    }
+}
