@@ -104,11 +104,14 @@ fn may_defer(state: &MetaState, table: &Table, change: VoteChange<'_>) -> bool {
     }
     // The planner considers a node only once it has joined.
     let is_joining = |&it: &u64| state.standing(it) == Some(NodeStanding::Joining);
-    let mut recorded = state
+    // A missing vote can wait for any such node, but a surplus vote only for one that is running.
+    let is_promotion = !change.voters.contains(&node);
+    let recorded = state
         .groups
         .get(group)
         .into_iter()
         .flat_map(|it| &it.voters);
-    recorded.any(|it| is_joining(it) && table.is_up(*it))
+    let mut joining = recorded.filter(|it| is_joining(it));
+    joining.any(|&it| is_promotion || table.is_up(it))
         || will_resize(Inputs::new(state, table), group)
 }
