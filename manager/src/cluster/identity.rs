@@ -52,16 +52,14 @@ pub(super) fn decide(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError
     if let Some(verdict) = known_to_a_cluster(disk, heard)? {
         return Ok(verdict);
     }
-    let mut silent = BTreeMap::new();
+    let (mut silent, mut mismatch) = (BTreeMap::new(), None);
     for peer in disk.configured.iter().filter(|&&peer| peer != disk.me) {
         match heard.get(peer) {
             Some(Ok(Identity::Empty { configured, .. })) => {
                 if *configured != disk.configured {
-                    return Err(ClusterError::OtherMembers {
-                        peer: *peer,
-                        theirs: configured.clone(),
-                        ours: disk.configured.clone(),
-                    });
+                    let (peer, theirs, ours) = (*peer, configured.clone(), disk.configured.clone());
+                    mismatch
+                        .get_or_insert((peer, ClusterError::OtherMembers { peer, theirs, ours }));
                 }
             }
             Some(Ok(Identity::Starting { .. } | Identity::Cluster { .. })) => {
@@ -70,6 +68,13 @@ pub(super) fn decide(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError
             Some(Err(why)) => drop(silent.insert(*peer, why.clone())),
             None => drop(silent.insert(*peer, "it was not asked yet".to_owned())),
         }
+    }
+    if let Some((peer, error)) = mismatch {
+        // New nodes may have different lists if they join a cluster whose members are silent for now.
+        if silent.is_empty() || disk.force_found {
+            return Err(error);
+        }
+        silent.insert(peer, error.to_string());
     }
     let forced = forced_before(disk, heard);
     let founds = disk.force_found && forced.is_none();
@@ -329,6 +334,11 @@ mod tests {
             theirs,
             ours: BTreeSet::from([1, 2, 3]),
         };
+        let waits = [(2, "down".to_owned()), (3, others.to_string())];
+        assert_eq!(
+            of(1, [silent(), other.clone()]),
+            Ok(Verdict::Wait(waits.into()))
+        );
         assert_eq!(of(1, [empty(), other]), Err(others.to_string()));
         let standing = NodeStanding::Removed;
         let gone = ClusterError::Gone { node: 1, standing };
