@@ -18,6 +18,10 @@ use crate::cluster::WallClocks;
 /// microsecond for each command.
 const LEAD_MAX: Duration = Duration::from_millis(11);
 
+/// The limit on how far the time jumps at a failover in format 2. The former leader's estimate may have
+/// lagged by the delay of its slowest path, which the new leader makes up at once.
+const OLD_JUMP_MAX: Duration = Duration::from_secs(1);
+
 thread_local! {
     /// A state in memory is created without arguments, so it cannot be given the oracle. A whole
     /// simulation runs on one thread.
@@ -122,7 +126,12 @@ impl History {
             let (sent, got) = self.strictest?;
             Some(got + now.duration_since(sent).unwrap_or_default().mul_f64(1.01))
         };
-        let slack = LEAD_MAX + oracle.clocks.wander();
+        let jump = if oracle.has_old_format {
+            OLD_JUMP_MAX
+        } else {
+            Duration::ZERO
+        };
+        let slack = LEAD_MAX + oracle.clocks.wander() + jump;
         let early = allowed_at(oracle.clocks.now()).and_then(|it| time.duration_since(it).ok());
         if let Some(early) = early.filter(|&it| it > slack) {
             let problem = format!("a lease would end {} ms early", early.as_millis());

@@ -109,7 +109,14 @@ impl Injector {
                 || before
                     .difference(between)
                     .any(|it| !self.members.contains(it));
-            if is_dip([before, between, after], |node| spread_zone(&state, node)) && !is_requested {
+            // While a node counts as lost, the meta group may need fewer voters to survive any zone.
+            let follows_losses = state.meta.as_ref() == Some(name)
+                && cluster.plan().rebuilds_lost_nodes()
+                && between.len() + 2 == before.len();
+            if is_dip([before, between, after], |node| spread_zone(&state, node))
+                && !is_requested
+                && !follows_losses
+            {
                 problems.push(format!(
                     "{name} tolerated fewer failures with the voters {between:?}, between {before:?} \
                      and {after:?}"
