@@ -58,6 +58,10 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     let Some(record) = state.groups.get(group) else {
         return Way::Alone;
     };
+    // The record has changed since the step was planned, and no longer asks for it.
+    if !change.is_forced && record.voters.contains(&node) == voters.contains(&node) {
+        return Way::Later;
+    }
     let is_wanted = |&it: &u64| record.voters.contains(&it) && !state.is_losing_vote(group, it);
     let can_store = |&it: &u64| table.can_store(it, record.id);
     let learners = change.learners.iter().copied().filter(|&it| it != node);

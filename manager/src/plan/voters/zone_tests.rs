@@ -281,6 +281,11 @@ fn votes_change_together_if_one_alone_would_make_a_zone_indispensable() {
             Way::Jointly([2, 3, 4].into())
         );
     }
+    assert_eq!(
+        way(1, &[2, 3, 4], &[1], false),
+        Way::Later,
+        "it is a standby now"
+    );
     cluster.join(5, GroupRole::Voter);
     cluster.joined(5, 'b');
     cluster.spread(&[]);
