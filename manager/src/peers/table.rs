@@ -140,7 +140,7 @@ impl Table {
     /// not count, because only the group's leader needs that link for a transfer.
     pub(crate) fn fitness(&self, node: u64, group: u64) -> Fitness {
         let of_node = self.rows.get(&node).map_or(Fitness::Fit, |row| {
-            let is_impaired = row.link == Link::Slow || row.is_stopping || row.condition.is_out;
+            let is_impaired = row.link == Link::Slow || row.is_stopping;
             match (row.disk, is_impaired) {
                 (Disk::Stalled, _) => Fitness::Unable,
                 (Disk::Low, _) | (_, true) => Fitness::Impaired,
