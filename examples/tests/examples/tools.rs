@@ -134,7 +134,11 @@ async fn unauthorised_or_unconfirmed_caller_changes_nothing() {
     let changes = "nodes replace address zone zone-policy place forget finish-restore transfer \
                    balance drain replicas rebalancing release compare rebuild";
     let changes = changes.split(' ').map(|route| (Method::POST, route));
-    for (method, route) in changes.chain([(Method::DELETE, "nodes/2"), (Method::GET, "backup")]) {
+    for (method, route) in changes.chain([
+        (Method::DELETE, "nodes/2"),
+        (Method::DELETE, "operations/1"),
+        (Method::GET, "backup"),
+    ]) {
         let refused = status(method, &format!("/admin/{route}")).await;
         assert_eq!(refused, StatusCode::FORBIDDEN, "{route}");
     }

@@ -23,7 +23,11 @@ async fn an_operator_sees_and_moves_leaders() {
         assert_eq!(moved.status(), StatusCode::OK);
         assert_eq!(json(moved).await["to"].as_u64(), Some(to));
     }
-    let drained = one.post("/admin/drain", json!({ "node": 1 })).await;
+    // Two voters cannot do without either one.
+    let refused = one.post("/admin/drain", json!({ "node": 1 })).await;
+    assert_eq!(refused.status(), StatusCode::CONFLICT);
+    let forced = json!({ "node": 1, "force": true });
+    let drained = one.post("/admin/drain", forced).await;
     assert_eq!(drained.status(), StatusCode::OK);
     let drained = json(drained).await;
     let leads = |node: u64| {
