@@ -10,7 +10,7 @@ use quicraft_tests::managed::meta_name;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Injector, STOP};
-use crate::cluster::{Contents, Source};
+use crate::cluster::{Contents, Node, Source};
 use crate::ledger::Oracle;
 use crate::simulation::schedule::{Disaster, Remedy};
 
@@ -71,11 +71,14 @@ impl Injector {
         let mut shards = running().flat_map(|it| it.cluster_state().groups.clone());
         let is_kept = |(name, group): (_, GroupRecord)| {
             let mut voters = running().filter(|it| group.voters.contains(&it.id));
-            voters.any(|it| {
+            let votes = |it: &Node| {
                 it.opened
                     .get(&name)
                     .is_some_and(|own| own.voters().contains(&it.id))
-            }) || name == meta_name()
+            };
+            // A node refuses to export or recover a shard that its release does not declare.
+            let is_declared = running().all(|it| it.shard(&name).is_some());
+            voters.any(votes) && is_declared || name == meta_name()
         };
         running().count() == nodes.len() && shards.all(is_kept)
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use quicraft_manager::NodeStanding;
 use tokio::time::{Instant, timeout};
 
 use super::Injector;
@@ -153,6 +154,15 @@ impl Injector {
                 problems.push("the cluster has switched despite a hold".to_owned());
             }
             let first = self.members.range(..=self.cluster.plan().nodes);
+            // A new cluster begins with one node, and waits for no node that has not joined it yet.
+            let has_joined = |id| {
+                let mut switched = self
+                    .cluster
+                    .nodes()
+                    .filter(|it| releases.switched.contains_key(&it.id));
+                switched.any(|it| it.cluster_state().standing(id) == Some(NodeStanding::Member))
+            };
+            let first = first.filter(|&&id| !self.is_rebuilt || has_joined(id));
             let old = first.filter(|id| !releases.upgraded.contains(id));
             problems.extend(old.map(|id| format!("the cluster has switched without node {id}")));
         }
