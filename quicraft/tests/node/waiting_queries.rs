@@ -69,10 +69,8 @@ async fn waiting_query_survives_a_failover_and_the_move_of_its_replica() {
     let large = wait(&node, &"e".repeat(5 << 10)).await.unwrap();
     assert_error(&large.unwrap_err(), ErrorKind::Rejected, "4096");
     cluster.shutdown().await.unwrap();
-    assert_eq!(
-        stopped.await.unwrap().unwrap_err().kind(),
-        ErrorKind::Stopped
-    );
+    let stopped = timeout(PATIENCE / 2, stopped).await.unwrap().unwrap();
+    assert_eq!(stopped.unwrap_err().kind(), ErrorKind::Stopped);
 }
 
 #[tokio::test(flavor = "multi_thread")]

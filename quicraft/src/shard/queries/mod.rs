@@ -242,7 +242,12 @@ impl Client {
         }
         .encode();
         async move {
-            let response = group.far().query(request, deadline).await;
+            let response = tokio::select! {
+                biased;
+                response = group.far().query(request, deadline) => response,
+                // A node that has stopped reaches no leader, and would retry until the deadline.
+                error = self.scope.node.host().stopped.wait() => return Err(error.clone()),
+            };
             let response = response.map_err(|error| self.without_effect(error))?;
             Response::decode(response).ok_or_else(|| self.refusal(INVALID.to_owned()))
         }
