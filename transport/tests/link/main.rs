@@ -397,9 +397,10 @@ async fn call_on_a_full_lane_is_refused_immediately() {
         (CallLane::Control, CONTROL_QUEUE_FRAMES_MAX),
     ] {
         let deadline = Instant::now() + LIMIT;
-        // Use two groups, because one group alone cannot fill the Call lane.
+        // No group can fill the Call lane, so each takes half of what is left.
         let never = |number: usize| {
-            let group = [GROUP, OTHER_GROUP][number % 2];
+            let left = limit.saturating_sub(number + 1);
+            let group = GroupId::new(100 + u64::from(left.leading_zeros()));
             Box::pin(peer.call(lane, Request::new(group, 3, Bytes::new()), deadline))
         };
         // Poll each call once, without letting the lane's writer run in between.
@@ -449,6 +450,28 @@ async fn calls_of_a_group_are_bounded_and_leave_room_to_the_others() {
     // Cancelling a call makes room for the next.
     drop(calls.pop());
     assert_eq!(ask(GROUP, 0).await.unwrap(), "x");
+}
+
+/// Protocol rule L6: each unresponsive group takes only part of what the earlier ones have left.
+#[tokio::test]
+async fn several_unresponsive_groups_cannot_fill_the_lane() {
+    let pair = pair().await;
+    let (peer, deadline) = (pair.one.peer(id(2)), Instant::now() + LIMIT);
+    let mut calls = Vec::new();
+    for (group, share) in [(100, GROUP_CALLS_MAX), (101, 192), (102, 48), (103, 12)] {
+        let never = || {
+            let request = Request::new(GroupId::new(group), 3, Bytes::new());
+            Box::pin(peer.call(CallLane::Call, request, deadline))
+        };
+        for mut call in std::iter::repeat_with(never).take(share) {
+            assert!(futures_util::poll!(call.as_mut()).is_pending());
+            calls.push(call);
+        }
+        assert_eq!(full(futures_util::poll!(never().as_mut())), share);
+    }
+    let body = Bytes::from_static(b"x");
+    let answer = call(&pair.one, 2, CallLane::Call, 0, body.clone()).await;
+    assert_eq!(answer.unwrap(), body);
 }
 
 /// Protocol rule L9: one group's unanswered large calls do not block other groups' small calls.

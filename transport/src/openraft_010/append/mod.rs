@@ -306,7 +306,8 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         }
         let (failure, outage) = (self.failure.take()?, &self.context.outage);
         let error = rpc_error(&self.context.ends, Purpose::Append, &failure);
-        if matches!(error, RPCError::Timeout(_)) {
+        let is_refused = matches!(error, RPCError::Unreachable(_)) && !is_outage(&failure);
+        if is_refused || matches!(error, RPCError::Timeout(_)) {
             outage.set_stalled(true);
         }
         // Any failure other than an outage shows that the peer is reachable.

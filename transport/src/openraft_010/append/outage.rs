@@ -75,13 +75,12 @@ impl Outage {
     }
 
     /// Records whether the peer has stalled. A peer has stalled if an append stream to it has timed
-    /// out and it has not acknowledged any entries since then.
+    /// out or was refused, and it has not acknowledged any entries since then.
     pub(super) fn set_stalled(&self, stalled: bool) {
         set(&self.stalled, stalled);
     }
 
-    /// Returns whether the peer has stalled, which means that an append stream to it has timed out
-    /// and it has not acknowledged any entries since then.
+    /// Returns whether the peer has [stalled](Self::set_stalled).
     ///
     /// A stalled peer is sent only one entry at a time, which is enough to detect that it has
     /// recovered. Without this limit, openraft would resend its whole backlog immediately after

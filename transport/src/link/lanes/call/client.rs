@@ -12,8 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::frame::{Frame, FrameKind, Lane};
 use crate::limits::{
-    CALL_SHARED_BYTES_MAX, CALLS_IN_FLIGHT_MAX, GROUP_CALLS_MAX, LARGE_CALLS_BYTES_MAX,
-    REPLY_FREE_BYTES_MAX,
+    CALL_SHARED_BYTES_MAX, CALLS_IN_FLIGHT_MAX, LARGE_CALLS_BYTES_MAX, REPLY_FREE_BYTES_MAX,
 };
 use crate::link::connection::Connection;
 use crate::link::failure::Failure;
@@ -41,9 +40,9 @@ pub(crate) async fn call(
         return Err(link.lane_full(Lane::Call, CALLS_IN_FLIGHT_MAX, "calls"));
     };
     let of_group = link.calls.of_group(request.group);
-    let Some(_of_group) = Counted::new(of_group, GROUP_CALLS_MAX) else {
-        let unit = "calls of one group";
-        return Err(link.lane_full(Lane::Call, GROUP_CALLS_MAX, unit));
+    let limit = link.calls.group_limit(of_group);
+    let Some(_of_group) = Counted::new(of_group, limit) else {
+        return Err(link.lane_full(Lane::Call, limit, "calls of one group"));
     };
     // Box the rare paths, so that they do not enlarge the future of every small call.
     if size > CALL_SHARED_BYTES_MAX {

@@ -1,9 +1,9 @@
 //! The per-connection state of the Call lane: call counts and the pool of idle streams.
 //!
-//! One group may use at most three quarters of the limit on calls in flight, so that requests
-//! forwarded to a group without a quorum cannot fill the lane. To avoid a lock, groups are hashed
-//! into 64 buckets, and groups in the same bucket share the limit. Large calls may use only part of
-//! the lane's byte budget, because a call holds its share of the budget until its response arrives.
+//! One group may use at most three quarters of the calls that the other groups leave free, so that
+//! groups whose calls hang cannot fill the lane. To avoid a lock, groups are hashed into buckets, and
+//! groups in the same bucket share the limit. Large calls may use only part of the lane's byte
+//! budget, because a call holds its share of the budget until its response arrives.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,15 +16,15 @@ use crate::GroupId;
 use crate::close::StreamCode;
 use crate::limits::{
     CALL_ANSWERS_MAX, CALL_QUEUE_BYTES_MAX, CALL_QUEUE_FRAMES_MAX, CALL_STREAMS_IDLE_MAX,
-    LARGE_CALLS_BYTES_MAX,
+    CALLS_IN_FLIGHT_MAX, GROUP_CALLS_MAX, LARGE_CALLS_BYTES_MAX,
 };
 use crate::link::io::budget::Budget;
 use crate::link::io::call_queue::CallQueue;
 use crate::link::io::stream::{FrameReader, WriteStream};
 use crate::link::lock::lock;
 
-/// The number of buckets for per-group call counts. They take 512 bytes per link.
-const GROUP_BUCKETS: usize = 64;
+/// The number of buckets for per-group call counts. They take 2 KiB per link.
+const GROUP_BUCKETS: usize = 256;
 
 /// A stream that carries one call at a time. If dropped during a call, it is reset and stopped.
 #[derive(Debug)]
@@ -89,9 +89,21 @@ impl Calls {
     /// Returns the counter of outgoing calls in flight for a group. Groups that hash to the same
     /// bucket share one counter.
     pub(crate) fn of_group(&self, group: GroupId) -> &AtomicUsize {
-        // This hash spreads consecutive IDs as well as IDs that differ only in their upper bits.
-        let hash = group.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
-        &self.of_groups[hash as usize % GROUP_BUCKETS]
+        // Any 144 consecutive IDs get different buckets.
+        let [bucket, ..] = group
+            .get()
+            .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+            .to_be_bytes();
+        &self.of_groups[usize::from(bucket)]
+    }
+
+    /// Returns the limit for the counter `of_group`, while the caller's call is already counted in
+    /// `in_flight`.
+    pub(crate) fn group_limit(&self, of_group: &AtomicUsize) -> usize {
+        let own = of_group.load(Ordering::Relaxed) + 1;
+        let others = self.in_flight.load(Ordering::Relaxed).saturating_sub(own);
+        let free = CALLS_IN_FLIGHT_MAX.saturating_sub(others);
+        (free * GROUP_CALLS_MAX).div_ceil(CALLS_IN_FLIGHT_MAX)
     }
 
     pub(crate) fn give_back(&self, stream: CallStream) {
