@@ -62,6 +62,7 @@ mod lock;
 pub mod log_store;
 mod machine;
 mod runner;
+mod shield;
 mod snapshot;
 mod snapshot_errors;
 mod storage;
@@ -70,6 +71,8 @@ pub use disk_watch::LogSizes;
 pub use disk_watch::{DiskLevel, DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
 pub use error::StorageError;
 pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDigest};
+#[doc(hidden)]
+pub use runner::SimulatedWork;
 pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;

@@ -28,6 +28,10 @@ pub const APPLY_ENTRIES_MAX: usize = 256;
 /// applies its entries on the blocking thread pool until it is fast again.
 pub const APPLY_INLINE_MAX: Duration = Duration::from_millis(10);
 
+/// The interval at which a watchdog checks whether application code occupies an async worker: 50 ms.
+/// The first slow call of a state machine can delay the node's other tasks by this much.
+pub const WATCHDOG_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The pause after a failed attempt to replace a snapshot that cannot be read: 5 s. Without it, a
 /// follower that needs the snapshot would keep the leader serializing its state.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(5);

@@ -5,14 +5,25 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
+use quicraft_transport::GroupId;
 
 /// The place where blocking work runs.
 #[derive(Clone)]
 pub(crate) enum Runner {
     /// tokio's blocking thread pool.
     BlockingPool,
-    /// The caller's task, after the delay that a simulator chooses for a sync.
-    Simulated(Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>),
+    /// The caller's task, after the delay that a simulator chooses.
+    Simulated(Arc<dyn Fn(SimulatedWork) -> BoxFuture<'static, ()> + Send + Sync>),
+}
+
+/// The work that a simulator may delay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "only the simulator uses it")]
+pub enum SimulatedWork {
+    /// A change to a file, followed by a sync.
+    Sync,
+    /// Applying a batch of a group's entries.
+    Apply(GroupId),
 }
 
 impl fmt::Debug for Runner {
@@ -35,9 +46,16 @@ impl Runner {
                 quicraft_transport::task::spawn_blocking(|| catch_panic(work)).await?
             }
             Self::Simulated(delay) => {
-                delay().await;
+                delay(SimulatedWork::Sync).await;
                 catch_panic(work)
             }
+        }
+    }
+
+    /// Waits for as long as a simulator wants the next batch of `group` to take.
+    pub(crate) async fn before_apply(&self, group: GroupId) {
+        if let Self::Simulated(delay) = self {
+            delay(SimulatedWork::Apply(group)).await;
         }
     }
 

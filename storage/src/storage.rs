@@ -18,7 +18,7 @@ use quicraft_transport::openraft_010::{SnapshotIo as _, SnapshotSink as _};
 use crate::disk::{Disk, create_directory};
 use crate::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
 use crate::machine::encode;
-use crate::runner::Runner;
+use crate::runner::{Runner, SimulatedWork};
 use crate::snapshot::SnapshotDirectory;
 use crate::{Machine, State, StorageError};
 
@@ -64,6 +64,19 @@ impl Storage {
         log: LogStore,
         snapshots: Arc<dyn Disk>,
         delay: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) -> Result<Self, StorageError> {
+        Self::simulated_with(log, snapshots, move |work| match work {
+            SimulatedWork::Sync => delay(),
+            SimulatedWork::Apply(_) => Box::pin(std::future::ready(())),
+        })
+    }
+
+    /// Works like [`Storage::simulated`], but `delay` can also hold up the state machines.
+    #[doc(hidden)]
+    pub fn simulated_with(
+        log: LogStore,
+        snapshots: Arc<dyn Disk>,
+        delay: impl Fn(SimulatedWork) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Result<Self, StorageError> {
         Self::new(log, snapshots, Runner::Simulated(Arc::new(delay)), None)
     }

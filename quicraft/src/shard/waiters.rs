@@ -128,7 +128,7 @@ impl Waiters {
                 let began = Instant::now();
                 (self.turn(state, from..end, began + TURN), began.elapsed())
             };
-            let (next, elapsed) = machine.read(turn).await.ok()?;
+            let (next, elapsed) = machine.read_shielded(turn).await.ok()?;
             spent += elapsed;
             let Some(next) = next else {
                 return Some(spent);

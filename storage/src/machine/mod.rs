@@ -28,6 +28,7 @@ pub use self::state::{Checkpoint, Durable, State};
 use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX};
 use crate::lock::lock;
 use crate::runner::catch_panic;
+use crate::shield::shield;
 use crate::snapshot::Contents;
 use crate::{SnapshotData, Snapshots, StorageError};
 
@@ -163,6 +164,24 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         Ok(read(&applied.state, index.unwrap_or(0)))
     }
 
+    /// Reads like [`Machine::read`], for a function that may occasionally be slow. On a runtime with
+    /// several workers, other tasks keep running in the meantime.
+    ///
+    /// # Errors
+    ///
+    /// See [`Machine::read`].
+    ///
+    /// # Panics
+    ///
+    /// May panic inside a `LocalSet`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn read_shielded<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, StorageError> {
+        self.read(|state| shield(|| read(state))).await
+    }
+
     /// Returns the group's `SnapshotIo`.
     pub fn snapshots(&self) -> Snapshots {
         self.0.snapshots.clone()
@@ -278,12 +297,13 @@ where
             durability.log.synced(last).await?;
         }
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
+        self.0.snapshots.runner().before_apply(self.0.group).await;
         let is_slow = |(entry, _): &EntryResponder<C>| match &entry.payload {
             EntryPayload::Normal(command) => applied.state.is_slow(command),
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         };
         if !(self.0.may_block || applied.was_slow || batch.iter().flatten().any(is_slow)) {
-            return self.apply_batch(&mut applied, batch);
+            return shield(|| self.apply_batch(&mut applied, batch));
         }
         let this = self.clone();
         let apply = move || this.apply_batch(&mut applied, batch);

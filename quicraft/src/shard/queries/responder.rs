@@ -93,7 +93,7 @@ impl Serving {
         let run = |state: &_| catch_unwind(AssertUnwindSafe(|| self.run(state, ticket, &query)));
         let response = self
             .machine
-            .read(run)
+            .read_shielded(run)
             .await
             .map_err(|error| error.in_full())?;
         response.unwrap_or_else(|_| Ok(Response::Refusal("the state machine panicked".to_owned())))
