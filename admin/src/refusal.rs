@@ -99,6 +99,7 @@ impl From<ClusterError> for Refusal {
             | ClusterError::NotUpgraded { .. }
             | ClusterError::ReleaseTooOld { .. }
             | ClusterError::NotRebuilt { .. }
+            | ClusterError::NotRepaired { .. }
             | ClusterError::Aborted { .. }
             | ClusterError::Indispensable { .. }
             | ClusterError::NoMajority { .. } => StatusCode::CONFLICT,

@@ -181,6 +181,11 @@ pub struct RaftManagerConfig {
     /// Like [`catch_up_entries_max`](Self::catch_up_entries_max), but in bytes, for groups that
     /// report their log sizes. Defaults to 1 GiB.
     pub catch_up_bytes_max: u64,
+    /// The total size in bytes of the entries that this node's replicas have committed but not yet
+    /// applied. A replica that has used up its part accepts no more entries or proposals until its
+    /// state machine has caught up. The entries that are already in flight may exceed the limit.
+    /// Defaults to 128 MiB, and applies to groups that report their log sizes.
+    pub backlog_bytes_max: u64,
     /// Whether the cluster switches to a new [release](crate::RaftManager::active_release) by
     /// itself once every node runs it. Defaults to `false`. Use the same setting on all nodes.
     pub activates_releases: bool,
@@ -238,6 +243,7 @@ impl Default for RaftManagerConfig {
             disk_reserve_bytes: None,
             log_bytes_max: 64 << 20,
             catch_up_bytes_max: 1 << 30,
+            backlog_bytes_max: 128 << 20,
             activates_releases: false,
             compare_interval: None,
             balances_leaders: false,
@@ -401,6 +407,7 @@ mod tests {
         assert_eq!(config.disk_reserve_bytes, None);
         assert_eq!(config.log_bytes_max, 64 << 20);
         assert_eq!(config.catch_up_bytes_max, 1 << 30);
+        assert_eq!(config.backlog_bytes_max, 128 << 20);
         assert!(!config.activates_releases);
         assert_eq!(config.compare_interval, None);
     }

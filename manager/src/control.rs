@@ -51,6 +51,12 @@ pub(crate) mod method {
     pub(crate) const CLOCK: u16 = 9;
     /// Asks for the size in bytes of each of the node's replicas, by group ID.
     pub(crate) const SIZES: u16 = 10;
+    /// Protocol rule M18: asks for the Raft state of each of the node's replicas, for a repair.
+    pub(crate) const INSPECT: u16 = 11;
+    /// Asks for the groups in the backup that a repair has named.
+    pub(crate) const BACKUP_CONTENTS: u16 = 12;
+    /// Asks the node to become the only voter of groups that have lost their majority.
+    pub(crate) const TAKE_OVER: u16 = 13;
     /// Asks for the node's health and for the groups that it leads with a quorum.
     pub(crate) const HEALTH: u16 = 16;
     /// Like [`HEALTH`], but the response also has the node's [`Condition`](crate::peers::Condition).

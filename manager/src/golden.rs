@@ -424,6 +424,65 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
     ]
 }
 
+fn row_of_outcome() -> Row {
+    let parked = crate::forward::parked(9);
+    assert_eq!(hex(&parked), "050900000000000000");
+    let ticket = (parked[1..].to_vec(), "0900000000000000");
+    ("OUTCOME", 0x10c, ticket, (done(7_u64), "00 07"))
+}
+
+fn rows_of_repairs() -> [Row; 3] {
+    use crate::cluster::repair::service::{Inspect, Inspection, TakeOver};
+
+    let position = || bytes::Bytes::from_static(&[8]);
+    let inspect = Inspect {
+        lost: [4].into(),
+        is_final: true,
+        positions: [(7, vec![position()])].into(),
+    };
+    let state = crate::plan::repair::ReplicaState {
+        position: position(),
+        last_index: Some(9),
+        voters: vec![[2].into()],
+        can_vote: true,
+    };
+    let inspection = Inspection {
+        connected: None,
+        replicas: [(7, Ok((state, vec![0])))].into(),
+    };
+    let heads = vec![crate::backup::GroupHead::empty(
+        name("a/1"),
+        GroupId::new(7),
+    )];
+    let take_over = TakeOver {
+        operation: 3,
+        positions: [(7, position())].into(),
+    };
+    [
+        (
+            "INSPECT",
+            11,
+            (encoded(&inspect), "01 04 01 01 07 01 01 08"),
+            (
+                encoded(&inspection),
+                "00 01 07 00 01 08 01 09 01 01 02 01 01 00",
+            ),
+        ),
+        (
+            "BACKUP_CONTENTS",
+            12,
+            (encoded(&3_u64), "03"),
+            (encoded(&heads), "01 03 612f31 07 00 00 00 00"),
+        ),
+        (
+            "TAKE_OVER",
+            13,
+            (encoded(&take_over), "03 01 07 01 08"),
+            (encoded(&()), ""),
+        ),
+    ]
+}
+
 fn check(rows: &[Row], source: &'static str) {
     let found = rows
         .iter()
@@ -447,7 +506,12 @@ fn check(rows: &[Row], source: &'static str) {
 /// Protocol rules M1, M2, M8, M12: every request to a group, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_group_has_golden_bytes() {
-    let rows = [rows_of_groups(), rows_of_comparisons()].concat();
+    let rows = [
+        rows_of_groups(),
+        rows_of_comparisons(),
+        vec![row_of_outcome()],
+    ]
+    .concat();
     check(&rows, include_str!("forward/wire.rs"));
     let dry_run = GroupGoal::new(node(), None).dry();
     has_bytes(&dry_run, "04 01 03 613a31 00 00 00 01");
@@ -465,11 +529,13 @@ fn every_method_of_a_group_has_golden_bytes() {
     }
 }
 
-/// Protocol rules M1, M3, M4, M6: every request to a node, and its response, has a fixed encoding.
+/// Protocol rules M1, M3, M4, M6, M18: every request to a node, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
     let mut rows = rows_of_nodes();
     rows.extend(rows_of_nodes_since_version_5());
+    rows.extend(rows_of_repairs());
+    rows.sort_by_key(|row| row.1);
     check(&rows, include_str!("control.rs"));
     assert_eq!(CONTROL.get(), u64::MAX);
     all_variants(&[
@@ -716,6 +782,13 @@ fn intents_have_golden_bytes() {
         (Intent::Drain { node: 4, boot: 9 }, "04 04 09"),
         (Intent::Create { family: family() }, "05 01 61"),
         (Intent::Retire { family: family() }, "06 01 61"),
+        (
+            Intent::Repair {
+                nodes: [4].into(),
+                backup: Some((2, family())),
+            },
+            "07 01 04 01 02 01 61",
+        ),
     ]);
     all_variants(&[
         (Stage::Begun, "00"),
@@ -760,18 +833,33 @@ fn operations_have_golden_bytes() {
             OperationCommand::Retire(vec![(name("a/1"), 9)]),
             "04 01 03 612f31 09",
         ),
+        (
+            OperationCommand::Continue {
+                id,
+                sources: [(9, 2)].into(),
+            },
+            "05 07 01 09 02",
+        ),
     ]);
     let state = MetaState {
         operations: Operations {
             last_id: id,
             running: vec![operation.clone()],
             ended: [(operation, Outcome::Done)].into(),
+            repaired: [(
+                9,
+                crate::operations::Repaired {
+                    operation: 6,
+                    source: 2,
+                },
+            )]
+            .into(),
         },
         ..MetaState::default()
     };
     let (marker, stored) = (
         "fdfaffffffffffffff".repeat(2),
-        "07 01 07 01 04 03 01 07 01 04 03 00",
+        "07 01 07 01 04 03 01 07 01 04 03 00 01 09 06 02",
     );
     has_bytes(
         &(state, 9_u8),

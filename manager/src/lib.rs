@@ -133,6 +133,7 @@ mod cluster;
 mod compare;
 mod config;
 mod control;
+mod data_loss;
 mod directory;
 mod error;
 mod forward;

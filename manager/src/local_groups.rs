@@ -1,14 +1,15 @@
 //! The groups that run on this node, and the services that they share. This layer does not know
 //! whether the node is part of a cluster.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use quicraft_transport::{GroupId, Registration, TransportHandle};
 
 use crate::compare::Findings;
 use crate::config::{PROBES, Timing};
-use crate::forward::{Concerns, GroupClient, Origin};
-use crate::group::{Cycles, Services};
+use crate::forward::{Concerns, GroupClient, Origin, Windows};
+use crate::group::{Backlogs, Cycles, Repairable, Services};
 use crate::group_table::GroupTable;
 use crate::lock::lock;
 use crate::peers::Peers;
@@ -26,6 +27,10 @@ pub(crate) struct LocalGroups {
     pub(crate) findings: Arc<Findings>,
     pub(crate) peers: Arc<Peers>,
     cycles: Arc<Cycles>,
+    windows: Arc<Windows>,
+    backlogs: Arc<Backlogs>,
+    /// The running groups, as a repair sees them.
+    pub(crate) repairable: Mutex<BTreeMap<GroupName, Arc<dyn Repairable>>>,
     /// The probes of adaptive timing, which peers can reach until the manager shuts down.
     probes: Mutex<Option<(Arc<Probes>, Registration)>>,
 }
@@ -58,9 +63,12 @@ impl LocalGroups {
             findings,
             peers: Arc::new(peers),
             cycles: Arc::new(Cycles::new(transport.runtime().clone())),
+            windows: Arc::new(Windows::new(transport.runtime().clone())),
+            backlogs: Arc::new(Backlogs::new(config.backlog_bytes_max)),
             transport,
             config,
             table: GroupTable::default(),
+            repairable: Mutex::default(),
             concerns: Concerns::default(),
         })
     }
@@ -73,7 +81,8 @@ impl LocalGroups {
     /// Creates the state for this node's requests to a group.
     pub(crate) fn origin(&self, name: GroupName, id: GroupId) -> Origin {
         let (handle, config) = (self.transport.clone(), Arc::clone(&self.config));
-        Origin::new(name, id, handle, config, self.concerns.clone())
+        let (concerns, windows) = (self.concerns.clone(), Arc::clone(&self.windows));
+        Origin::new(name, id, handle, config, concerns, windows)
     }
 
     /// Returns the services for a group that is starting.
@@ -83,6 +92,7 @@ impl LocalGroups {
             findings: &self.findings,
             peers: Arc::clone(&self.peers),
             cycles: Arc::clone(&self.cycles),
+            backlogs: &self.backlogs,
         }
     }
 
@@ -146,6 +156,7 @@ impl LocalGroups {
 
     /// Removes a group that has shut down.
     pub(crate) fn remove(&self, name: &GroupName) {
+        lock(&self.repairable).remove(name);
         self.table.remove(name);
         let group = name.clone();
         self.raise(Event::GroupClosed { group });

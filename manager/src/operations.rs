@@ -1,7 +1,8 @@
 //! Operations, which are the changes to a cluster that an operator has asked for.
 //!
-//! Adding, removing, replacing and draining a node, rebuilding a replica, and creating and deleting
-//! a family of groups are recorded in the `meta` group before anything changes. The caller takes
+//! Adding, removing, replacing and draining a node, rebuilding a replica, repairing lost groups, and
+//! creating and deleting a family of groups are recorded in the `meta` group before anything changes.
+//! The caller takes
 //! the steps for as long as it waits, so that its [observer](crate::ChangeObserver) sees them. If
 //! the call ends first, for whatever reason, the leader of the `meta` group takes over within a few
 //! seconds. [`RaftManager::list_operations`](crate::RaftManager::list_operations) shows the
@@ -14,7 +15,8 @@
 use serde::{Deserialize, Serialize};
 
 pub use crate::meta::operations::{
-    ENDED_MAX, Intent, Operation, OperationCommand, Operations, Outcome, RUNNING_MAX, Stage,
+    ENDED_MAX, Intent, Operation, OperationCommand, Operations, Outcome, RUNNING_MAX, Repaired,
+    Stage,
 };
 
 /// The state of one operation, as one node sees it.

@@ -60,7 +60,8 @@ impl Context {
     }
 
     /// Returns the command's index in the shard's log. Later commands have higher indexes, but not
-    /// every index belongs to a command. Indexes go back when a backup is restored.
+    /// every index belongs to a command. Indexes go back when a backup is restored, and may go back
+    /// in a [repair](crate::Node::repair).
     pub const fn index(&self) -> u64 {
         self.index
     }
@@ -108,9 +109,9 @@ impl Context {
     }
 
     /// Returns the time of the shard's first log entry since the cluster was last
-    /// [restored](crate::NodeBuilder::restore) or [recovered](crate::NodeBuilder::recover), or
-    /// `None` if that has never happened. When this value changes, clients may know of commands
-    /// that the state has lost.
+    /// [restored](crate::NodeBuilder::restore) or [recovered](crate::NodeBuilder::recover), or the
+    /// shard was [repaired](crate::Node::repair). Returns `None` if that has never happened. When this
+    /// value changes, clients may know of commands that the state has lost.
     ///
     /// A restore is not recorded if the old cluster had no [time](Self::time) yet.
     pub fn restored_at(&self) -> Option<SystemTime> {

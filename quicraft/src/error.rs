@@ -307,6 +307,7 @@ impl From<ClusterError> for Error {
             | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }
             | ClusterError::NotRebuilt { .. }
+            | ClusterError::NotRepaired { .. }
             | ClusterError::Aborted { .. }
             | ClusterError::UnknownOperation { .. }
             | ClusterError::Indispensable { .. }

@@ -39,7 +39,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     ///
     /// The method must be deterministic. Do not use clocks, random numbers, I/O or the iteration
     /// order of a `HashMap`. Put such values into the command, or implement
-    /// [`apply_with_context`](Self::apply_with_context) instead. It must not block.
+    /// [`apply_with_context`](Self::apply_with_context) instead. It should return quickly, because
+    /// all commands and reads of the shard wait for it.
     ///
     /// A panic stops the shard, and is reported by [`Node::failed`](crate::Node::failed).
     ///

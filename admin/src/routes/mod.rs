@@ -18,6 +18,7 @@ mod leaders;
 mod members;
 mod operations;
 mod probes;
+mod repair;
 mod replicas;
 mod status;
 
@@ -56,6 +57,7 @@ pub(crate) fn router<S: Clone + Send + Sync + 'static>(
         .route("/admin/release", post(replicas::release))
         .route("/admin/compare", post(replicas::compare))
         .route("/admin/rebuild", post(replicas::rebuild))
+        .route("/admin/repair", post(repair::repair))
         .route("/admin/operations/{id}", delete(operations::cancel))
         .route("/admin/backup", get(backup::backup));
     if access == Access::ReadOnly {

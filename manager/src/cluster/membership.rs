@@ -10,6 +10,7 @@ use tokio::time::timeout_at;
 use super::Cluster;
 use super::change::{Change, ChangeOptions, ChangeReport, supervise};
 use super::planner::Planner;
+use super::repair::{self, RepairService};
 use super::replicas::Replicas;
 use super::{drain, rebuild};
 use crate::change::ChangeStep;
@@ -20,8 +21,9 @@ use crate::operations::{Intent, Operation, Stage};
 /// Adds, moves and removes the cluster's nodes.
 pub(crate) struct Membership {
     pub(super) cluster: Arc<Cluster>,
-    replicas: Arc<Replicas>,
+    pub(super) replicas: Arc<Replicas>,
     planner: Arc<Planner>,
+    pub(crate) repairs: Arc<RepairService>,
 }
 
 impl Membership {
@@ -29,8 +31,10 @@ impl Membership {
         cluster: &Arc<Cluster>,
         replicas: &Arc<Replicas>,
         planner: &Arc<Planner>,
+        repairs: Arc<RepairService>,
     ) -> Self {
         Self {
+            repairs,
             cluster: Arc::clone(cluster),
             replicas: Arc::clone(replicas),
             planner: Arc::clone(planner),
@@ -67,6 +71,9 @@ impl Membership {
                     replaced.await.map(drop)
                 }
                 Intent::Rebuild { node, .. } => rebuild::carry_out(change(node), &intent).await,
+                Intent::Repair { .. } => {
+                    repair::carry_out(self, change(self.cluster.me()), &intent).await
+                }
                 Intent::Drain { node, boot } => drain::await_restart(&change(node), boot).await,
                 // The groups are bootstrapped and deleted by their own nodes.
                 Intent::Create { .. } | Intent::Retire { .. } => std::future::pending().await,

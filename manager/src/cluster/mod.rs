@@ -8,7 +8,7 @@
 //! | `runtime` | Builds the other parts and starts their tasks. |
 //! | `formation`, `roster`, `removed_peers`, `own_address` | Keep the cluster's members and their addresses up to date. |
 //! | `controller` | Finishes operations, and moves replicas and leaders, on the leader of the meta group. |
-//! | `rebuild`, `drain`, `groups`, `operations` | Rebuild a replica, drain a node, create and delete groups, and list and cancel all of these. |
+//! | `rebuild`, `repair`, `drain`, `groups`, `operations` | Rebuild a replica, repair lost groups, drain a node, create and delete groups, and list and cancel all of these. |
 //! | `membership`, `change`, `planner` | Add, move and remove nodes. |
 //! | `placement`, `removal`, `releases` | React to changes in what the cluster assigns to this node or requires of it. |
 //! | `replicas`, `group_bootstrap`, `catch_up`, `restore` | Open, bootstrap, catch up and delete replicas. |
@@ -45,6 +45,7 @@ pub(crate) mod rebuild;
 pub(crate) mod releases;
 mod removal;
 mod removed_peers;
+pub(crate) mod repair;
 mod replicas;
 mod restore;
 mod roster;

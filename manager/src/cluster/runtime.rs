@@ -18,6 +18,7 @@ use super::own_address::announce_address;
 use super::placement::Placement;
 use super::planner::Planner;
 use super::releases::Switches;
+use super::repair::RepairService;
 use super::replicas::Replicas;
 use super::restore::finish_restore;
 use super::roster::RosterSync;
@@ -107,11 +108,12 @@ impl ClusterRuntime {
             replicas: Arc::clone(&replicas),
         });
         let planner = Arc::new(Planner::new(&cluster, &replicas));
+        let repairs = RepairService::new(&cluster, &inventory);
         let runtime = Arc::new(Self {
             cluster: Arc::clone(&cluster),
             roster: Arc::new(RosterSync::new(Arc::clone(&cluster))),
             replicas: Arc::clone(&replicas),
-            membership: Arc::new(Membership::new(&cluster, &replicas, &planner)),
+            membership: Arc::new(Membership::new(&cluster, &replicas, &planner, repairs)),
             planner,
             inventory,
             switches,

@@ -206,6 +206,19 @@ pub enum ClusterError {
         /// The cause, and the remedy.
         reason: String,
     },
+    /// A [repair](crate::RaftManager::repair) was refused. Nothing was changed.
+    #[error("cannot repair the cluster: {reason}")]
+    NotRepaired {
+        /// The cause, and the remedy.
+        reason: String,
+    },
+    /// A [repair](crate::RaftManager::repair) has not finished in time. It continues in the
+    /// background.
+    #[error("the repair has not finished yet: {progress}")]
+    RepairUnfinished {
+        /// The step that the repair waits for.
+        progress: String,
+    },
     /// The manager is being shut down.
     #[error("the manager is shutting down")]
     ShuttingDown,
@@ -304,6 +317,7 @@ impl ClusterError {
                 | Self::Groups { .. }
                 | Self::NotSeated { .. }
                 | Self::NotEvacuated { .. }
+                | Self::RepairUnfinished { .. }
                 | Self::NotApplied { .. }
                 | Self::Factory { .. }
         )

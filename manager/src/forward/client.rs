@@ -16,6 +16,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::route::{Route, Step};
+use super::window::{Admission, Exit};
+use super::wire::parked_ticket;
 use super::{Answer, Guide, MemberError, Origin, encoded, method};
 use crate::change::JointChange;
 use crate::{
@@ -280,7 +282,7 @@ impl GroupClient {
     ) -> Result<(u64, T), RequestError> {
         let measure = self.origin.meter.begin(question.method);
         let answered = match self.origin.admit() {
-            Ok(_place) => self.answered(question).await,
+            Ok(_place) => self.answered(question, None).await,
             Err(error) => Err(error),
         };
         match &answered {
@@ -292,10 +294,12 @@ impl GroupClient {
 
     /// Sends a request to the leader, and retries until it is served or the deadline passes. Unlike
     /// `ask`, this leaves acquiring a permit and recording metrics to the caller, and also returns
-    /// whether an earlier attempt may have taken effect.
+    /// whether an earlier attempt may have taken effect. Each attempt of a proposal first waits for
+    /// its `admission`.
     pub(super) async fn answered<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
+        admission: Option<&Admission<'_>>,
     ) -> Result<(u64, T, bool), RequestError> {
         let (origin, guide) = (&*self.origin, &*self.guide);
         let started = Instant::now();
@@ -314,7 +318,16 @@ impl GroupClient {
                     continue;
                 }
             };
-            let answer = self.attempt(question, node, leader).await;
+            if let Some(admission) = admission {
+                match self.admit(admission, node, leader).await {
+                    Ok(true) => {}
+                    Ok(false) => continue,
+                    Err(error) => return Err(reported(question.method, error, lost)),
+                }
+            }
+            let leave = |exit| admission.into_iter().for_each(|it| it.leave(exit));
+            let answer = self.attempt(question, node, leader, &leave).await;
+            leave(Exit::of(&answer));
             guide.note(node, answer.is_ok());
             let error = match answer {
                 Ok(result) => return Ok((node, result, lost.is_some())),
@@ -352,8 +365,21 @@ impl GroupClient {
         Err(reported(question.method, error, lost))
     }
 
+    /// Waits until a proposal may be sent to `node`. Returns `false` if another node has become the
+    /// leader since that was `leader`.
+    pub(super) async fn admit(
+        &self,
+        admission: &Admission<'_>,
+        node: u64,
+        leader: Option<u64>,
+    ) -> Result<bool, RequestError> {
+        let entered = admission.enter(node, || self.another_leads(node, leader));
+        let no_room = |window| self.origin.no_room(self.guide.leader(), window);
+        entered.await.map_err(no_room)
+    }
+
     /// Sends the request to `node` once. `leader` is the node believed to be the leader when the
-    /// attempt starts.
+    /// attempt starts. Calls `leave` if that node parks the request.
     ///
     /// The attempt is abandoned if another node becomes the leader. The old leader may be dead, and
     /// the transport declares the link lost only about a second after the election. If the request
@@ -363,6 +389,7 @@ impl GroupClient {
         question: &Question<'_, impl AskHere<T>>,
         node: u64,
         leader: Option<u64>,
+        leave: &(dyn Fn(Exit) + Sync),
     ) -> Result<T, MemberError> {
         let handle = &self.origin.handle;
         let id = NodeId::new(node);
@@ -381,7 +408,7 @@ impl GroupClient {
             match (&question.here, peer) {
                 (Some(here), None) => here.ask().await,
                 // Boxed to keep the future of every proposal small.
-                _ => Box::pin(self.ask_in_bytes(question, peer)).await,
+                _ => Box::pin(self.ask_in_bytes(question, peer, leave)).await,
             }
         });
         let replaced = async {
@@ -427,20 +454,16 @@ impl GroupClient {
         &self,
         question: &Question<'_, impl AskHere<T>>,
         peer: Option<&Peer>,
+        leave: &(dyn Fn(Exit) + Sync),
     ) -> Result<T, MemberError> {
         let encoder = peer.map_or(const { ValueForm::Named.encoder() }, ValueEncoder::for_peer);
         let body = (question.body)(encoder)?;
         let method = method::in_form(question.method, encoder.form());
-        let reply = if let Some(peer) = peer {
-            let request = Request::new(self.origin.id, method, body);
-            let reply = peer.call(CallLane::Call, request, question.deadline);
-            reply.await.map_err(not_answered)?
-        } else {
-            let reply = Arc::clone(&self.guide).serve(method, body, question.deadline);
-            reply
-                .await
-                .map_err(|refusal| refused(refusal.code, refusal.text))?
-        };
+        let mut reply = self.call(peer, method, body, question.deadline).await?;
+        if let Some(ticket) = parked_ticket(&reply).filter(|_| method == method::PROPOSE_NAMED) {
+            leave(Exit::Ended);
+            reply = Box::pin(self.collect(peer, ticket, question.deadline)).await?;
+        }
         let answer = Answer::decode(&reply, method::form(method));
         let answer = answer.map_err(|error| match question.method {
             // A retry would apply the command again, only to get the same response.
@@ -454,6 +477,48 @@ impl GroupClient {
                 Err(MemberError::Unknown(why))
             }
             answer => answer.into(),
+        }
+    }
+
+    async fn call(
+        &self,
+        peer: Option<&Peer>,
+        method: u16,
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, MemberError> {
+        let Some(peer) = peer else {
+            let reply = Arc::clone(&self.guide).serve(method, body, deadline).await;
+            return reply.map_err(|refusal| refused(refusal.code, refusal.text));
+        };
+        let request = Request::new(self.origin.id, method, body);
+        let reply = peer.call(CallLane::Call, request, deadline);
+        reply.await.map_err(not_answered)
+    }
+
+    /// Returns the response to a proposal that the leader has parked under `ticket`. The proposal is
+    /// in the log, so no error claims that it had no effect.
+    async fn collect(
+        &self,
+        peer: Option<&Peer>,
+        ticket: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, MemberError> {
+        let mut backoff = self.origin.backoff();
+        loop {
+            let retry_at = Instant::now() + backoff.next_wait(chance::random());
+            match self
+                .call(peer, method::OUTCOME, ticket.clone(), deadline)
+                .await
+            {
+                Err(MemberError::Unreachable(_) | MemberError::NotNow(_))
+                    if retry_at < deadline =>
+                {
+                    sleep_until(retry_at).await;
+                }
+                result @ (Ok(_) | Err(MemberError::Unanswerable(_))) => return result,
+                Err(error) => return Err(MemberError::Unknown(error.to_string())),
+            }
         }
     }
 

@@ -29,4 +29,5 @@ pub(crate) use guide::{Guide, Members, TimedOut};
 pub(crate) use member_error::MemberError;
 pub(crate) use origin::{Concerns, Origin, link_problem, reaches};
 pub(crate) use request::{ProposeHere, Written};
-pub(crate) use wire::{Answer, encoded, method, policy_byte};
+pub(crate) use window::Windows;
+pub(crate) use wire::{Answer, encoded, method, parked, policy_byte};

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::MemberError;
 use super::meter::CommandMeter;
-use super::window::Window;
+use super::window::{NoRoom, Windows};
 use crate::config::RaftManagerConfig;
 use crate::lock::lock;
 use crate::{GroupName, NodeAt, OperationError, RequestError};
@@ -61,7 +61,7 @@ pub(crate) struct Origin {
     pub(crate) config: Arc<RaftManagerConfig>,
     pub(crate) meter: CommandMeter,
     requests: Semaphore,
-    pub(super) window: Window,
+    pub(super) windows: Arc<Windows>,
     /// Whether the application's proposals and reads are refused. Membership changes and leadership
     /// transfers are still allowed.
     refusing: AtomicBool,
@@ -81,10 +81,11 @@ impl Origin {
         handle: TransportHandle,
         config: Arc<RaftManagerConfig>,
         concerns: Concerns,
+        windows: Arc<Windows>,
     ) -> Self {
         Self {
             requests: Semaphore::new(config.requests_max),
-            window: Window::new(),
+            windows,
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),
@@ -115,16 +116,16 @@ impl Origin {
 
     /// Returns the error for a proposal that found no room in the window. `leader` is the group's
     /// leader, if one is known.
-    pub(super) fn no_room(&self, leader: Option<u64>, waited: Duration) -> RequestError {
-        // The window of a group that cannot commit fills up without any overload.
+    pub(super) fn no_room(&self, leader: Option<u64>, window: NoRoom) -> RequestError {
+        // The window of a leader that cannot commit fills up without any overload.
         let has_concerns = leader.is_none() || !lock(&self.concerns.0).is_empty();
-        if has_concerns && !self.window.has_applied_within(waited) {
+        if has_concerns && !window.is_moving {
             let last = "earlier proposals are still in flight".to_owned();
-            return self.no_leader(leader, waited, last);
+            return self.no_leader(leader, window.waited, last);
         }
         RequestError::Overloaded {
             group: self.name.clone(),
-            limit: self.window.proposals(),
+            limit: window.proposals,
         }
     }
 

@@ -3,13 +3,12 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use futures_util::future::Ready;
 use openraft::raft::linearizable_read::ReadLogId;
 use openraft::{RaftTypeConfig, ReadPolicy};
 use tokio::time::Instant;
 
 use super::client::Nowhere;
-use super::{GroupClient, MemberError, ProposeHere, Proposed, RequestOptions, Written};
+use super::{GroupClient, Proposed, RequestOptions};
 use crate::RequestError;
 
 /// A typed handle to a group that this node does not need to host. If this node does host the
@@ -66,9 +65,9 @@ impl<C: RaftTypeConfig> RemoteGroup<C> {
         command: C::D,
         options: RequestOptions,
     ) -> Result<Proposed<C>, RequestError> {
-        let nowhere =
-            None::<ProposeHere<fn(&C::D, usize) -> Ready<Result<Written<C>, MemberError>>>>;
-        self.client.propose(command, options, nowhere).await
+        self.client
+            .propose(command, options, None::<&Nowhere>)
+            .await
     }
 
     /// Asks the leader for a read point, which is a log ID at or after every entry committed so

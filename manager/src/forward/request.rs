@@ -10,8 +10,9 @@ use quicraft_transport::link::{CallLane, Request};
 use quicraft_transport::openraft_010::limits::APPEND_COMMIT_DELAY_MAX;
 use tokio::time::Instant;
 
-use super::client::{AskHere, Question};
+use super::client::{AskHere, Nowhere, Question};
 use super::command::Checked;
+use super::window::{Admission, Exit};
 use super::{GroupClient, MemberError, method, policy_byte};
 use crate::RequestError;
 
@@ -66,27 +67,50 @@ pub struct Proposed<C: RaftTypeConfig> {
 pub(crate) type Written<C> = (LogIdOf<C>, <C as RaftTypeConfig>::R);
 
 /// Passes proposals directly to the local Raft, without using the network.
-pub(crate) struct ProposeHere<F> {
-    /// Whether this node appears to be the leader. If so, the command is proposed locally first.
-    pub(crate) seems_to_lead: bool,
-    /// The function that proposes a command. It takes the command and the encoded size in bytes,
-    /// and completes by the request's deadline.
-    pub(crate) propose: F,
+pub(crate) trait ProposeHere<C: RaftTypeConfig>: Sync {
+    /// Returns whether this node appears to be the leader. If so, a command is proposed locally first.
+    fn seems_to_lead(&self) -> bool;
+
+    /// Proposes a command whose encoded size is `bytes`, and completes by `deadline`.
+    ///
+    /// Calls `on_parked` if the command is in the log but no longer needs the network, because it
+    /// waits for a slow state machine or for a lost majority. If the future is dropped, the command
+    /// may have been applied already, or may be applied later.
+    fn propose(
+        &self,
+        command: &C::D,
+        bytes: usize,
+        deadline: Instant,
+        on_parked: impl FnOnce() + Send,
+    ) -> impl Future<Output = Result<Written<C>, MemberError>> + Send;
+}
+
+impl<C: RaftTypeConfig> ProposeHere<C> for Nowhere {
+    fn seems_to_lead(&self) -> bool {
+        match *self {}
+    }
+
+    async fn propose(
+        &self,
+        _: &C::D,
+        _: usize,
+        _: Instant,
+        _: impl FnOnce() + Send,
+    ) -> Result<Written<C>, MemberError> {
+        match *self {}
+    }
 }
 
 impl GroupClient {
     /// Proposes a command to the current leader.
-    pub(crate) async fn propose<C: RaftTypeConfig, A>(
+    pub(crate) async fn propose<C: RaftTypeConfig>(
         &self,
         command: C::D,
         options: RequestOptions,
-        here: Option<ProposeHere<impl Fn(&C::D, usize) -> A + Sync>>,
-    ) -> Result<Proposed<C>, RequestError>
-    where
-        A: Future<Output = Result<Written<C>, MemberError>> + Send,
-    {
+        here: Option<&impl ProposeHere<C>>,
+    ) -> Result<Proposed<C>, RequestError> {
         let measure = self.origin.meter.begin(method::PROPOSE);
-        let written = self.written::<C, A>(command, options, here.as_ref()).await;
+        let written = self.written(command, options, here).await;
         measure.end(written.as_ref().err());
         let (leader, (log_id, response), was_repeated) = written?;
         Ok(Proposed {
@@ -99,32 +123,32 @@ impl GroupClient {
 
     /// Proposes a command. Returns the ID of the leader that applied the command, the command's
     /// result, and whether the command was repeated.
-    async fn written<C: RaftTypeConfig, A>(
+    async fn written<C: RaftTypeConfig>(
         &self,
         command: C::D,
         options: RequestOptions,
-        here: Option<&ProposeHere<impl Fn(&C::D, usize) -> A + Sync>>,
-    ) -> Result<(u64, Written<C>, bool), RequestError>
-    where
-        A: Future<Output = Result<Written<C>, MemberError>> + Send,
-    {
+        here: Option<&impl ProposeHere<C>>,
+    ) -> Result<(u64, Written<C>, bool), RequestError> {
         let (origin, me) = (&*self.origin, self.origin.me());
-        let leader = here.filter(|here| here.seems_to_lead);
+        let leader = here.filter(|here| here.seems_to_lead());
         // The local Raft does not need the encoded bytes, and it may hold many proposals.
         let checked = Checked::new(&origin.handle, command, leader.is_none());
         let checked = checked.map_err(|error| origin.error(me, error))?;
         let (command, size) = (&checked.command, checked.size);
         let _permit = origin.admit()?;
-        let in_flight = origin.window.admit(size, options.deadline).await;
-        let in_flight = in_flight.map_err(|waited| origin.no_room(self.guide.leader(), waited))?;
+        let admission = &Admission::new(&origin.windows, origin.id, size, options.deadline);
+        let on_parked = || admission.leave(Exit::Ended);
+        let propose =
+            here.map(|here| move || here.propose(command, size, options.deadline, on_parked));
         // An idempotent proposal moves on when the leader is replaced, so it needs a route from the
         // start.
-        if let Some(leader) = leader.filter(|_| !options.idempotent) {
-            match (leader.propose)(command, size).await {
-                Ok(written) => {
-                    in_flight.applied(me);
-                    return Ok((me, written, false));
-                }
+        if let Some(propose) = propose.filter(|_| leader.is_some() && !options.idempotent)
+            && self.admit(admission, me, Some(me)).await?
+        {
+            let written = propose().await;
+            admission.leave(Exit::of(&written));
+            match written {
+                Ok(written) => return Ok((me, written, false)),
                 Err(MemberError::NotLeader(_) | MemberError::NotNow(_)) => {}
                 Err(error) => return Err(origin.error(me, error)),
             }
@@ -133,13 +157,11 @@ impl GroupClient {
             method: method::PROPOSE,
             repeatable: options.idempotent,
             deadline: options.deadline,
-            here: here.map(|here| || (here.propose)(command, size)),
+            here: propose,
             body: &|encoder| checked.body(origin.handle.config(), encoder),
         };
         // Boxed to keep the future small for proposals made on the leader.
-        let (leader, written, was_repeated) = Box::pin(self.answered(&question)).await?;
-        in_flight.applied(leader);
-        Ok((leader, written, was_repeated))
+        Box::pin(self.answered(&question, Some(admission))).await
     }
 
     /// Asks the leader for a read point, and returns the leader's ID together with the read point.

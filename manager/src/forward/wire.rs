@@ -48,6 +48,8 @@ pub(crate) mod method {
     pub(crate) const SET_VOTERS: u16 = 0x10a;
     /// Asks the leader to tell the members that an outvoted replica is right.
     pub(crate) const TRUST: u16 = 0x10b;
+    /// Asks for the response to a [`PROPOSE_NAMED`] that the receiver has [parked](super::parked).
+    pub(crate) const OUTCOME: u16 = 0x10c;
 
     /// Returns the method number to use instead of `method` when application types are encoded in
     /// `form`.
@@ -85,6 +87,19 @@ pub(crate) enum Answer<T> {
 
 /// The first byte of [`Answer::Done`].
 const DONE: u8 = 0;
+
+/// The first byte of a response that has a ticket in place of an [`Answer`].
+const PARKED: u8 = 5;
+
+/// Returns the response that tells the caller to request [`method::OUTCOME`] with `ticket`.
+pub(crate) fn parked(ticket: u64) -> Bytes {
+    [&[PARKED][..], &ticket.to_le_bytes()].concat().into()
+}
+
+/// Returns the encoded ticket in a response from [`parked`], or `None` for any other response.
+pub(super) fn parked_ticket(response: &Bytes) -> Option<Bytes> {
+    (response.first() == Some(&PARKED)).then(|| response.slice(1..))
+}
 
 impl<T> From<Result<T, MemberError>> for Answer<T> {
     fn from(result: Result<T, MemberError>) -> Self {

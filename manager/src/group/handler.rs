@@ -14,11 +14,13 @@ use quicraft_transport::openraft_010::{
 };
 use quicraft_transport::{Refusal, RefusalCode};
 use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use super::change::MembershipChanger;
 use super::leader::LeaderState;
+use super::parked::Parked;
 use super::reads::Reader;
 use super::transfer::Transfer;
 use super::writes::{Cycles, Writer};
@@ -26,9 +28,16 @@ use super::{LocalRaft, Queries, errors, leases};
 use crate::change::GroupRefusal;
 use crate::clock::Stamping;
 use crate::forward::{
-    Answer, Checked, Guide, MemberError, answer_bytes_max, encoded, fits_log, method,
+    Answer, Checked, Guide, MemberError, Written, answer_bytes_max, encoded, fits_log, method,
+    parked,
 };
 use crate::{ClusterNode, Comparison};
+
+/// The first protocol version in which a caller can collect the outcome of a parked proposal.
+const PARKING_SINCE: u16 = 7;
+
+/// A forwarded proposal that has been started.
+type Proposal<C> = BoxFuture<'static, Result<Written<C>, MemberError>>;
 
 /// Decodes each request, passes it to the type that is responsible, and encodes the response.
 pub(super) struct RequestHandler<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -39,6 +48,7 @@ pub(super) struct RequestHandler<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     queries: Option<Queries>,
     /// Tracks proposals forwarded by peers that have not received a response yet.
     forwarded: TaskTracker,
+    parked: Parked<Proposal<C>>,
 }
 
 impl<C, SM> RequestHandler<C, SM>
@@ -65,6 +75,7 @@ where
             },
             queries,
             forwarded: TaskTracker::new(),
+            parked: Parked::new(raft.origin.config.requests_max),
         })
     }
 
@@ -93,20 +104,11 @@ where
     ) -> Result<Bytes, Refusal> {
         let response = match method {
             method::PROPOSE | method::PROPOSE_NAMED => {
-                let (form, config) = (method::form(method), self.raft.origin.handle.config());
-                // The sender checked the size too, but against its own limits.
-                fits_log(config, form, &body)
-                    .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
-                let command = decode_value(form, &body).map_err(undecodable)?;
-                let command = self.check_for_older_nodes(command)?;
-                let size = body.len();
-                drop(body);
-                let _in_flight = self.forwarded.token();
-                let written = self.writer.propose(command, size, deadline).await;
-                let encoder = ValueEncoder::new(form, version);
-                let response = Answer::from(written).encode_in(encoder, answer_bytes_max(config));
-                return response.map_err(unsendable_response);
+                return self
+                    .propose(method::form(method), version, body, deadline)
+                    .await;
             }
+            method::OUTCOME => return self.outcome(version, &body).await,
             method::READ_POINT => {
                 self.raft.timers.record_request();
                 Answer::from(self.reader.read_point(policy_of(&body)?).await).encode()
@@ -160,6 +162,64 @@ where
             }
         };
         response.map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
+    }
+
+    /// Proposes an encoded command, and returns its outcome or the ticket with which it is parked.
+    async fn propose(
+        &self,
+        form: ValueForm,
+        version: u16,
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, Refusal> {
+        // The sender checked the size too, but against its own limits.
+        fits_log(self.raft.origin.handle.config(), form, &body)
+            .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
+        let command = decode_value(form, &body).map_err(undecodable)?;
+        let (command, size) = (self.check_for_older_nodes(command)?, body.len());
+        drop(body);
+        let (writer, token) = (Arc::clone(&self.writer), self.forwarded.token());
+        let (park, is_parked) = oneshot::channel::<()>();
+        let mut proposal: Proposal<C> = Box::pin(async move {
+            let _token = token;
+            writer
+                .submit_one(command, size, deadline, || drop(park))
+                .await
+        });
+        let written = tokio::select! {
+            biased;
+            written = &mut proposal => written,
+            _ = is_parked, if form == ValueForm::Named && version >= PARKING_SINCE => {
+                match self.parked.insert(proposal, deadline) {
+                    Ok(ticket) => return Ok(parked(ticket)),
+                    Err(proposal) => proposal.await,
+                }
+            }
+        };
+        self.encode(written, ValueEncoder::new(form, version))
+    }
+
+    /// Waits for the outcome of the proposal that is parked with `ticket`.
+    async fn outcome(&self, version: u16, ticket: &[u8]) -> Result<Bytes, Refusal> {
+        let ticket = ticket.try_into().map(u64::from_le_bytes);
+        let written = match ticket.ok().and_then(|it| self.parked.take(it)) {
+            Some(proposal) => proposal.await,
+            None => Err(MemberError::Unknown(
+                "it has forgotten the proposal".to_owned(),
+            )),
+        };
+        self.encode(written, ValueEncoder::new(ValueForm::Named, version))
+    }
+
+    /// Encodes the outcome of a proposal.
+    fn encode(
+        &self,
+        written: Result<Written<C>, MemberError>,
+        encoder: ValueEncoder,
+    ) -> Result<Bytes, Refusal> {
+        let bytes_max = answer_bytes_max(self.raft.origin.handle.config());
+        let response = Answer::from(written).encode_in(encoder, bytes_max);
+        response.map_err(unsendable_response)
     }
 
     async fn compare(&self, deadline: Instant) -> Result<Comparison, MemberError> {

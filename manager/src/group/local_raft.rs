@@ -22,6 +22,7 @@ use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
 use tokio::sync::watch;
 
+use super::backlog::Backlog;
 use super::commits::CommitWaiters;
 use super::returning::Restrictions;
 use super::timers::Timers;
@@ -48,6 +49,8 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) participant: Participant,
     pub(super) peers: Arc<Peers>,
     pub(super) commit_waiters: CommitWaiters,
+    /// The entries that wait for the state machine, if the log reports its sizes.
+    pub(super) backlog: Option<Arc<Backlog>>,
     /// The errors of the state machines on this group's disk, if the application has named it.
     pub(super) snapshot_errors: Option<SnapshotErrors>,
 }
@@ -269,6 +272,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         Some(timers.is_alive::<C>(self.ids.number(leader), vote))
     }
 
+    /// See [`Backlog::is_full`].
+    pub(super) fn has_full_backlog(&self) -> bool {
+        self.backlog.as_ref().is_some_and(Backlog::is_full)
+    }
+
     /// See [`Timers::is_asleep`].
     pub(crate) fn is_asleep(&self) -> bool {
         self.timers.is_asleep()
@@ -317,9 +325,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, S
     }
 
     fn storage(&self) -> Result<(), Refusal> {
+        let text = if self.origin.is_spared() {
+            "the node's disk is almost full"
+        } else if self.has_full_backlog() {
+            "the node's state machine is behind with earlier entries"
+        } else {
+            return Ok(());
+        };
         // With this code, the leader backs off as it does for an unreachable node.
-        let full = || Refusal::new(RefusalCode::UnknownGroup, "the node's disk is almost full");
-        (!self.origin.is_spared()).then_some(()).ok_or_else(full)
+        Err(Refusal::new(RefusalCode::UnknownGroup, text))
     }
 
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal> {

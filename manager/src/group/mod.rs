@@ -6,11 +6,13 @@
 //! 1. [`LocalRaft`] reports the state of the Raft. It owns the group's [`Timers`] and
 //!    [`Restrictions`].
 //! 2. Each operation on the Raft has a module that owns the state of that operation: `writes`,
-//!    `reads`, `queries`, `transfer`, `change`, `action`, `bootstrap`, `purging` and `timers::task`.
+//!    `reads`, `queries`, `transfer`, `change`, `action`, `bootstrap`, `takeover`, `purging` and
+//!    `timers::task`.
 //! 3. [`RequestHandler`] and [`GroupService`] pass encoded requests to those operations.
 //! 4. [`Group`] starts and stops these parts, and is the application's interface to them.
 
 mod action;
+mod backlog;
 mod bootstrap;
 mod change;
 mod commits;
@@ -24,6 +26,7 @@ mod local_raft;
 mod log_size_tests;
 mod machine_tracker;
 mod operations;
+mod parked;
 mod plan;
 mod purging;
 mod queries;
@@ -33,23 +36,26 @@ mod role_changes;
 mod sample;
 mod service;
 mod snapshot;
+mod takeover;
 mod timers;
 mod transfer;
 mod writes;
 
-use std::fmt;
 use std::future::ready;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::{fmt, io};
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
-use openraft::metrics::{Metric, WaitError};
+use openraft::metrics::{Metric, RaftMetrics, WaitError};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ReadPolicy};
 use quicraft_storage::Digests;
 use quicraft_transport::openraft_010::compat::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, RaftFactory, SnapshotIo};
-use quicraft_transport::{GroupId, Registration};
+use quicraft_transport::{GroupId, Registration, TransportHandle};
 use tokio::time::{Instant, timeout_at};
 
 use self::commits::CommitWaiters;
@@ -62,7 +68,7 @@ use self::service::GroupService;
 use self::timers::Timers;
 use crate::clock::Stamping;
 use crate::compare::{Findings, Participant};
-use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
+use crate::forward::{GroupClient, Origin, Proposed, RequestOptions};
 use crate::health::LogSizes;
 use crate::peers::Peers;
 use crate::raft_config::staggered;
@@ -75,8 +81,10 @@ pub use operations::GroupOperations;
 pub use queries::Queries;
 pub use sample::{FollowerSample, GroupSample, GroupStatus};
 
+pub(crate) use backlog::Backlogs;
 pub(crate) use local_raft::LocalRaft;
 pub(crate) use returning::{Left, Restrictions, Returned};
+pub(crate) use takeover::{Repairable, Takeover};
 pub(crate) use writes::Cycles;
 
 /// The settings and storage needed to start a group.
@@ -149,6 +157,7 @@ pub(crate) struct Services<'a> {
     pub(crate) findings: &'a Arc<Findings>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) cycles: Arc<Cycles>,
+    pub(crate) backlogs: &'a Arc<Backlogs>,
 }
 
 /// The facts from the cluster that affect how a group starts on this node.
@@ -190,6 +199,7 @@ pub(crate) struct GroupInner<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     machine: MachineTracker,
     /// Opens a snapshot of the group for a backup.
     open_snapshot: snapshot::OpenSnapshot<C, SM>,
+    pub(crate) repairable: Arc<dyn Repairable>,
     /// The group's registration with the transport. Peers can reach the group until the
     /// registration is dropped.
     registration: Mutex<Option<Registration>>,
@@ -278,12 +288,8 @@ where
         let node = handle.node_id();
         let me = ids.try_raft(node);
         let me = me.ok_or_else(|| failed(format!("`NodeIds` has no Raft ID for node {node}")))?;
-        let rejoin = Returned::of(in_cluster.left, in_cluster.taken_over, &mut spec.log).await;
-        let restore = || Returned::after_restore(handle.restore_state());
-        let restrictions = Arc::new(Restrictions {
-            rejoin: rejoin.map_err(|error| failed(error.to_string()))?,
-            restore: in_cluster.managed.then(restore),
-        });
+        let restrictions = restrictions(&in_cluster, handle, &mut spec.log).await;
+        let restrictions = Arc::new(restrictions.map_err(|error| failed(error.to_string()))?);
         let campaigns = restrictions.campaigns();
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
         let mut settings = raft_settings(&spec.raft, &origin, campaigns);
@@ -295,7 +301,9 @@ where
         let built = Raft::build(me, Arc::new(settings), factory, log, spec.machine).await;
         let raft = built.map_err(|error| failed(error.to_string()))?;
         let disk = spec.log_sizes.as_deref().map(LogSizes::disk);
+        let (backlogs, unapplied) = (services.backlogs, unapplied::<C>(raft.metrics()));
         let raft = Arc::new(LocalRaft {
+            backlog: (spec.log_sizes.clone()).map(|it| backlogs.add(id, it, unapplied)),
             now: raft.metrics(),
             server_now: raft.server_metrics(),
             role_changes: role_changes::<C>(handle.runtime(), raft.server_metrics()),
@@ -312,6 +320,7 @@ where
         });
         machine.attach(&raft);
         let open_snapshot = snapshot::opener(spec.snapshots.clone());
+        let repairable = takeover::repairable(&raft, spec.snapshots.clone());
         let (keep_nodes, cycles) = (in_cluster.taken_over, services.cycles);
         let handler = RequestHandler::new(&raft, keep_nodes, stamping, spec.queries, cycles);
         let service = GroupService::new(&raft, Arc::clone(&handler), spec.snapshots);
@@ -319,12 +328,7 @@ where
             let group = name();
             StartGroupError::Registered { group, source }
         })?;
-        let purger = LogPurger {
-            raft: Arc::downgrade(&raft),
-            entries_wanted,
-            sizes: spec.log_sizes,
-        };
-        launch(&raft, campaigns, purger);
+        launch(&raft, campaigns, entries_wanted, spec.log_sizes);
         Ok(Self {
             inner: Arc::new(GroupInner {
                 client: GroupClient::new(origin, Arc::clone(&handler) as _, true),
@@ -332,6 +336,7 @@ where
                 handler,
                 machine,
                 open_snapshot,
+                repairable,
                 registration: Mutex::new(Some(registration)),
             }),
         })
@@ -351,9 +356,9 @@ where
     /// voter is at most 1 ms, a proposal can wait for that for up to three times as long as the
     /// group's last batch took, and at most 38 ms. Other proposals, and lone ones, do not wait.
     ///
-    /// The bytes that this node has in flight to the group are limited to what the group commits
-    /// promptly. A proposal beyond that limit waits for up to a third of its timeout, and then
-    /// fails with [`RequestError::Overloaded`].
+    /// The bytes that this node has in flight to each leader are limited to what the network carries
+    /// promptly, and each group gets an equal share. A proposal beyond that waits for as long as it
+    /// can still be applied by its deadline, and then fails with [`RequestError::Overloaded`].
     ///
     /// # Errors
     ///
@@ -373,13 +378,7 @@ where
         client.origin.accepts()?;
         raft.timers.record_request();
         let writer = &self.inner.handler.writer;
-        let here = ProposeHere {
-            seems_to_lead: writer.seems_to_lead(),
-            propose: |command: &C::D, bytes| {
-                writer.propose(command.clone(), bytes, options.deadline)
-            },
-        };
-        let proposed = client.propose(command, options, Some(here)).await;
+        let proposed = client.propose(command, options, Some(writer)).await;
         proposed.map_err(|error| with_timing_hint(raft, error))
     }
 
@@ -528,12 +527,41 @@ where
     }
 }
 
+/// Returns the restrictions with which a group starts on `log`.
+async fn restrictions<C: RaftTypeConfig>(
+    in_cluster: &InCluster,
+    handle: &TransportHandle,
+    log: &mut impl RaftLogStorage<C>,
+) -> io::Result<Restrictions<C>> {
+    let restore = || Returned::after_restore(handle.restore_state());
+    Ok(Restrictions {
+        rejoin: Returned::of(in_cluster.left.clone(), in_cluster.taken_over, log).await?,
+        restore: in_cluster.managed.then(restore),
+    })
+}
+
+/// Returns a function that reads the indexes of the committed entries that are not applied yet.
+fn unapplied<C: RaftTypeConfig>(
+    metrics: WatchReceiverOf<C, RaftMetrics<C>>,
+) -> impl Fn() -> Range<u64> + Send + Sync + 'static {
+    move || {
+        let metrics = metrics.borrow_watched();
+        metrics.last_applied.next_index()..metrics.local_committed.next_index()
+    }
+}
+
 /// Runs the Raft and its background tasks. The Raft starts elections only if `campaigns` is true.
 fn launch<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     raft: &Arc<LocalRaft<C, SM>>,
     campaigns: bool,
-    purger: LogPurger<C, SM>,
+    entries_wanted: u64,
+    sizes: Option<Arc<dyn LogSizes>>,
 ) {
+    let purger = LogPurger {
+        raft: Arc::downgrade(raft),
+        entries_wanted,
+        sizes,
+    };
     if !campaigns {
         raft.runtime_config().elect(false);
     }

@@ -3,8 +3,8 @@
 //!
 //! This file covers the manager's lifetime and its local groups, `cluster` covers formation and
 //! membership, `operations` covers leadership, health, status and backups, and `replicas` covers
-//! the releases and comparisons that keep replicas equal. `replication` covers rebalancing, and
-//! `recorded` the list of operations.
+//! the releases and comparisons that keep replicas equal. `replication` covers rebalancing,
+//! `repair` the loss of a majority, and `recorded` the list of operations.
 //! `factory` and `service` connect the cluster to the application and to requests from other nodes.
 
 mod cluster;
@@ -12,6 +12,7 @@ mod factory;
 mod operations;
 mod recorded;
 pub(crate) mod renamed;
+mod repair;
 mod replicas;
 mod replication;
 mod service;
@@ -314,6 +315,8 @@ impl RaftManager {
             drop(group.shutdown().await);
             return Err(stopping);
         }
+        let repairable = Arc::clone(&group.inner.repairable);
+        lock(&local.repairable).insert(group.name().clone(), repairable);
         local.raise(Event::GroupOpened {
             group: group.name().clone(),
             id: group.id(),

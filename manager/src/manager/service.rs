@@ -49,7 +49,7 @@ impl Service for ControlService {
                 || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
             let (manager, runtime) = manager.zip(runtime).ok_or_else(stopped)?;
             let (cluster, deadline) = (&runtime.cluster, context.deadline);
-            let from = context.from.node().get();
+            let (from, repairs) = (context.from.node().get(), &runtime.membership.repairs);
             if matches!(context.method, method::IDENTITY | method::SEAT) {
                 let checked = admission::check_version(cluster, from, context.version);
                 checked.map_err(not_now)?;
@@ -87,6 +87,19 @@ impl Service for ControlService {
                 }
                 method::CLOCK => encoded(&manager.clock().reading()),
                 method::SIZES => encoded(&runtime.replicas.sizes().await),
+                method::INSPECT => {
+                    let inspected = repairs.inspect(&decoded(&body)?, deadline).await;
+                    encoded(&inspected.map_err(not_now)?)
+                }
+                method::BACKUP_CONTENTS => encoded(
+                    &repairs
+                        .backup_contents(decoded(&body)?)
+                        .await
+                        .map_err(not_now)?,
+                ),
+                method::TAKE_OVER => {
+                    encoded(&repairs.take_over(decoded(&body)?).await.map_err(not_now)?)
+                }
                 method::CONDITION => {
                     let condition = cluster.peers().own_condition();
                     encoded(&(manager.monitor().peer_report(), condition))

@@ -9,5 +9,6 @@
 pub(crate) mod joint;
 pub(crate) mod leaders;
 pub(crate) mod rank;
+pub(crate) mod repair;
 pub(crate) mod schedule;
 pub(crate) mod voters;

@@ -49,7 +49,6 @@ mod error;
 mod node;
 mod plan;
 mod replica;
-mod report;
 mod scratch;
 mod state;
 
@@ -58,5 +57,8 @@ pub use node::StoppedNode;
 pub use plan::Recovery;
 pub use plan::{RecoveryAction, RecoveryPlan, RecoveryStep};
 pub use replica::StoppedGroup;
-pub use report::{DataLoss, DeletedCopy, GroupCopy, GroupRecovery, RecoveryReport};
 pub use scratch::{RecoveryStorage, ScratchGroup};
+
+pub use crate::data_loss::{
+    DataLoss, DeletedCopy, GroupCopy, GroupRecovery, RecoveryReport, RepairReport,
+};

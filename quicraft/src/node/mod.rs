@@ -6,6 +6,7 @@ mod credentials;
 mod directory;
 mod lifecycle;
 mod operations;
+mod repair;
 mod replicas;
 mod scaling;
 mod shard_sets;

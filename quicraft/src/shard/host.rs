@@ -214,7 +214,7 @@ impl Host {
         };
         spec.queries = family.responder.map(serving);
         let (meta, clock_id) = (self.meta.clone(), manager.clock().id());
-        let clock = Arc::new(ShardClock::new(Arc::clone(&published), meta, clock_id));
+        let clock = Arc::new(ShardClock::new(Arc::clone(&published), meta, clock_id, id));
         let stamper = ShardStamper(Arc::clone(&clock));
         let group = match manager.start_stamped_group(spec, stamper).await {
             Ok(group) => group,

@@ -34,7 +34,7 @@ pub(super) struct Header {
     /// The time derived from the leaders' stamps, or `None` before the first entry in format 3.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) pace: Option<Pace>,
-    /// The restored cluster that the shard has last been part of.
+    /// Identifies the latest restore, recovery or repair of the shard.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) cluster: u64,
     #[serde(skip_serializing_if = "is_default")]

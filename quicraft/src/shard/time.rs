@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use quicraft_manager::{ClockReading, Meta, MetaState, Stamper};
+use quicraft_transport::GroupId;
 
 use super::entry::{Command, Parts, Stamp, Time};
 use super::pace::{Reading, SLEW};
@@ -27,6 +28,18 @@ pub(super) fn is_paced(protocol: Option<u16>) -> bool {
     protocol >= Some(PACED_SINCE)
 }
 
+/// Returns a number that changes whenever a shard may have lost commands, or 0 if that has never
+/// happened. It is the short ID of the cluster, plus the ID of the shard's latest repair.
+fn era_of(cluster: &MetaState, group: GroupId) -> u64 {
+    let repair = cluster.operations.repaired.get(&group.get());
+    if repair.is_none() && !cluster.is_restored {
+        return 0;
+    }
+    let [_, _, _, _, _, _, _, _, short_id @ ..] = cluster.uid.to_be_bytes();
+    let repair = repair.map_or(0, |it| it.operation);
+    u64::from_be_bytes(short_id).wrapping_add(repair).max(1)
+}
+
 fn micros_in(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
@@ -40,23 +53,22 @@ pub(super) struct ShardClock {
     clock_id: u64,
     /// A cache of [`has_time`], which never becomes `false` again.
     has_time: AtomicBool,
-    /// The short ID of the cluster if it was restored, and otherwise 0.
-    restored: u64,
+    group: GroupId,
 }
 
 impl ShardClock {
-    pub(super) fn new(state: Arc<Published>, meta: Meta, clock_id: u64) -> Self {
-        let cluster = meta.state();
-        let [_, _, _, _, _, _, _, _, short_id @ ..] = cluster.uid.to_be_bytes();
+    pub(super) const fn new(
+        state: Arc<Published>,
+        meta: Meta,
+        clock_id: u64,
+        group: GroupId,
+    ) -> Self {
         Self {
             state,
             meta,
             clock_id,
             has_time: AtomicBool::new(false),
-            restored: match cluster.is_restored {
-                true => u64::from_be_bytes(short_id).max(1),
-                false => 0,
-            },
+            group,
         }
     }
 
@@ -94,12 +106,13 @@ impl ShardClock {
     }
 
     fn stamp(&self, parts: Parts<'_>, time: Time) -> Command {
-        let latest = self.state.latest();
-        let is_recorded = latest.header.cluster == self.restored;
+        let (latest, era) = (self.state.latest(), era_of(&self.meta.state(), self.group));
+        // After a restart, the cluster state may not have reached the shard's latest repair yet.
+        let is_recorded = latest.header.cluster.wrapping_sub(era) <= u64::from(u32::MAX);
         let request = parts.origin.request;
         let stamp = Stamp {
             time,
-            cluster: if is_recorded { 0 } else { self.restored },
+            cluster: if is_recorded { 0 } else { era },
             ids_max: request.map(|it| latest.requests.ids_in(it.bytes_max)),
         };
         Command::new(Parts { stamp, ..parts })

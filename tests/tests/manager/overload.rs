@@ -1,70 +1,133 @@
-//! Clients that offer more than the network carries are refused early, and do not stop the cluster.
+//! Clients that offer more than the network carries are refused with a definite outcome, and do not
+//! stop the cluster.
 
 use quicraft_tests::switch::megabits;
-use tokio::time::timeout_at;
+use tokio::task::JoinSet;
+use tokio::time::sleep_until;
 
 use super::*;
 
-const GROUPS: u32 = 4;
-/// The size of a large command. A path carries about 15 of them per second.
-const LARGE_BYTES: usize = 32 << 10;
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-async fn cluster(change: impl FnOnce(&mut Conditions)) -> ManagedCluster {
-    let mut spec = ManagedSpec::new(1..=3, GROUPS).with_manager(|it| it.timing = Timing::Adaptive);
+async fn cluster(groups: u32, change: impl FnOnce(&mut Conditions)) -> ManagedCluster {
+    let mut spec = ManagedSpec::new(1..=3, groups).with_manager(|it| it.timing = Timing::Adaptive);
     change(&mut spec.conditions);
     ManagedCluster::formed(spec).await
 }
 
-/// Proposes a command of `bytes` bytes. The number of the client selects the node and the group.
-async fn write(cluster: &ManagedCluster, client: u32, bytes: usize) -> Written {
-    let replica = cluster.replica_of(u64::from(client % 3) + 1, client % GROUPS);
-    let options = RequestOptions::until(after(5 * SECOND));
-    replica.submit("x".repeat(bytes), options).await
+/// Writes of one size, which go to all nodes and all groups in turn.
+#[derive(Clone, Copy, Debug)]
+struct Writes {
+    groups: u32,
+    bytes: usize,
 }
 
-/// Runs clients that write large commands, and pause after an error. Returns the results of the
-/// last 8 of 16 seconds.
-async fn load(cluster: &ManagedCluster, clients: u32) -> Vec<Written> {
-    let (counted_from, end) = (after(8 * SECOND), after(16 * SECOND));
-    let run = async |client| {
-        let mut results = Vec::new();
-        while let Ok(result) = timeout_at(end, write(cluster, client, LARGE_BYTES)).await {
-            let pause = SECOND * u32::from(result.is_err());
-            results.extend((Instant::now() >= counted_from).then_some(result));
-            sleep(pause).await;
+impl Writes {
+    fn one(self, cluster: &ManagedCluster, number: u32) -> impl Future<Output = Written> + use<> {
+        let replica = cluster.replica_of(u64::from(number % 3) + 1, number / 3 % self.groups);
+        let options = RequestOptions::until(after(TIMEOUT));
+        async move { replica.submit("x".repeat(self.bytes), options).await }
+    }
+
+    /// Starts `rate` writes per second for 16 s. Returns the writes per second that succeed in the
+    /// second half, and the share of the outcomes that are unknown.
+    async fn offer(self, cluster: &ManagedCluster, rate: f64) -> (f64, f64) {
+        let (start, half, mut writes) = (Instant::now(), 8 * SECOND, JoinSet::new());
+        let times = (0..).map(|number| (number, SECOND.mul_f64(f64::from(number) / rate)));
+        for (number, at) in times.take_while(|it| it.1 < 2 * half) {
+            if start + at > Instant::now() {
+                sleep_until(start + at).await;
+            }
+            let write = self.one(cluster, number);
+            writes.spawn(async move { (write.await.map(drop), start.elapsed()) });
         }
-        results
-    };
-    let results = join_all((0..clients).map(run)).await;
-    results.into_iter().flatten().collect()
+        let (mut served, mut unknown, mut all) = (0.0, 0.0, 0.0);
+        for (result, ended) in writes.join_all().await {
+            served += f64::from(result.is_ok() && (half..2 * half).contains(&ended));
+            unknown += f64::from(result.is_err_and(|it| it.is_unknown()));
+            all += 1.0;
+        }
+        (served / half.as_secs_f64(), unknown / all)
+    }
+
+    /// Offers five times what paths of `rate` Mbit/s carry, and checks the result.
+    async fn check_overload(self, rate: u32) {
+        let cluster = cluster(self.groups, |it| it.bandwidth = Some(megabits(rate.into()))).await;
+        // Each write crosses two paths, and two in three cross another on their way to the leader. A
+        // single leader sends every write on both of its paths.
+        let paths = if self.groups == 1 {
+            1.0
+        } else {
+            6.0 / (2.0 + 2.0 / 3.0)
+        };
+        let capacity = paths * f64::from(rate) * 125_000.0 / self.bytes as f64;
+        let (peak, _) = self.offer(&cluster, 0.9 * capacity).await;
+        let (kept, unknown) = self.offer(&cluster, 5.0 * capacity).await;
+        println!(
+            "{self:?}: {kept:.1} of {peak:.1} writes/s (estimated {capacity:.1}), {unknown:.4} unknown"
+        );
+        assert!(peak > capacity / 2.0 && kept > 0.8 * peak && unknown < 0.01);
+        let small = Self { bytes: 1, ..self };
+        for written in join_all((0..12).map(|it| small.one(&cluster, it))).await {
+            written.expect("the backlog is short");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn overloaded_cluster_keeps_its_throughput_and_recovers_quickly() {
-    let cluster = cluster(|path| path.bandwidth = Some(megabits(4))).await;
-    let peak = load(&cluster, 18).await.iter().flatten().count();
-    let overloaded = load(&cluster, 600).await;
-    let kept = overloaded.iter().flatten().count();
-    assert!(peak > 50 && kept * 10 > peak * 8, "{kept} of {peak}");
-    let errors = overloaded.into_iter().filter_map(Result::err);
-    let (refused, other): (Vec<_>, Vec<_>) =
-        errors.partition(|error| matches!(error, RequestError::Overloaded { .. }));
-    assert!(refused.len() > 4 * peak, "only {} refusals", refused.len());
-    // The windows probe for bandwidth, so a few admitted proposals can still be late.
-    assert!(other.len() * 20 < refused.len(), "{other:?}");
-    for written in join_all((0..12).map(|client| write(&cluster, client, 1))).await {
-        written.expect("the backlog is short");
+    for (groups, bytes) in [(1, 32 << 10), (16, 128 << 10)] {
+        Writes { groups, bytes }.check_overload(4).await;
+    }
+}
+
+macro_rules! at_20_megabits {
+    ($($name:ident: $groups:expr, $bytes:expr;)*) => {$(
+        #[tokio::test(start_paused = true)]
+        #[ignore = "takes up to two minutes; run `make slow-tests`"]
+        async fn $name() {
+            Writes { groups: $groups, bytes: $bytes }.check_overload(20).await;
+        }
+    )*};
+}
+
+at_20_megabits! {
+    one_group_survives_small_writes: 1, 1 << 10;
+    one_group_survives_medium_writes: 1, 32 << 10;
+    one_group_survives_large_writes: 1, 1 << 20;
+    few_groups_survive_small_writes: 16, 1 << 10;
+    few_groups_survive_medium_writes: 16, 32 << 10;
+    few_groups_survive_large_writes: 16, 1 << 20;
+    many_groups_survive_small_writes: 256, 1 << 10;
+    many_groups_survive_medium_writes: 256, 32 << 10;
+    many_groups_survive_large_writes: 256, 1 << 20;
+}
+
+/// The burst needs three of the five seconds that its writes may take.
+#[tokio::test(start_paused = true)]
+async fn burst_that_the_path_carries_in_time_is_not_refused() {
+    let cluster = cluster(1, |path| path.bandwidth = Some(megabits(4))).await;
+    let writes = Writes {
+        groups: 1,
+        bytes: 8 << 10,
+    };
+    for written in join_all((0..180).map(|it| writes.one(&cluster, it))).await {
+        written.unwrap();
     }
 }
 
 /// A forwarded write takes 0.8 s on this path, although nothing is queueing.
 #[tokio::test(start_paused = true)]
 async fn long_path_is_not_mistaken_for_an_overload() {
-    let cluster = cluster(|path| *path = Conditions::delayed(200 * MS)).await;
-    load(&cluster, 48).await;
-    let results = load(&cluster, 48).await;
-    assert!(results.len() > 300, "only {} writes", results.len());
-    for result in results {
-        result.expect("the window has grown");
-    }
+    let cluster = cluster(4, |path| *path = Conditions::delayed(200 * MS)).await;
+    let writes = Writes {
+        groups: 4,
+        bytes: 32 << 10,
+    };
+    writes.offer(&cluster, 60.0).await;
+    let (served, unknown) = writes.offer(&cluster, 60.0).await;
+    assert!(
+        served > 59.0 && unknown == 0.0,
+        "{served} writes/s, {unknown} unknown"
+    );
 }

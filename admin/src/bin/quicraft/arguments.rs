@@ -118,6 +118,19 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NODE")]
         from: Option<u64>,
     },
+    /// Permanently remove lost nodes, and continue the groups that have no majority without them.
+    /// This can lose writes
+    Repair {
+        /// IDs of the lost nodes
+        #[arg(required = true)]
+        nodes: Vec<u64>,
+        /// Backup to use for the groups in which it is more recent than every surviving replica
+        #[arg(long, value_name = "FILE")]
+        with: Option<PathBuf>,
+        /// Only show what may be lost
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Let a peer that was restored from a copy of its data directory connect to this node again
     Forget {
         /// ID of the restored peer

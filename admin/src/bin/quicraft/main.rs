@@ -8,6 +8,7 @@ mod arguments;
 mod changes;
 mod files;
 mod operations;
+mod repair;
 mod reports;
 mod session;
 
@@ -67,6 +68,11 @@ async fn run(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Rebuild { group, node, from } => {
             changes::rebuild(session, &group, node, from).await
         }
+        Command::Repair {
+            nodes,
+            with,
+            dry_run,
+        } => repair::run(session, &nodes, with, dry_run).await,
         Command::Forget { node } => changes::forget(session, node).await,
         Command::FinishRestore => changes::finish_restore(session).await,
         Command::Backup { out, partial } => files::backup(session, &out, partial).await,

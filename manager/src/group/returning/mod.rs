@@ -64,6 +64,13 @@ impl<C: RaftTypeConfig> Restrictions<C> {
         self.each().all(Returned::campaigns)
     }
 
+    /// Makes the node an ordinary member, because a repair has declared its log to be the group's.
+    pub(super) fn lift(&self) {
+        for returned in self.each().filter(|it| !it.campaigns()) {
+            *lock(&returned.standing) = Standing::Whole;
+        }
+    }
+
     fn each(&self) -> impl Iterator<Item = &Returned<C>> {
         self.rejoin.iter().chain(&self.restore)
     }

@@ -2,6 +2,7 @@
 //! command, or a timeout error at its own deadline.
 
 use std::collections::VecDeque;
+use std::mem;
 
 use futures_util::{Stream, StreamExt as _};
 use tokio::sync::oneshot;
@@ -9,7 +10,28 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::forward::MemberError;
 
-pub(super) type Response<R> = Result<R, MemberError>;
+/// A message to the caller of a command.
+pub(super) enum Response<R> {
+    Outcome(Result<R, MemberError>),
+    /// The command is parked, and its outcome follows on this channel.
+    Parked(oneshot::Receiver<Self>),
+}
+
+/// Waits for the outcome of a command, and calls `on_parked` if it is parked first. Returns `None` if
+/// its batch was dropped.
+pub(super) async fn outcome<R>(
+    mut response: oneshot::Receiver<Response<R>>,
+    on_parked: impl FnOnce(),
+) -> Option<Result<R, MemberError>> {
+    let mut on_parked = Some(on_parked);
+    loop {
+        response = match response.await.ok()? {
+            Response::Outcome(outcome) => return Some(outcome),
+            Response::Parked(next) => next,
+        };
+        on_parked.take().into_iter().for_each(|call| call());
+    }
+}
 
 /// The response channel and deadline of one command.
 pub(super) struct Caller<R> {
@@ -18,9 +40,9 @@ pub(super) struct Caller<R> {
 }
 
 impl<R> Caller<R> {
-    fn respond(self, response: Response<R>) {
+    fn respond(self, response: Result<R, MemberError>) {
         // The caller may have stopped waiting.
-        drop(self.response.send(response));
+        drop(self.response.send(Response::Outcome(response)));
     }
 }
 
@@ -44,13 +66,21 @@ impl<R> Callers<R> {
         }
     }
 
+    /// Tells every caller that its command is parked, and gives it another channel for the response.
+    pub(super) fn park(&mut self) {
+        for caller in self.0.iter_mut().flatten() {
+            let (sender, receiver) = oneshot::channel();
+            drop(mem::replace(&mut caller.response, sender).send(Response::Parked(receiver)));
+        }
+    }
+
     /// Sends each response in `responses` to its caller. The responses arrive in command order.
     ///
-    /// Returns when no caller is waiting, or when the stream ends or fails. The response channels
-    /// of any remaining callers are then dropped.
+    /// Returns when no caller is waiting, or when the stream ends or fails. No response is lost if
+    /// the future is dropped.
     pub(super) async fn respond<E>(
-        mut self,
-        mut responses: impl Stream<Item = Result<Response<R>, E>> + Unpin,
+        &mut self,
+        mut responses: impl Stream<Item = Result<Result<R, MemberError>, E>> + Unpin,
     ) {
         while let Some(deadline) = self.0.iter().flatten().map(|it| it.deadline).min() {
             match timeout_at(deadline, self.deliver(&mut responses)).await {
@@ -64,7 +94,7 @@ impl<R> Callers<R> {
     /// if the future is dropped.
     async fn deliver<E>(
         &mut self,
-        responses: &mut (impl Stream<Item = Result<Response<R>, E>> + Unpin),
+        responses: &mut (impl Stream<Item = Result<Result<R, MemberError>, E>> + Unpin),
     ) {
         while let Some(Ok(response)) = responses.next().await {
             if let Some(caller) = self.0.pop_front().flatten() {
@@ -94,23 +124,26 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    type Outcome = Result<u8, MemberError>;
+
     /// Returns each caller's result and the time in ms at which it arrived. `deadlines` holds each
     /// caller's deadline in ms, and one item of `responses` is delivered every 10 ms.
     async fn outcomes(
         deadlines: &[u32],
-        responses: Vec<Result<Response<u8>, ()>>,
-    ) -> Vec<(Option<Response<u8>>, u128)> {
+        responses: Vec<Result<Outcome, ()>>,
+    ) -> Vec<(Option<Outcome>, u128)> {
         let (start, mut callers) = (Instant::now(), Callers::with_capacity(0));
         let waits = join_all(deadlines.iter().map(|&after| {
             let ((response, receiver), deadline) = (oneshot::channel(), start + after * MS);
             callers.push(Caller { deadline, response });
-            async move { (receiver.await.ok(), start.elapsed().as_millis()) }
+            async move { (outcome(receiver, || {}).await, start.elapsed().as_millis()) }
         }));
         let responses = stream::iter(responses).then(async |response| {
             sleep(10 * MS).await;
             response
         });
-        join(waits, callers.respond(Box::pin(responses))).await.0
+        let respond = async move { callers.respond(Box::pin(responses)).await };
+        join(waits, respond).await.0
     }
 
     #[tokio::test(start_paused = true)]

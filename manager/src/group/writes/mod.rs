@@ -7,6 +7,7 @@
 
 mod callers;
 mod cycle;
+mod lag;
 mod patience;
 mod queue;
 
@@ -23,16 +24,18 @@ use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{Raft, RaftTypeConfig};
 use quicraft_transport::openraft_010::compat::CallWithDefault as _;
 use quicraft_transport::{NodeId, batch};
+use tokio::sync::SemaphorePermit;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use self::callers::Callers;
+use self::callers::{Callers, outcome};
 use self::cycle::{Batches, Member};
+use self::lag::{EntryTime, unapplied, until_parked};
 use self::patience::{PATIENCE_MAX, Patience, is_near};
 use self::queue::WriteQueue;
 use super::{LocalRaft, errors};
 use crate::clock::{ClockReading, ClusterClock, Stamping};
-use crate::forward::{MemberError, Written};
+use crate::forward::{MemberError, ProposeHere, Written};
 use crate::lock::lock;
 
 pub(crate) use self::cycle::Cycles;
@@ -47,6 +50,7 @@ pub(super) struct Writer<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     cycles: Arc<Cycles>,
     queue: Mutex<WriteQueue<C::D, Written<C>>>,
     patience: Mutex<Patience>,
+    entry_time: EntryTime,
     /// Whether this node was the leader for the last batch, and that batch had several proposals.
     is_busy: AtomicBool,
     stamping: Option<Stamping<C::D>>,
@@ -65,29 +69,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             cycles,
             queue: Mutex::new(WriteQueue::new()),
             patience: Mutex::default(),
+            entry_time: EntryTime::default(),
             is_busy: AtomicBool::new(false),
             stamping,
             stamping_since: Mutex::default(),
         }
     }
 
-    /// Returns whether this node is probably the leader. Under load, this only checks that the node
-    /// was the leader when the previous batch was submitted.
-    pub(super) fn seems_to_lead(&self) -> bool {
-        self.is_busy.load(Ordering::Relaxed)
-            || self.raft.named_leader() == Some(self.raft.origin.me())
-    }
-
-    /// Proposes a command to the local Raft, and returns by `deadline` at the latest. `bytes` is
-    /// the command's encoded size.
-    ///
-    /// If the future is dropped, the command may have been applied already, or may be applied
-    /// later.
-    pub(super) async fn propose(
+    /// Works like [`ProposeHere::propose`], for a command that the caller owns.
+    pub(super) async fn submit_one(
         self: &Arc<Self>,
         mut command: C::D,
         bytes: usize,
         deadline: Instant,
+        on_parked: impl FnOnce(),
     ) -> Result<Written<C>, MemberError> {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
@@ -99,6 +94,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         if self.raft.origin.is_outvoted() {
             let text = "its replica differs from the majority, so it is stepping down";
             return Err(MemberError::NotNow(text.to_owned()));
+        }
+        let ahead = || unapplied(&self.raft) + lock(&self.queue).len() as u64;
+        if self.entry_time.is_too_long(ahead, left) && self.leads() {
+            return Err(behind());
         }
         if let Some(Stamping { stamper, clock }) = &self.stamping
             && stamper.wants_time(&command)
@@ -113,8 +112,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         }
         // While the group is busy, only a batch checks that this node is still the leader.
         let is_quiet = !self.is_busy.load(Ordering::Relaxed) && lock(&self.queue).is_drained();
-        if is_quiet && let Some(_permit) = self.cycles.admit_lone() {
-            return self.write_alone(command, deadline).await;
+        if is_quiet && let Some(permit) = self.cycles.admit_lone() {
+            return self.write_alone(command, deadline, permit, on_parked).await;
         }
         let queued = lock(&self.queue).push(command, bytes, deadline);
         batch::note_work();
@@ -125,15 +124,23 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             self.cycles.hurry();
         }
         // Once the proposal is submitted, its batch enforces the deadline.
+        let response = outcome(queued.response, on_parked);
         let response = if left > SUBMITTED_WITHIN {
-            queued.response.await
+            response.await
         } else {
-            let response = timeout_at(deadline, queued.response).await;
+            let response = timeout_at(deadline, response).await;
             response.map_err(|_| MemberError::late())?
         };
         // The response channel is dropped if the Raft has stopped.
         let stopped = || errors::of_fatal(&self.raft.stop_reason(), MemberError::Unknown);
-        response.unwrap_or_else(|_| Err(stopped()))
+        response.unwrap_or_else(|| Err(stopped()))
+    }
+
+    /// Returns whether this node is probably the leader. Under load, this only checks that the node
+    /// was the leader when the previous batch was submitted.
+    fn leads(&self) -> bool {
+        self.is_busy.load(Ordering::Relaxed)
+            || self.raft.named_leader() == Some(self.raft.origin.me())
     }
 
     /// Returns an instant that is later than all stamps from earlier terms in the log.
@@ -174,14 +181,34 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         &self,
         command: C::D,
         deadline: Instant,
+        permit: SemaphorePermit<'_>,
+        on_parked: impl FnOnce(),
     ) -> Result<Written<C>, MemberError> {
         // The Raft has not seen the command, so even a non-idempotent one can be sent to another
         // node.
         if self.raft.is_left_to_others() {
             return Err(MemberError::NotLeader(None));
         }
+        if self.raft.has_full_backlog() && self.leads() {
+            return Err(behind());
+        }
         let started = Instant::now();
-        let written = timeout_at(deadline, self.raft.client_write(command)).await;
+        let mut written = pin!(timeout_at(deadline, self.raft.client_write(command)));
+        let written = tokio::select! {
+            biased;
+            written = &mut written => {
+                self.entry_time.record_prompt();
+                written
+            }
+            entries = until_parked(&self.raft) => {
+                // Other groups need the permit for their own lone proposals.
+                drop(permit);
+                on_parked();
+                let written = written.await;
+                self.entry_time.record_parked(started.elapsed(), entries);
+                written
+            }
+        };
         let written = written.map_err(|_| MemberError::late())?;
         let written = written.map_err(|error| errors::of_write(&self.raft, error))?;
         lock(&self.patience).end_lone(started.elapsed());
@@ -198,7 +225,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     }
 
     /// Writes a batch and sends each caller the outcome of its command.
-    async fn write_batch(self: Arc<Self>, commands: Vec<C::D>, callers: Callers<Written<C>>) {
+    async fn write_batch(self: Arc<Self>, commands: Vec<C::D>, mut callers: Callers<Written<C>>) {
         let started = Instant::now();
         let results = Raft::client_write_many.call_with_default(&self.raft.raft, commands);
         let results = results.try_flatten_stream();
@@ -206,9 +233,18 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             Ok(written) => Ok((written.log_id, written.response)),
             Err(error) => Err(errors::of_write(&self.raft, RaftError::APIError(error))),
         });
+        let mut responses = pin!(responses);
         // An error means that the Raft has stopped. Callers detect that when their response
         // channels are dropped.
-        callers.respond(pin!(responses)).await;
+        tokio::select! {
+            biased;
+            () = callers.respond(&mut responses) => self.entry_time.record_prompt(),
+            entries = until_parked(&self.raft) => {
+                callers.park();
+                callers.respond(responses).await;
+                self.entry_time.record_parked(started.elapsed(), entries);
+            }
+        }
         lock(&self.patience).end_batch(started.elapsed());
     }
 
@@ -220,6 +256,30 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         let mut peers = voters.map(|node| handle.peer(node));
         peers.all(|peer| is_near(peer.min_rtt(), peer.rtt()))
     }
+}
+
+impl<C, SM> ProposeHere<C> for Arc<Writer<C, SM>>
+where
+    C: RaftTypeConfig<D: Clone>,
+    SM: RaftStateMachine<C>,
+{
+    fn seems_to_lead(&self) -> bool {
+        self.leads()
+    }
+
+    fn propose(
+        &self,
+        command: &C::D,
+        bytes: usize,
+        deadline: Instant,
+        on_parked: impl FnOnce() + Send,
+    ) -> impl Future<Output = Result<Written<C>, MemberError>> + Send {
+        self.submit_one(command.clone(), bytes, deadline, on_parked)
+    }
+}
+
+fn behind() -> MemberError {
+    MemberError::NotNow("its state machine is behind with earlier commands".to_owned())
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
@@ -235,6 +295,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
             self.is_busy.store(is_busy, Ordering::Relaxed);
             if !leads {
                 callers.fail(&MemberError::NotLeader(leader));
+                continue;
+            }
+            if self.raft.has_full_backlog() {
+                callers.fail(&behind());
                 continue;
             }
             if lock(&self.patience).begin_batch() {

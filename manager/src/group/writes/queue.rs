@@ -52,6 +52,11 @@ impl<D, R> WriteQueue<D, R> {
         !self.is_served
     }
 
+    /// Returns the number of commands that wait for a batch.
+    pub(super) const fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
     /// Queues a command of size `bytes`.
     pub(super) fn push(&mut self, command: D, bytes: usize, deadline: Instant) -> Queued<R> {
         let (response, receiver) = oneshot::channel();

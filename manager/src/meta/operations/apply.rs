@@ -33,8 +33,12 @@ impl Operations {
 
 /// Returns whether the `earlier` operation must give way to the `later` request.
 fn is_superseded(earlier: &Intent, later: &Intent) -> bool {
-    let is_removed = |node| later.removed() == Some(node);
+    let is_removed = |node| match later {
+        Intent::Repair { nodes, .. } => nodes.contains(&node),
+        _ => later.removed() == Some(node),
+    };
     match (earlier, later) {
+        (Intent::Repair { .. }, Intent::Repair { .. }) => true,
         (Intent::Drain { node, .. }, Intent::Drain { node: other, .. }) => node == other,
         (&Intent::Rebuild { node, source, .. }, _) => is_removed(node) || is_removed(source),
         _ => {
@@ -72,6 +76,10 @@ impl MetaState {
             OperationCommand::End { id, outcome } => self.end(*id, outcome),
             OperationCommand::Create(groups) => self.create_all(groups),
             OperationCommand::Retire(groups) => self.retire_all(groups),
+            OperationCommand::Continue { id, sources } => {
+                self.continue_groups(*id, sources);
+                Ok(())
+            }
         }
     }
 
@@ -86,7 +94,10 @@ impl MetaState {
         for id in Vec::from_iter(superseded.map(|it| it.id)) {
             self.abandon(id, Outcome::Cancelled);
         }
-        self.enter_stage(intent, Stage::Begun)?;
+        match intent {
+            Intent::Repair { nodes, .. } => self.remove_lost(nodes)?,
+            _ => self.enter_stage(intent, Stage::Begun)?,
+        }
         self.operations.push(intent.clone())
     }
 
@@ -188,6 +199,9 @@ impl MetaState {
         for (id, outcome) in Vec::from_iter(ended) {
             self.operations.close(id, outcome);
         }
+        self.operations
+            .repaired
+            .retain(|id, _| !self.retired.contains(id));
     }
 
     fn outcome_of(&self, intent: &Intent) -> Option<Outcome> {
@@ -196,7 +210,7 @@ impl MetaState {
             Intent::Rebuild { group, .. } => {
                 return (!self.groups.contains_key(group)).then_some(Outcome::Cancelled);
             }
-            Intent::Add { .. } => false,
+            Intent::Add { .. } | Intent::Repair { .. } => false,
             &Intent::Remove { node } => is(node, NodeStanding::Removed),
             Intent::Replace { old, new } => {
                 is(*old, NodeStanding::Removed) && is(new.node, NodeStanding::Member)

@@ -4,6 +4,7 @@
 //! [`OperationCommand`](super::OperationCommand). In any other cluster, the caller proposes the same
 //! commands one by one.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,13 @@ pub enum Intent {
         /// The family's name.
         family: String,
     },
+    /// Removes lost nodes, and continues the groups that have no majority without them.
+    Repair {
+        /// The IDs of the lost nodes.
+        nodes: BTreeSet<u64>,
+        /// The node that has a backup, and the path of the file on that node.
+        backup: Option<(u64, String)>,
+    },
 }
 
 /// The stages of an operation. Each kind of operation uses only some of them.
@@ -101,6 +109,10 @@ impl fmt::Display for Intent {
             Self::Drain { node, .. } => write!(f, "drain node {node}"),
             Self::Create { family } => write!(f, "create {family}"),
             Self::Retire { family } => write!(f, "retire {family}"),
+            Self::Repair { nodes, .. } => {
+                let nodes = Vec::from_iter(nodes.iter().map(u64::to_string));
+                write!(f, "repair the loss of nodes {}", nodes.join(", "))
+            }
         }
     }
 }

@@ -6,15 +6,17 @@
 
 mod apply;
 mod intent;
+mod repair;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::intent::{Intent, Stage};
+pub use self::repair::Repaired;
 use super::{MetaState, NewGroup, NodeStanding, PROTOCOL_SWITCHES_SINCE};
 use crate::GroupName;
 
@@ -34,6 +36,8 @@ pub struct Operations {
     pub running: Vec<Operation>,
     /// The latest [`ENDED_MAX`] operations that have ended, in the order in which they did.
     pub ended: VecDeque<(Operation, Outcome)>,
+    /// The latest repair of each group that has ever lost its majority, by group ID.
+    pub repaired: BTreeMap<u64, Repaired>,
 }
 
 /// A change to the cluster that was requested and accepted.
@@ -102,6 +106,14 @@ pub enum OperationCommand {
     Create(Vec<NewGroup>),
     /// Deletes the groups with these names and IDs.
     Retire(Vec<(GroupName, u64)>),
+    /// Records the node from which a repair continues each of some groups. Only the repair's first
+    /// choice for a group has an effect.
+    Continue {
+        /// The repair's ID.
+        id: u64,
+        /// The chosen nodes, by group ID.
+        sources: BTreeMap<u64, u64>,
+    },
 }
 
 impl Operations {
@@ -160,7 +172,7 @@ impl MetaState {
         match &operation.intent {
             Intent::Add { record, .. } => self.standing(record.node) == Some(NodeStanding::Joining),
             Intent::Remove { node } | Intent::Replace { old: node, .. } => self.stays(*node),
-            Intent::Rebuild { .. } | Intent::Drain { .. } => true,
+            Intent::Rebuild { .. } | Intent::Drain { .. } | Intent::Repair { .. } => true,
             Intent::Create { .. } | Intent::Retire { .. } => false,
         }
     }

@@ -1,4 +1,4 @@
-//! Describes what the survivors have and what a recovery may lose. This module does no I/O.
+//! Describes what the survivors have and what a recovery or a repair may lose. This module does no I/O.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,6 +20,17 @@ pub struct RecoveryReport {
     /// Whether the same operation has been run before. Some groups may then already have this node
     /// as their only voter, and no longer show what they have lost.
     pub is_repeated: bool,
+}
+
+/// The groups that a [repair](crate::RaftManager::repair) continues without their majority. It is
+/// displayed as a table for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RepairReport {
+    /// The nodes that the repair removes.
+    pub lost: BTreeSet<u64>,
+    /// The groups that have no majority without those nodes, sorted by name.
+    pub groups: Vec<GroupRecovery>,
 }
 
 /// The surviving data of one group.
@@ -46,7 +57,7 @@ pub struct GroupRecovery {
 pub enum DeletedCopy {
     /// The group's snapshot is damaged or missing.
     Damaged,
-    /// The operator has [discarded](super::StoppedNode::discard) the group.
+    /// The operator has [discarded](crate::recovery::StoppedNode::discard) the group.
     Discarded,
 }
 
@@ -77,7 +88,7 @@ pub enum DataLoss {
 
 /// Returns the possible loss of a group. `voters` has two sets during a joint membership, and a
 /// commit then needs a majority of both.
-pub(super) fn data_loss(
+pub(crate) fn data_loss(
     voters: &[BTreeSet<u64>],
     copies: &[GroupCopy],
     chosen: Option<GroupCopy>,
@@ -120,6 +131,31 @@ impl fmt::Display for DataLoss {
     }
 }
 
+fn write_table(f: &mut fmt::Formatter<'_>, groups: &[GroupRecovery]) -> fmt::Result {
+    let titles = ["GROUP", "VOTERS", "LAST ENTRY", "MAY LOSE"].map(str::to_owned);
+    let groups = groups.iter().map(|it| {
+        let (name, loss) = (it.name.to_string(), it.loss.to_string());
+        [name, list(&it.voters), list(&it.copies), loss]
+    });
+    let rows: Vec<_> = [titles].into_iter().chain(groups).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].len()).max();
+    let [a, b, c] = [0, 1, 2].map(|column| width(column).unwrap_or(0));
+    for [name, voters, copies, loss] in &rows {
+        write!(f, "\n{name:a$}  {voters:b$}  {copies:c$}  {loss}")?;
+    }
+    Ok(())
+}
+
+impl fmt::Display for RepairReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "Lost nodes: {}", list(&self.lost))?;
+        match self.groups.is_empty() {
+            true => f.write_str("Every group has a majority without them, so no write is lost."),
+            false => write_table(f, &self.groups),
+        }
+    }
+}
+
 impl fmt::Display for RecoveryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "Cluster:    {:032x}", self.former_uid)?;
@@ -128,17 +164,7 @@ impl fmt::Display for RecoveryReport {
         if self.is_repeated {
             f.write_str("This repeats an earlier run. Finished groups no longer show a loss.\n")?;
         }
-        let titles = ["GROUP", "VOTERS", "LAST ENTRY", "MAY LOSE"].map(str::to_owned);
-        let groups = self.groups.iter().map(|it| {
-            let (name, loss) = (it.name.to_string(), it.loss.to_string());
-            [name, list(&it.voters), list(&it.copies), loss]
-        });
-        let rows: Vec<_> = [titles].into_iter().chain(groups).collect();
-        let width = |column: usize| rows.iter().map(|row| row[column].len()).max();
-        let [a, b, c] = [0, 1, 2].map(|column| width(column).unwrap_or(0));
-        for [name, voters, copies, loss] in &rows {
-            write!(f, "\n{name:a$}  {voters:b$}  {copies:c$}  {loss}")?;
-        }
+        write_table(f, &self.groups)?;
         for group in &self.groups {
             let reason = match group.deleted {
                 Some(DeletedCopy::Damaged) => "is damaged",

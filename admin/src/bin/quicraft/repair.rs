@@ -1,0 +1,38 @@
+//! The command that repairs groups that have lost their majority.
+
+use std::path::PathBuf;
+
+use axum::http::Method;
+use serde_json::{Value, json};
+
+use crate::session::{Failure, Session, printable};
+
+const ROUTE: &str = "/admin/repair";
+
+pub(crate) async fn run(
+    session: &Session,
+    nodes: &[u64],
+    backup: Option<PathBuf>,
+    is_dry: bool,
+) -> Result<(), Failure> {
+    // The node reads the file, and has another working directory.
+    let backup = backup.map(std::path::absolute).transpose()?;
+    let backup = backup.as_ref().map(|it| it.to_string_lossy());
+    let request = |dry_run| json!({ "nodes": nodes, "backup": backup, "dry_run": dry_run });
+    let (client, body) = (session.client()?, request(true));
+    let plan: Value = client
+        .request(Method::POST, ROUTE, &body, session.timeout())
+        .await?;
+    let report = plan["text"].as_str().unwrap_or_default();
+    if is_dry {
+        return session.print(&plan, report);
+    }
+    eprintln!("{}\n", printable(report));
+    session.confirm("This removes the lost nodes for good, and cannot be undone.")?;
+    session.change(Method::POST, ROUTE, request(false)).await?;
+    session.print(
+        &plan,
+        "Every group has a majority again. Run `quicraft rebalance wait` to follow the rebuilding \
+         of the missing replicas.",
+    )
+}

@@ -1,0 +1,75 @@
+//! The route that repairs groups that have lost their majority.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use axum::Json;
+use axum::extract::State;
+use axum::extract::rejection::JsonRejection;
+use axum::http::HeaderMap;
+use quicraft_manager::GroupName;
+use serde::{Deserialize, Serialize};
+
+use super::context::Context;
+use crate::Refusal;
+
+/// A request to repair the cluster, or only to report what a repair would do.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Repair {
+    nodes: BTreeSet<u64>,
+    /// The path of a backup on this node.
+    backup: Option<PathBuf>,
+    /// The field is required, so that no write is given up by mistake.
+    dry_run: bool,
+}
+
+#[derive(Serialize)]
+pub(super) struct Response {
+    nodes: BTreeSet<u64>,
+    #[serde(flatten)]
+    plan: Option<Plan>,
+}
+
+#[derive(Serialize)]
+struct Plan {
+    groups: Vec<LostGroup>,
+    /// The whole report as a table.
+    text: String,
+}
+
+#[derive(Serialize)]
+struct LostGroup {
+    group: GroupName,
+    /// The node with the most recent replica, or `null` if the backup is used or there is no copy.
+    source: Option<u64>,
+    last_index: Option<u64>,
+    may_lose: String,
+}
+
+pub(super) async fn repair(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Result<Json<Repair>, JsonRejection>,
+) -> Result<Json<Response>, Refusal> {
+    let Json(Repair {
+        nodes,
+        backup,
+        dry_run,
+    }) = body?;
+    let (manager, options) = (&context.manager, context.change_options(&headers)?);
+    if !dry_run {
+        Box::pin(manager.repair(nodes.clone(), backup.as_deref(), &options)).await?;
+        return Ok(Json(Response { nodes, plan: None }));
+    }
+    let report = Box::pin(manager.plan_repair(&nodes, backup.as_deref(), options.deadline)).await?;
+    let groups = report.groups.iter().map(|it| LostGroup {
+        group: it.name.clone(),
+        source: it.chosen.and_then(|it| it.node),
+        last_index: it.chosen.map(|it| it.last_index),
+        may_lose: it.loss.to_string(),
+    });
+    let (groups, text) = (groups.collect(), report.to_string());
+    let plan = Some(Plan { groups, text });
+    Ok(Json(Response { nodes, plan }))
+}

@@ -1,0 +1,212 @@
+//! Serves the requests of a repair on one surviving node (protocol rule M18).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use quicraft_transport::{NodeId, Standing};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use crate::backup::{BackupFile, BackupKind, GroupHead};
+use crate::cluster::Cluster;
+use crate::cluster::inventory::Inventory;
+use crate::group::{Repairable, Takeover};
+use crate::lock::lock;
+use crate::meta::MetaState;
+use crate::operations::{Intent, Repaired};
+use crate::plan::repair::ReplicaState;
+use crate::{FactoryError, GroupName};
+
+/// A request for the state of all of a node's replicas.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Inspect {
+    pub(crate) lost: BTreeSet<u64>,
+    /// Whether the lost nodes have been removed, so that the node must already refuse them.
+    pub(crate) is_final: bool,
+    /// The positions to rank, by group ID.
+    pub(crate) positions: BTreeMap<u64, Vec<Bytes>>,
+}
+
+/// The response to [`Inspect`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Inspection {
+    /// A lost node that can still reach this node. No replica is inspected in that case.
+    pub(crate) connected: Option<u64>,
+    /// The state of each replica and the requested ranks, or the reason why they are unknown.
+    pub(crate) replicas: BTreeMap<u64, Result<(ReplicaState, Vec<usize>), String>>,
+}
+
+/// A request to take over the groups for which a repair has chosen this node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TakeOver {
+    pub(crate) operation: u64,
+    /// The position at which each replica was inspected, by group ID.
+    pub(crate) positions: BTreeMap<u64, Bytes>,
+}
+
+/// This node's part in repairs.
+pub(crate) struct RepairService {
+    cluster: Arc<Cluster>,
+    inventory: Arc<Inventory>,
+    /// Held during a takeover.
+    turn: Mutex<()>,
+}
+
+impl RepairService {
+    pub(in crate::cluster) fn new(cluster: &Arc<Cluster>, inventory: &Arc<Inventory>) -> Arc<Self> {
+        Arc::new(Self {
+            cluster: Arc::clone(cluster),
+            inventory: Arc::clone(inventory),
+            turn: Mutex::new(()),
+        })
+    }
+
+    fn replica(&self, name: &GroupName, id: u64) -> Result<Arc<dyn Repairable>, &'static str> {
+        let replica = lock(&self.cluster.local.repairable).get(name).cloned();
+        let replica = replica.filter(|it| it.id().get() == id);
+        replica.ok_or("its replica is not running")
+    }
+
+    pub(crate) async fn inspect(
+        &self,
+        request: &Inspect,
+        deadline: Instant,
+    ) -> Result<Inspection, String> {
+        let (cluster, transport) = (&self.cluster, self.cluster.transport());
+        let state = cluster.current_state(deadline).await;
+        let state = state.map_err(|error| error.to_string())?;
+        let mut lost = request.lost.iter().flat_map(|&it| NodeId::new(it));
+        let connected = lost.find(|&node| {
+            let is_admitted = transport.roster().standing(node) != Standing::Removed;
+            node == transport.node_id()
+                || is_admitted && request.is_final
+                || transport.peer(node).is_linked()
+        });
+        let (stored, deadline) = (self.inventory.stored(), cluster.reply_deadline(deadline));
+        let groups = state.groups.iter().filter(|(_, group)| {
+            let is_here = group.role(cluster.me()).is_some() || stored.contains_key(&group.id);
+            is_here && connected.is_none()
+        });
+        let replicas = groups.map(|(name, group)| async move {
+            let inspected = async {
+                let replica = self.replica(name, group.id)?;
+                let state = timeout_at(deadline, replica.inspect()).await;
+                let state = state.map_err(|_| "its replica does not respond")??;
+                let positions = request.positions.get(&group.id);
+                Ok((state, replica.rank(positions.map_or(&[], Vec::as_slice))?))
+            };
+            let inspected: Result<_, FactoryError> = inspected.await;
+            (group.id, inspected.map_err(|error| error.to_string()))
+        });
+        Ok(Inspection {
+            connected: connected.map(NodeId::get),
+            replicas: join_all(Vec::from_iter(replicas))
+                .await
+                .into_iter()
+                .collect(),
+        })
+    }
+
+    /// Returns the groups in the backup of the repair `operation`, which is a file on this node.
+    pub(crate) async fn backup_contents(&self, operation: u64) -> Result<Vec<GroupHead>, String> {
+        let state = self.cluster.meta.state();
+        match state.operations.get(operation).map(|it| &it.intent) {
+            Some(Intent::Repair {
+                backup: Some((node, path)),
+                ..
+            }) if *node == self.cluster.me() => Ok(open_backup(path, &state).await?.heads),
+            _ => Err("it does not know the repair".to_owned()),
+        }
+    }
+
+    /// Takes the requested groups over. The work continues if the future is dropped.
+    pub(crate) async fn take_over(self: &Arc<Self>, request: TakeOver) -> Result<(), String> {
+        let ((done, outcome), this) = (oneshot::channel(), Arc::clone(self));
+        // A large backup takes long to load, and the requests that are repeated must not pile up.
+        self.cluster.spawn(async move {
+            let result = match this.turn.try_lock() {
+                Ok(_turn) => this.take_all(request).await,
+                Err(_) => Err("it is still taking groups over".into()),
+            };
+            drop(done.send(result.map_err(|error| error.to_string())));
+        });
+        outcome.await.map_err(|_| "it is shutting down")?
+    }
+
+    async fn take_all(&self, request: TakeOver) -> Result<(), FactoryError> {
+        let (
+            cluster,
+            TakeOver {
+                operation,
+                mut positions,
+            },
+        ) = (&self.cluster, request);
+        let (state, source) = (
+            cluster.current_state(cluster.ask_deadline()).await?,
+            cluster.me(),
+        );
+        let intent = state.operations.get(operation).map(|it| &it.intent);
+        let (Some(Intent::Repair { nodes, backup }), Some(me)) = (intent, state.nodes.get(&source))
+        else {
+            return Err("the repair has ended".into());
+        };
+        let is_chosen =
+            |id| state.operations.repaired.get(&id) == Some(&Repaired { operation, source });
+        positions.retain(|&id, _| is_chosen(id));
+        let (me, lost) = (&me.record, nodes.first().copied().unwrap_or_default());
+        let (mut first_error, names) = (None, state.groups.iter().map(|it| (it.1.id, it.0)));
+        let names = BTreeMap::from_iter(names.filter(|it| positions.contains_key(&it.0)));
+        let mut file = match backup.as_ref().filter(|it| it.0 == source) {
+            Some((_, path)) => Some(open_backup(path, &state).await?.read().await?),
+            None => None,
+        };
+        // The groups in the backup come first, in the order of the file.
+        while let Some(&remaining) = positions.keys().next() {
+            let head = match &mut file {
+                Some(reader) => reader.next_group().await?,
+                None => None,
+            };
+            file.take_if(|_| head.is_none());
+            let id = head.as_ref().map_or(remaining, |it| it.group.id);
+            let (Some(position), Some(&group)) = (&positions.remove(&id), names.get(&id)) else {
+                continue;
+            };
+            let head = head.as_ref().filter(|it| it.group.last_index.is_some());
+            let takeover = Takeover {
+                me,
+                lost,
+                position,
+                backup: head.zip(file.as_mut()),
+            };
+            match async { self.replica(group, id)?.take_over(takeover).await }.await {
+                Ok(()) => tracing::warn!(
+                    target: "quicraft::cluster", node = source, %group,
+                    "a repair continues the group on this node alone; writes may have been lost"
+                ),
+                Err(error) => drop(first_error.get_or_insert_with(|| format!("{group}: {error}"))),
+            }
+        }
+        first_error.map_or(Ok(()), |error| Err(error.into()))
+    }
+}
+
+/// Opens and verifies a backup of the cluster that has the state `state`.
+pub(super) async fn open_backup(path: &str, state: &MetaState) -> Result<BackupFile, String> {
+    let file = BackupFile::open(Path::new(path), |_, _| Ok(())).await;
+    let file = file.map_err(|error| match std::error::Error::source(&error) {
+        Some(source) => format!("{path}: {error}: {source}"),
+        None => format!("{path}: {error}"),
+    })?;
+    let header = &file.summary.header;
+    if header.uid != state.uid {
+        return Err(format!("{path} is a backup of another cluster"));
+    }
+    match header.kind {
+        BackupKind::Online => Ok(file),
+        BackupKind::Export => Err(format!("{path} is the export of a node, and not a backup")),
+    }
+}

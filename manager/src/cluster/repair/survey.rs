@@ -1,0 +1,238 @@
+//! Finds the groups that have lost their majority, by inspecting the replicas on every survivor.
+//!
+//! The survivors respond at different moments. They are therefore asked twice, and a replica counts
+//! only if it has not changed in between. The second round also ranks the logs from the first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::service::{Inspect, Inspection, RepairService};
+use crate::GroupName;
+use crate::backup::GroupHead;
+use crate::cluster::Cluster;
+use crate::control::method;
+use crate::data_loss::{GroupCopy, GroupRecovery, data_loss};
+use crate::meta::{GroupRecord, MetaState, NodeStanding};
+use crate::plan::repair::{ReplicaState, Survivor, Verdict, judge};
+
+type Round = BTreeMap<u64, Result<Inspection, String>>;
+
+/// A group that has lost its majority.
+pub(super) struct LostGroup {
+    pub(super) id: u64,
+    pub(super) report: GroupRecovery,
+    /// The position of each running replica, by node.
+    pub(super) positions: BTreeMap<u64, Bytes>,
+}
+
+/// The result of inspecting the survivors.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) lost: Vec<LostGroup>,
+    /// The reason why some other group cannot be judged, if there is one.
+    pub(super) obstacle: Option<String>,
+    /// A lost node that still reaches a survivor, and that survivor.
+    pub(super) connected: Option<(u64, u64)>,
+}
+
+/// The inputs of a survey.
+pub(super) struct Survey<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) local: &'a RepairService,
+    /// The cluster state after the removal of the lost nodes.
+    pub(super) state: &'a MetaState,
+    /// Whether that removal has been recorded.
+    pub(super) is_final: bool,
+    /// The groups in the operator's backup.
+    pub(super) backup: &'a [GroupHead],
+}
+
+impl Survey<'_> {
+    pub(super) async fn run(&self) -> Findings {
+        let first = self.ask(|_| BTreeMap::new()).await;
+        let backups = self
+            .backup
+            .iter()
+            .filter(|it| it.group.last_index.is_some());
+        let backups = BTreeMap::from_iter(backups.map(|it| (it.group.id, it)));
+        let positions = |id: u64| {
+            let replicas = states(&first, id).map(|(_, state)| state.position.clone());
+            Vec::from_iter(replicas.chain(backups.get(&id).map(|it| it.raft.clone())))
+        };
+        let second = self.ask(|node| {
+            let inspected = first.get(&node).into_iter().flatten();
+            let ids = inspected.flat_map(|it| it.replicas.keys());
+            ids.map(|&id| (id, positions(id))).collect()
+        });
+        let second = second.await;
+        let mut responses = first.iter().chain(&second);
+        let mut findings = Findings {
+            connected: responses.find_map(|(&node, it)| Some((it.as_ref().ok()?.connected?, node))),
+            ..Findings::default()
+        };
+        let groups = self.state.groups.iter().filter(|(name, record)| {
+            let is_unused = self.cluster.progress.is_unused(self.state, name);
+            record.founded && **name != self.cluster.meta_name && !is_unused
+        });
+        for (name, record) in groups {
+            let replicas = Replicas::new(record.id, [&first, &second]);
+            match replicas.judge(record, [&first, &second]) {
+                Verdict::Working => {}
+                Verdict::Undecided(node, reason) => {
+                    let obstacle = || format!("group {name} may depend on node {node}: {reason}");
+                    findings.obstacle.get_or_insert_with(obstacle);
+                }
+                Verdict::Lost(newest) => {
+                    let backup = backups.get(&record.id).copied();
+                    findings.lost.push(replicas.describe(name, newest, backup));
+                }
+            }
+        }
+        findings
+    }
+
+    /// Inspects every survivor. `positions` returns the positions that a node is asked to rank.
+    async fn ask(&self, positions: impl Fn(u64) -> BTreeMap<u64, Vec<Bytes>>) -> Round {
+        let (cluster, deadline) = (self.cluster, self.cluster.ask_deadline());
+        let is_lost = |&node: &u64| self.state.standing(node) == Some(NodeStanding::Removed);
+        let (lost, survivors): (BTreeSet<_>, _) =
+            self.state.nodes.keys().copied().partition(is_lost);
+        let asked = survivors.into_iter().map(|node| {
+            let request = Inspect {
+                lost: lost.clone(),
+                is_final: self.is_final,
+                positions: positions(node),
+            };
+            async move {
+                let response = match node == cluster.me() {
+                    true => self.local.inspect(&request, deadline).await,
+                    false => cluster.ask(node, method::INSPECT, &request, deadline).await,
+                };
+                (node, response)
+            }
+        });
+        join_all(Vec::from_iter(asked)).await.into_iter().collect()
+    }
+}
+
+/// Returns the replica of the group `id` in a node's `response`, if the node has one.
+fn replica(
+    response: &Result<Inspection, String>,
+    id: u64,
+) -> Result<Option<&(ReplicaState, Vec<usize>)>, String> {
+    let inspection = response.as_ref().map_err(Clone::clone)?;
+    if let Some(node) = inspection.connected {
+        return Err(format!("it is still connected to node {node}"));
+    }
+    let replica = inspection.replicas.get(&id).map(Result::as_ref);
+    replica.transpose().map_err(Clone::clone)
+}
+
+/// Returns the replicas of the group `id` that `round` has inspected, ordered by node.
+fn states(round: &Round, id: u64) -> impl Iterator<Item = (u64, &ReplicaState)> {
+    let responses = round.iter();
+    responses.filter_map(move |(&node, it)| Some((node, &replica(it, id).ok()??.0)))
+}
+
+/// The replicas of one group, as the first round has found them.
+struct Replicas<'a> {
+    id: u64,
+    /// The state and the rank of each replica, by node. It is empty if no node has ranked them.
+    ranked: BTreeMap<u64, (&'a ReplicaState, usize)>,
+    /// The rank of the last position, which is that of the backup if there is one.
+    last_rank: usize,
+}
+
+impl<'a> Replicas<'a> {
+    fn new(id: u64, [first, second]: [&'a Round; 2]) -> Self {
+        let mut responses = second.values().filter_map(|it| replica(it, id).ok()?);
+        let ranks = responses.find(|it| !it.1.is_empty());
+        let ranks = ranks.map_or(&[][..], |it| &it.1);
+        let ranked = states(first, id).zip(ranks);
+        Self {
+            id,
+            ranked: ranked
+                .map(|((node, state), &rank)| (node, (state, rank)))
+                .collect(),
+            last_rank: ranks.last().copied().unwrap_or(0),
+        }
+    }
+
+    fn survivor(&self, node: u64) -> Option<Survivor> {
+        let &(state, rank) = self.ranked.get(&node)?;
+        let state = state.clone();
+        Some(Survivor::Replica { state, rank })
+    }
+
+    fn judge(&self, record: &GroupRecord, [first, second]: [&Round; 2]) -> Verdict {
+        let recorded = &record.voters | &record.learners;
+        // A busy group keeps changing, but needs no repair if it could elect a leader at first.
+        let at_first = self
+            .ranked
+            .keys()
+            .filter_map(|&it| Some((it, self.survivor(it)?)));
+        if judge(&recorded, &at_first.collect()) == Verdict::Working {
+            return Verdict::Working;
+        }
+        let unchanged = |node, before, after| {
+            let survivor = match (replica(before, self.id)?, replica(after, self.id)?) {
+                (None, None) => Some(Survivor::Empty),
+                (Some(before), Some(after)) if before.0 == after.0 => self.survivor(node),
+                _ => None,
+            };
+            survivor.ok_or_else(|| "its replica is changing".to_owned())
+        };
+        let rounds = first.iter().zip(second.values());
+        let survivors = rounds.map(|((&node, before), after)| {
+            (
+                node,
+                unchanged(node, before, after).unwrap_or_else(Survivor::Unknown),
+            )
+        });
+        judge(&recorded, &survivors.collect())
+    }
+
+    /// Describes a lost group whose most recent replica is on the node `newest`.
+    fn describe(
+        &self,
+        name: &GroupName,
+        newest: Option<u64>,
+        backup: Option<&GroupHead>,
+    ) -> LostGroup {
+        let copy =
+            |node, index: Option<u64>| index.map(|last_index| GroupCopy { node, last_index });
+        let replicas = self.ranked.iter().map(|(&node, it)| (node, it.0));
+        let copies = replicas
+            .clone()
+            .map(|(node, it)| copy(Some(node), it.last_index));
+        let backup = backup.map(|it| copy(None, it.group.last_index));
+        let copies = Vec::from_iter(copies.chain(backup).flatten());
+        let newest = newest.and_then(|it| self.ranked.get_key_value(&it));
+        let newest = newest.filter(|(_, it)| backup.is_none() || it.1 >= self.last_rank);
+        let chosen = copies
+            .iter()
+            .find(|it| it.node.as_ref() == newest.map(|it| it.0))
+            .copied();
+        let voters = newest.map_or(&[][..], |(_, it)| &it.0.voters);
+        // A replica that has to catch up may lack writes that it has acknowledged.
+        let intact = replicas.clone().filter(|it| it.1.can_vote);
+        let intact =
+            Vec::from_iter(intact.filter_map(|(node, it)| copy(Some(node), it.last_index)));
+        LostGroup {
+            id: self.id,
+            positions: replicas
+                .map(|(node, it)| (node, it.position.clone()))
+                .collect(),
+            report: GroupRecovery {
+                name: name.clone(),
+                voters: voters.iter().flatten().copied().collect(),
+                loss: data_loss(voters, &intact, chosen),
+                copies,
+                chosen,
+                deleted: None,
+            },
+        }
+    }
+}

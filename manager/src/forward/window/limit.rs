@@ -1,0 +1,171 @@
+//! Adapts the limit on the bytes in flight to one node, like a congestion window.
+//!
+//! The limit doubles with each round trip while it holds proposals back and there is no queue, and
+//! halves while proposals are slow.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The initial limit, in bytes. It lets a small burst cross a long path in one round trip.
+pub(super) const LIMIT_START: usize = 128 << 10;
+
+/// The smallest limit, in bytes. It holds hundreds of small commands.
+const LIMIT_MIN: usize = 32 << 10;
+
+/// A proposal is slow if it is in flight for longer than its timeout divided by this number.
+const SLOW_DIVISOR: u32 = 4;
+
+/// The bounds on that time. The lower one keeps a short timeout on a long path from being mistaken
+/// for an overload. The upper one keeps a patient caller from building a queue for everyone else.
+const SLOW_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(2_500));
+
+/// The limit grows while proposals queue for at most the time after which they are slow, divided by
+/// this number. The margin is wide because the limits of all nodes grow together.
+const QUEUE_DIVISOR: u32 = 8;
+
+/// The longest latency is remembered for twice its length, and at least this long.
+const MEMORY_MIN: Duration = Duration::from_secs(1);
+
+/// A proposal that is no longer in flight.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sample {
+    pub(super) bytes: usize,
+    /// The time for which the proposal was in flight.
+    pub(super) took: Duration,
+    pub(super) timeout: Duration,
+    pub(super) is_applied: bool,
+    /// Whether the limit has held back this proposal, or now holds back others of its group. The
+    /// speed of any other proposal says nothing about the queue that the limit controls.
+    pub(super) is_limited: bool,
+}
+
+/// The limit for one node, and the latencies from which it is derived.
+#[derive(Debug)]
+pub(super) struct Limit {
+    pub(super) bytes: usize,
+    /// The shortest latency since proposals began to wait.
+    base: Option<Duration>,
+    /// The longest recent latency, and when it was measured.
+    longest: Option<(Duration, Instant)>,
+    /// When the latest proposal was applied.
+    pub(super) applied_at: Option<Instant>,
+}
+
+impl Default for Limit {
+    fn default() -> Self {
+        Self {
+            bytes: LIMIT_START,
+            base: None,
+            longest: None,
+            applied_at: None,
+        }
+    }
+}
+
+impl Limit {
+    /// Returns the longest time that a proposal has recently taken to be applied.
+    pub(super) fn latency(&self) -> Duration {
+        self.longest.map_or(Duration::ZERO, |it| it.0)
+    }
+
+    /// Returns the time that a proposal should have left when it is admitted.
+    pub(super) fn reserve(&self) -> Duration {
+        self.latency() * 3 / 2
+    }
+
+    /// Records that no proposal waits any more. The next queue may have another base latency.
+    pub(super) const fn relax(&mut self) {
+        self.base = None;
+    }
+
+    /// Adjusts the limit. `in_flight` is the number of bytes in flight, including the sample's.
+    pub(super) fn update(&mut self, sample: Sample, in_flight: usize, now: Instant) {
+        let Sample { bytes, took, .. } = sample;
+        let slow = (sample.timeout / SLOW_DIVISOR).clamp(SLOW_BOUNDS.0, SLOW_BOUNDS.1);
+        if took > slow {
+            // The part of the limit that is not in use has not caused the delay.
+            self.bytes = LIMIT_MIN.max(self.bytes.min(in_flight).saturating_sub(bytes / 2));
+        }
+        if !sample.is_applied {
+            return;
+        }
+        self.applied_at = Some(now);
+        self.longest
+            .take_if(|(longest, at)| took >= *longest || now - *at > MEMORY_MIN.max(*longest * 2));
+        self.longest.get_or_insert((took, now));
+        if sample.is_limited {
+            let base = *self.base.insert(self.base.map_or(took, |it| it.min(took)));
+            // One large proposal more or less changes the latency of all others.
+            let afterwards = took.mul_f64(1.0 + bytes as f64 / in_flight.max(1) as f64);
+            if took <= base + slow / QUEUE_DIVISOR && afterwards <= slow {
+                self.bytes += bytes;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn sample(bytes: usize, millis: u32, is_limited: bool) -> Sample {
+        Sample {
+            bytes,
+            took: millis * MS,
+            timeout: 4_000 * MS,
+            is_applied: true,
+            is_limited,
+        }
+    }
+
+    /// Finishes as many proposals as the limit holds, and returns the new limit.
+    fn round_trip(limit: &mut Limit, millis: u32, is_limited: bool) -> usize {
+        for _ in 0..limit.bytes / 1_024 {
+            limit.update(
+                sample(1_024, millis, is_limited),
+                limit.bytes,
+                Instant::now(),
+            );
+        }
+        limit.bytes
+    }
+
+    #[test]
+    fn limit_follows_the_load() {
+        let limit = &mut Limit::default();
+        assert_eq!(round_trip(limit, 1, false), LIMIT_START);
+        assert_eq!(round_trip(limit, 1, true), 2 * LIMIT_START);
+        assert_eq!(round_trip(limit, 126, true), 4 * LIMIT_START);
+        assert_eq!(round_trip(limit, 127, true), 4 * LIMIT_START);
+        limit.relax();
+        assert_eq!(round_trip(limit, 900, true), 8 * LIMIT_START);
+        for expected in [4 * LIMIT_START, 2 * LIMIT_START, LIMIT_START] {
+            assert_eq!(round_trip(limit, 1_001, true), expected);
+        }
+        for expected in [2 * LIMIT_MIN, LIMIT_MIN, LIMIT_MIN] {
+            assert_eq!(round_trip(limit, 1_001, false), expected);
+        }
+    }
+
+    #[test]
+    fn second_large_proposal_is_admitted_only_if_neither_would_be_slow() {
+        for (millis, grows) in [(500, true), (501, false)] {
+            let mut limit = Limit::default();
+            limit.update(sample(1 << 20, millis, true), 1 << 20, Instant::now());
+            assert_eq!(limit.bytes > 1 << 20, grows, "{millis} ms");
+        }
+    }
+
+    #[test]
+    fn reserve_covers_the_longest_recent_latency() {
+        let (mut limit, start) = (Limit::default(), Instant::now());
+        let reserves = [(600, 0), (2, 1_200), (4, 1_201)].map(|(millis, at)| {
+            limit.update(sample(1, millis, false), 1, start + at * MS);
+            limit.reserve().as_millis()
+        });
+        assert_eq!(reserves, [900, 900, 6]);
+    }
+}

@@ -1,0 +1,66 @@
+//! The methods that repair groups that have lost their majority.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use tokio::time::Instant;
+
+use super::RaftManager;
+use crate::ChangeOptions;
+use crate::cluster::repair;
+use crate::data_loss::RepairReport;
+use crate::error::ClusterError;
+
+impl RaftManager {
+    /// Reports which groups a [repair](Self::repair) would continue without their majority, and
+    /// which writes they may lose. This changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotRepaired`] if one of the `lost` nodes still reaches a survivor, if a
+    /// group may depend on another node that is down, if `backup` is not an intact backup of this
+    /// cluster, or if the cluster has not [switched](Self::active_protocol) to protocol version 7.
+    /// Returns [`ClusterError::Meta`] if the `meta` group has no majority, which needs a
+    /// [recovery](crate::recovery).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn plan_repair(
+        &self,
+        lost: &BTreeSet<u64>,
+        backup: Option<&Path>,
+        deadline: Instant,
+    ) -> Result<RepairReport, ClusterError> {
+        repair::plan(&*self.membership()?, lost, backup, deadline).await
+    }
+
+    /// Permanently removes the `lost` nodes, and continues every group that has no majority without
+    /// them. All other groups keep serving. **This can lose acknowledged writes**, so show
+    /// [`plan_repair`](Self::plan_repair) to an operator first.
+    ///
+    /// A group continues from its most recent surviving log, or from `backup` if that is more recent.
+    /// The file must stay on this node until the repair has ended. A group without any copy starts
+    /// empty. With a replication factor, the missing replicas are then rebuilt in the background.
+    ///
+    /// The survivors refuse a lost node that returns. But if a majority of a group's voters returns,
+    /// it serves the old group to any client that still reaches it.
+    ///
+    /// # Errors
+    ///
+    /// See [`plan_repair`](Self::plan_repair). After [`ClusterError::RepairUnfinished`], the cluster
+    /// finishes the repair by itself.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the repair is either not begun or finished by the cluster. It is safe
+    /// to call again.
+    pub async fn repair(
+        &self,
+        lost: BTreeSet<u64>,
+        backup: Option<&Path>,
+        options: &ChangeOptions,
+    ) -> Result<(), ClusterError> {
+        repair::repair(&*self.membership()?, lost, backup, options).await
+    }
+}

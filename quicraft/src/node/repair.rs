@@ -1,0 +1,56 @@
+//! Repairs the shards that have lost their majority.
+
+use std::path::Path;
+
+use futures_util::FutureExt as _;
+use quicraft_manager::recovery::RepairReport;
+
+use super::{Node, options};
+use crate::Error;
+
+impl Node {
+    /// Reports which shards a [repair](Node::repair) would continue without their majority, and which
+    /// writes they may lose. This changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if one of the `lost` nodes still responds, if a shard may depend on another
+    /// node that is down, or if `backup` is not an intact backup of this cluster. Also returns an
+    /// error if the cluster itself has no majority, which needs a
+    /// [recovery](crate::NodeBuilder::recover).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn plan_repair(
+        &self,
+        lost: &[u64],
+        backup: Option<&Path>,
+    ) -> Result<RepairReport, Error> {
+        let lost = lost.iter().copied().collect();
+        let planned = self
+            .manager()
+            .plan_repair(&lost, backup, options().deadline);
+        Ok(planned.boxed().await?)
+    }
+
+    /// Permanently removes the `lost` nodes, and continues every shard that has no majority without
+    /// them. All other shards keep serving. **This can lose acknowledged writes**, so show
+    /// [`Node::plan_repair`] to an operator first.
+    ///
+    /// A shard continues from its most recent surviving replica, or from the file `backup` if that is
+    /// more recent. A shard without any copy starts empty. Its fencing tokens keep rising, and
+    /// [`Context::restored_at`](crate::Context::restored_at) changes.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::plan_repair`], and [changing the cluster](Node#changing-the-cluster).
+    pub async fn repair(&self, lost: &[u64], backup: Option<&Path>) -> Result<(), Error> {
+        let (lost, options) = (lost.iter().copied().collect(), options());
+        Ok(self
+            .manager()
+            .repair(lost, backup, &options)
+            .boxed()
+            .await?)
+    }
+}

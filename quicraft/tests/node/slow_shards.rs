@@ -1,0 +1,147 @@
+//! A slow state machine delays only its own shard, and its backlog stays bounded.
+
+use std::sync::{Condvar, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quicraft::testing::TestCluster;
+use quicraft::{Node, NodeBuilder, Shard, StateMachine};
+use serde::{Deserialize, Serialize};
+
+use crate::{PATIENCE, eventually, transfer};
+
+/// The commands that are being held up, as a bit for each test.
+static HELD: (Mutex<u8>, Condvar) = (Mutex::new(0), Condvar::new());
+
+/// Holds up the commands with its bit until it is dropped.
+struct Hold(u8);
+
+impl Hold {
+    fn new(bit: u8) -> Self {
+        *HELD.0.lock().unwrap() |= bit;
+        Self(bit)
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        *HELD.0.lock().unwrap() &= !self.0;
+        HELD.1.notify_all();
+    }
+}
+
+/// Counts its commands. Each has the bit of its test, or 0 if it is never held up, and some ballast.
+#[derive(Default, Serialize, Deserialize)]
+struct Slow(u64);
+
+impl StateMachine for Slow {
+    type Command = (u8, String);
+    type Response = u64;
+
+    fn apply(&mut self, (bit, _): (u8, String)) -> u64 {
+        drop(
+            HELD.1
+                .wait_while(HELD.0.lock().unwrap(), |held| *held & bit != 0),
+        );
+        self.0 += 1;
+        self.0
+    }
+}
+
+fn shard(node: &Node, number: u32) -> Shard<Slow> {
+    let shards = node.shards::<Slow>("slow").unwrap();
+    shards.get(number).unwrap().with_timeout(PATIENCE)
+}
+
+/// Starts three nodes, of which the first leads every shard for as long as the test takes.
+async fn cluster(shards: u32, backlog_bytes_max: u64) -> TestCluster {
+    let configure = move |node: NodeBuilder| {
+        node.shards::<Slow>("slow", shards)
+            .configure_manager(move |it| {
+                (it.balances_leaders, it.health_grace) = (false, PATIENCE);
+                it.failure_timeout_min = Duration::from_secs(3);
+                it.backlog_bytes_max = backlog_bytes_max;
+                // A comparison adds an entry to the log.
+                it.compare_interval = None;
+            })
+    };
+    let cluster = TestCluster::start(3, configure).await.unwrap();
+    for number in 0..shards {
+        let shard = shard(cluster.node(2), number);
+        transfer(cluster.node(1), shard.name(), 1).await;
+        shard.propose((0, String::new())).await.unwrap();
+    }
+    cluster
+}
+
+fn last_index(node: &Node, number: u32) -> u64 {
+    let group = node.manager().operations(shard(node, number).name());
+    group.unwrap().status().last_log_index.unwrap()
+}
+
+/// Twelve replicas block at once, on two workers. The large commands exceed the link's budget for
+/// calls, and the small ones its limit on their number.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn healthy_shard_serves_while_all_others_are_stuck() {
+    let cluster = cluster(5, 128 << 20).await;
+    let (node, hold) = (cluster.node(2), Hold::new(1));
+    let before = [1, 2].map(|it| last_index(node, it));
+    let commands = [
+        (1, 1, 3_700_000),
+        (2, 1, 3_700_000),
+        (3, 600, 1),
+        (4, 600, 1),
+    ];
+    let commands = commands.into_iter().flat_map(|(number, count, bytes)| {
+        let shard = shard(node, number);
+        std::iter::repeat_n(shard, count).map(move |shard| {
+            tokio::spawn(async move { shard.propose((1, "x".repeat(bytes))).await })
+        })
+    });
+    let waiting = Vec::from_iter(commands);
+    eventually(|| last_index(node, 1) > before[0] && last_index(node, 2) > before[1]).await;
+    for (count, bytes) in [(2, 1), (3, 1 << 20)] {
+        let healthy = shard(node, 0).with_timeout(PATIENCE / 3);
+        assert_eq!(
+            healthy.propose((0, "x".repeat(bytes))).await.unwrap(),
+            count
+        );
+        assert_eq!(healthy.read(|it| it.0).await.unwrap(), count);
+    }
+    assert!(waiting.iter().all(|it| !it.is_finished()));
+    drop(hold);
+    for outcome in join_all(waiting).await {
+        outcome.unwrap().unwrap();
+    }
+    assert_eq!(shard(node, 4).read(|it| it.0).await.unwrap(), 601);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_shard_keeps_commands_out_of_its_log_once_its_backlog_is_full() {
+    let cluster = cluster(1, 1 << 20).await;
+    let (node, hold) = (cluster.node(1), Hold::new(2));
+    let (before, mut applied) = (last_index(node, 0), Vec::new());
+    let command = || (2, "x".repeat(300 << 10));
+    for entries in 1..=2 {
+        let shard = shard(node, 0);
+        applied.push(tokio::spawn(async move { shard.propose(command()).await }));
+        let group = node
+            .manager()
+            .operations(self::shard(node, 0).name())
+            .unwrap();
+        eventually(|| group.sample().committed == Some(before + entries)).await;
+    }
+    let impatient = shard(node, 0).with_timeout(Duration::from_secs(1));
+    let error = impatient.propose(command()).await.unwrap_err();
+    assert!(!error.is_outcome_unknown(), "{error:#}");
+    assert!(
+        format!("{error:#}").contains("state machine is behind"),
+        "{error:#}"
+    );
+    assert_eq!(last_index(node, 0), before + 2);
+    drop(hold);
+    join_all(applied).await;
+    assert_eq!(shard(node, 0).propose(command()).await.unwrap(), 4);
+    cluster.shutdown().await.unwrap();
+}
