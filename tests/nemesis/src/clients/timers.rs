@@ -92,7 +92,7 @@ impl TimerClients {
     /// of timers.
     pub(crate) async fn finish(self) -> (Vec<String>, usize) {
         self.stop.send_replace(true);
-        let finish = async |(client, task): (Client, JoinHandle<Waiters>)| {
+        let finish = |(client, task): (Client, JoinHandle<Waiters>)| async move {
             let mut waiters = task.await.unwrap_or_else(|error| panic!("{error}"));
             let stopped = Instant::now();
             // A full table of request IDs may refuse a timer until long after the clients stopped.

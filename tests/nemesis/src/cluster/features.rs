@@ -46,6 +46,8 @@ pub struct Features {
     pub has_old_protocol: bool,
     /// Whether the cluster is restored from a backup or recovered.
     pub has_disaster: bool,
+    /// Whether that disaster is instead the loss of two nodes, which the running cluster repairs.
+    pub has_repair: bool,
     /// Whether a node loses the files of its durable states. Every shard then keeps three replicas.
     pub loses_states: bool,
     /// Whether snapshots are as rare as they are by default.
@@ -67,7 +69,7 @@ impl Features {
         let mut percent = |percent| rng.random_ratio(percent, 100);
         let (has_timers, has_releases) = (percent(75), percent(50));
         let (has_old_protocol, has_disaster) = (percent(12), percent(25));
-        Self {
+        let features = Self {
             durability,
             has_timers,
             has_few_ids: has_timers && percent(50),
@@ -84,6 +86,19 @@ impl Features {
             loses_states: durability != Durability::Nowhere && !has_disaster && percent(33),
             has_rare_snapshots: percent(20),
             has_few_sessions: percent(50),
+            has_repair: false,
+        };
+        if !(features.has_factor && !has_old_protocol && percent(25)) {
+            return features;
+        }
+        Self {
+            has_disaster: true,
+            has_repair: true,
+            // The three survivors need correct clocks, intact states and the same shards.
+            has_wrong_clocks: false,
+            loses_states: false,
+            changes_shards: false,
+            ..features
         }
     }
 
@@ -125,7 +140,8 @@ impl fmt::Display for Features {
             (self.has_wrong_clocks, "wrong clocks"),
             (self.has_skew, "skew"),
             (self.has_old_protocol, "protocol 6"),
-            (self.has_disaster, "disaster"),
+            (self.has_disaster && !self.has_repair, "disaster"),
+            (self.has_repair, "repair"),
             (self.loses_states, "lost states"),
             (self.has_rare_snapshots, "rare snapshots"),
             (self.has_few_sessions, "few sessions"),

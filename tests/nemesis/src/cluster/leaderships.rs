@@ -40,9 +40,9 @@ impl Leaderships {
         drop(shard.while_leading(work).await);
     }
 
-    /// Forgets the terms, because a new cluster has replaced the old one.
+    /// Forgets the terms, because they may go back in a disaster.
     pub fn start_over(&self) {
-        lock(&self.0).clear();
+        lock(&self.0).values_mut().for_each(|it| it.tokens.clear());
     }
 
     /// Describes what is wrong with the work of `group`, whose current leaders are `leaders`.

@@ -72,6 +72,7 @@ impl Cluster {
         if !self.plan.has_defaults {
             manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
             manager.rebalance_delay = REBALANCE_DELAY;
+            manager.backlog_bytes_max = 256 << 10;
             manager.rebuild_after = self.plan.rebuilds_lost_nodes().then_some(REBALANCE_DELAY);
         }
         NodeConfig {

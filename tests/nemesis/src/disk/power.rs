@@ -1,6 +1,7 @@
 //! The power supply of one incarnation of a node. Once it fails, the incarnation can neither write
 //! nor acknowledge anything.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use quicraft_manager::health::DiskSpace;
 use quicraft_tests::lock;
+use quicraft_transport::GroupId;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -45,6 +47,8 @@ struct State {
     cut: Option<Box<dyn FnOnce() + Send>>,
     sync: SyncTime,
     stalled_until: Option<Instant>,
+    /// The time that a slow state machine takes for each batch, and until when it stays slow.
+    slow_groups: BTreeMap<GroupId, (Duration, Instant)>,
     /// The time by which all syncs and stalls so far have ended.
     busy_until: Instant,
     is_low_on_space: bool,
@@ -70,6 +74,7 @@ impl Power {
                 cut: Some(Box::new(cut)),
                 sync,
                 stalled_until: None,
+                slow_groups: BTreeMap::new(),
                 busy_until: Instant::now(),
                 is_low_on_space: false,
                 rng: SmallRng::seed_from_u64(seed),
@@ -121,6 +126,24 @@ impl Power {
         let mut state = lock(&self.state);
         state.stalled_until = Some(until);
         state.busy_until = state.busy_until.max(until);
+    }
+
+    /// Makes the state machine of `group` take the time `batch` for each batch, until `until`.
+    pub fn slow_down(&self, group: GroupId, batch: Duration, until: Instant) {
+        let mut state = lock(&self.state);
+        state.slow_groups.insert(group, (batch, until));
+        state.busy_until = state.busy_until.max(until);
+    }
+
+    /// Waits for as long as the state machine of `group` takes for a batch.
+    pub(super) async fn apply(&self, group: GroupId) {
+        let (slow, now) = (
+            lock(&self.state).slow_groups.get(&group).copied(),
+            Instant::now(),
+        );
+        if let Some((batch, until)) = slow.filter(|it| it.1 > now) {
+            sleep_until(until.min(now + batch)).await;
+        }
     }
 
     /// Returns the time by which all syncs and stalls so far have ended.

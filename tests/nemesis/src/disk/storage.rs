@@ -11,7 +11,7 @@ use openraft::RaftTypeConfig;
 use quicraft_manager::health::DiskWatch;
 use quicraft_manager::log_store::simulation::{self, ManualWriter};
 use quicraft_manager::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
-use quicraft_manager::storage::{self, StorageError};
+use quicraft_manager::storage::{self, SimulatedWork, StorageError};
 use quicraft_tests::managed::MetaMachine;
 use quicraft_transport::GroupId;
 use rand::SeedableRng as _;
@@ -104,10 +104,13 @@ impl Storage {
     pub fn with_snapshot_files(&self) -> Result<storage::Storage, StorageError> {
         let (files, power): (Arc<dyn Disk>, _) = (self.snapshot_files.clone(), self.power.clone());
         let disk = Arc::new(Powered(files, Supply::for_snapshots(power.clone())));
-        storage::Storage::simulated(self.store.clone(), disk, move || {
+        storage::Storage::simulated_with(self.store.clone(), disk, move |work| {
             let power = power.clone();
-            // If the power fails, the work that follows fails too.
-            async move { drop(power.sync().await) }.boxed()
+            match work {
+                // If the power fails, the work that follows fails too.
+                SimulatedWork::Sync => async move { drop(power.sync().await) }.boxed(),
+                SimulatedWork::Apply(group) => async move { power.apply(group).await }.boxed(),
+            }
         })
     }
 

@@ -46,6 +46,8 @@ pub enum Action {
     Set(u64, Duration),
     /// Adds this many timers that are due immediately.
     Backlog(u32),
+    /// Changes nothing, but uses up bandwidth.
+    Ballast(Bytes),
 }
 
 /// A question that any node can ask.
@@ -64,7 +66,7 @@ pub enum Outcome {
     Changed(KvResponse),
     /// The time at which the timer is due.
     Set(SystemTime),
-    /// The backlog has been added.
+    /// The backlog or the ballast has been added.
     Added,
 }
 
@@ -192,6 +194,7 @@ impl Ledger {
                 self.backlog.0 += timers;
                 Outcome::Added
             }
+            Action::Ballast(_) => Outcome::Added,
         };
         let is_larger = version == Version::Two && !oracle.has_old_format;
         let served_by = is_larger.then(|| "a node that runs release 2".to_owned());

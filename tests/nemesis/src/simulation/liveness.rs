@@ -56,7 +56,7 @@ pub(super) async fn check(
                 steady::check(outage, &majority, injector, observer).await;
                 return Some(since - began);
             }
-        } else if majority.is_outvoted(&injector.cluster) {
+        } else if majority.is_outvoted(&injector.cluster, round == began) {
             return None;
         } else if began.elapsed() > SERVE_TIMEOUT + slow_syncs {
             let (nodes, problems) = (&majority.nodes, problems.join("; "));

@@ -13,6 +13,7 @@
 mod generate;
 mod impairment;
 mod injector;
+mod isolation;
 mod judge;
 mod large;
 mod liveness;

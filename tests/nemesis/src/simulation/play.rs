@@ -8,15 +8,15 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::injector::Injector;
+use super::injector::{Injector, Promise};
 use super::judge::{check_history, check_proposals, check_survivors};
 use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
-use super::schedule::{Disaster, Schedule, Step};
+use super::schedule::{Disaster, Remedy, Schedule, Step};
 use super::spec::{Kind, SimulationSpec, round};
-use super::{liveness, replicas};
+use super::{isolation, liveness, replicas};
 use crate::clients::{Clients, Pace, TimerClients, Workload};
-use crate::cluster::{CREATED, Cluster, Node, Plan, Tail, only_shard};
+use crate::cluster::{CREATED, Cluster, Contents, Node, Plan, Tail, only_shard};
 use crate::trace::{Datagram, Trace};
 
 /// The time allowed for bootstrapping the cluster.
@@ -145,6 +145,10 @@ impl Simulation {
         let rested = (settled + LOAD_AFTER_FAULTS).max(healed + LINK_TIMEOUT + CHECK_INTERVAL);
         watch(&mut injector, &mut observer, rested).await;
         observer.linked(&injector.cluster);
+        // A table of few sessions makes some writes fail even in a healthy cluster.
+        if self.plan.uses_api && !features.has_few_sessions {
+            isolation::check(&mut injector, &clients, &mut observer).await;
+        }
         // Wait only while a group has no leader. The checker reports it if that lasts too long.
         while !observer.all_led && settled.elapsed() < LEADER_TIMEOUT + LOAD_AFTER_FAULTS {
             watch(
@@ -379,8 +383,17 @@ async fn survive(
         .iter()
         .flatten()
         .for_each(|it| observer.violate(it));
-    match injector.rebuild(disaster).await {
-        Ok(contents) => {
+    let rebuilt = match disaster.remedy {
+        Remedy::Repair(other) => injector.repair_shards(disaster, other).await,
+        _ => injector
+            .rebuild(disaster)
+            .await
+            .map(|it| (it, Contents::new())),
+    };
+    match rebuilt {
+        Ok((contents, intact)) => {
+            let everything = Promise::AcknowledgedBefore(Instant::now());
+            check_survivors(&intact, &proposals, &everything, observer);
             check_survivors(&contents, &proposals, &promise, observer);
             observer.start_over();
             clients.resume(&injector.cluster, &contents);

@@ -48,6 +48,11 @@ pub enum Step {
     HealthyDisk(u64),
     /// Stalls a node's disk for this many milliseconds.
     Stall(u64, u16),
+    /// Makes a shard's state machine on a node take the first number of milliseconds for each batch,
+    /// until the second number has passed.
+    SlowShard(u32, u64, u16, u16),
+    /// Proposes more to a shard through a node than is admitted at once.
+    Flood(u32, u64),
     /// Makes a node's free space drop below its reserve.
     FillDisk(u64),
     /// Undoes `FillDisk`.
@@ -213,11 +218,12 @@ pub enum LastingFault {
 /// The loss of a cluster or of its majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disaster {
-    /// The node on which the new cluster is built.
+    /// The node on which the new cluster is built, or the first lost node of a repair.
     pub node: u64,
     /// How the new cluster gets its data.
     pub remedy: Remedy,
-    /// The number of crash points after which the first attempt loses power, if it does.
+    /// The number of crash points after which the first attempt loses power, if it does. In a repair,
+    /// each point stands for 10 ms.
     pub crash_after: Option<u32>,
 }
 
@@ -228,6 +234,8 @@ pub enum Remedy {
     Restore,
     /// The node has survived, perhaps with this other node, and the cluster is recovered from them.
     Recover(Option<u64>),
+    /// Only the node and this other one are lost, and the running cluster repairs its shards.
+    Repair(u64),
 }
 
 /// The desired role of a node in some groups.

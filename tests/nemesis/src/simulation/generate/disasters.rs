@@ -17,6 +17,7 @@ impl Generator {
     pub(super) fn disaster(&mut self, lasts: Duration) {
         let (survivor, other) = self.pair();
         let (node, remedy) = match self.rng.random_range(0..4) {
+            _ if self.features.has_repair => (survivor, Remedy::Repair(other)),
             // Only the member with the lowest ID accepts a backup.
             0 | 1 => (1, Remedy::Restore),
             2 => (survivor, Remedy::Recover(None)),

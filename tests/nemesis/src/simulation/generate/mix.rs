@@ -136,6 +136,8 @@ const ON_NODE: &[Weighted] = &[
     (1, G::move_away),
     (4, G::leaders),
     (2, G::rebuild_replica),
+    (3, G::slow_shard),
+    (2, G::flood),
     (1, G::online_backup),
 ];
 

@@ -250,6 +250,8 @@ mod tests {
             Step::Stop(1),
             Step::SlowDisk(1, 1),
             Step::Stall(1, 1),
+            Step::SlowShard(0, 1, 1, 1),
+            Step::Flood(0, 1),
             Step::Skew(1, 1),
             Step::SetClock(1, 1),
             Step::SetClocksBack(1),

@@ -77,6 +77,24 @@ impl Generator {
         }
     }
 
+    /// Makes a shard's state machine slow or stuck, on one node or on all nodes.
+    pub(super) fn slow_shard(&mut self) {
+        let (group, node) = (self.rng.random_range(0..self.groups), self.node());
+        let (batch, lasts) = (self.wide(20, LONGEST), self.wide(500, LONGEST));
+        let nodes = match self.rng.random_ratio(1, 3) {
+            true => 1..=self.nodes,
+            false => node..=node,
+        };
+        for node in nodes {
+            self.step(Duration::ZERO, Step::SlowShard(group, node, batch, lasts));
+        }
+    }
+
+    pub(super) fn flood(&mut self) {
+        let (group, node) = (self.rng.random_range(0..self.groups), self.node());
+        self.step(Duration::ZERO, Step::Flood(group, node));
+    }
+
     pub(super) fn low_space(&mut self) {
         let (node, lasts) = (self.node(), self.milliseconds(500, 8_000));
         self.both(lasts, Step::FillDisk(node), Step::FreeDisk(node));

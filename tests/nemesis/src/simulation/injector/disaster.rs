@@ -15,12 +15,12 @@ use crate::ledger::Oracle;
 use crate::simulation::schedule::{Disaster, Remedy};
 
 /// How long the survivors keep running before the operator stops them.
-const REACTION: Duration = Duration::from_secs(1);
+pub(super) const REACTION: Duration = Duration::from_secs(1);
 
 /// The pause between two attempts to read a new cluster.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time within which a new cluster must serve its first reads.
-const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
+pub(super) const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The writes that must survive a disaster.
 #[derive(Debug)]
@@ -35,6 +35,9 @@ impl Injector {
     /// Stops all nodes, and erases those that `disaster` destroys. Returns `None`, and destroys
     /// nothing, if the data could not be brought back.
     pub(in crate::simulation) async fn destroy(&mut self, disaster: Disaster) -> Option<Promise> {
+        if let Remedy::Repair(other) = disaster.remedy {
+            return self.lose_nodes([disaster.node, other].into()).await;
+        }
         let Remedy::Recover(other) = disaster.remedy else {
             let began = self.cluster.online_backups().pop()?.began;
             (1..=self.nodes).for_each(|node| self.cluster.erase(node));
@@ -54,15 +57,19 @@ impl Injector {
         sleep_until(self.drained + REACTION).await;
         let mut applied = Vec::new();
         for &survivor in &survivors {
-            let mut contents = Contents::new();
-            let node = self.cluster.running(survivor);
-            for (_, hosted) in node.map(|node| node.opened.all()).unwrap_or_default() {
-                contents.extend(hosted.local_content().await.map(|it| (hosted.id(), it)));
-            }
-            applied.push(contents);
+            applied.push(self.applied_on(survivor).await);
             self.cluster.stop(survivor, STOP).await;
         }
         Some(Promise::Applied(applied))
+    }
+
+    /// Returns the data that the replicas on `node` have applied.
+    pub(super) async fn applied_on(&self, node: u64) -> Contents {
+        let (mut contents, node) = (Contents::new(), self.cluster.running(node));
+        for (_, hosted) in node.map(|node| node.opened.all()).unwrap_or_default() {
+            contents.extend(hosted.local_content().await.map(|it| (hosted.id(), it)));
+        }
+        contents
     }
 
     /// Returns whether `nodes` vote in every shard, and are not about to give one of them up.
@@ -135,6 +142,7 @@ impl Injector {
                 let backup = self.cluster.online_backups().pop().ok_or("no backup")?;
                 (Source::Backup(&path), backup.bytes)
             }
+            Remedy::Repair(_) => unreachable!("a repair builds no new cluster"),
             Remedy::Recover(None) => (Source::Survivors(None), Vec::new()),
             Remedy::Recover(Some(other)) => {
                 let export = self.cluster.export(other).await?;
@@ -157,7 +165,7 @@ impl Injector {
             contents = self.read_shards(node).await?;
         }
         match disaster.remedy {
-            Remedy::Restore => self.repairs.count("cluster restored"),
+            Remedy::Restore | Remedy::Repair(_) => self.repairs.count("cluster restored"),
             Remedy::Recover(other) => {
                 self.repairs.count("cluster recovered");
                 self.start(node);

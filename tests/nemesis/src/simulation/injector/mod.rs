@@ -2,6 +2,7 @@
 
 mod disaster;
 mod leaders;
+mod lost_shards;
 mod members;
 mod network;
 mod operations;
@@ -9,6 +10,7 @@ mod outage;
 mod releases;
 mod repair;
 mod scaling;
+mod shards;
 mod tolerance;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -118,6 +120,8 @@ impl Injector {
             Step::Start(node) => self.start(node),
             Step::CrashAfter(..) | Step::CrashInSnapshot(..) => self.disk(step),
             Step::SlowDisk(..) | Step::HealthyDisk(_) | Step::Stall(..) => self.disk(step),
+            Step::SlowShard(group, node, batch, lasts) => self.slow_down(group, node, batch, lasts),
+            Step::Flood(group, node) => self.flood(group, node),
             Step::FillDisk(node) => {
                 self.filled.insert(node);
                 self.disk(step);

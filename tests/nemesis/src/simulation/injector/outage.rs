@@ -18,9 +18,10 @@ const HANG: Duration = Duration::from_secs(50);
 #[derive(Debug)]
 pub(in crate::simulation) struct Majority {
     pub(in crate::simulation) nodes: BTreeSet<u64>,
-    /// Whether a node that was down may have had a newer membership than any that ran, or the
-    /// operator has forced a change of voters that may still take effect.
-    may_be_wrong: bool,
+    /// Whether one of the nodes was down when they were chosen, so that its log was unknown.
+    was_hidden: bool,
+    /// Whether the operator has forced a change of voters that may still take effect.
+    is_forced: bool,
 }
 
 /// Returns the most advanced replica of each group among `nodes`, by group ID.
@@ -91,10 +92,15 @@ impl Majority {
     }
 
     /// Returns whether these nodes have turned out not to be a majority, through no fault of the
-    /// cluster.
-    pub(in crate::simulation) fn is_outvoted(&self, cluster: &Cluster) -> bool {
+    /// cluster. A membership that was hidden in a log shows up in the first round of requests.
+    pub(in crate::simulation) fn is_outvoted(
+        &self,
+        cluster: &Cluster,
+        is_first_round: bool,
+    ) -> bool {
         let groups = || newest_replicas(cluster.nodes());
-        self.may_be_wrong && !is_majority_of_all(&self.nodes, &groups())
+        (self.is_forced || self.was_hidden && is_first_round)
+            && !is_majority_of_all(&self.nodes, &groups())
     }
 
     /// Returns whether the node `id` is in the middle of a membership change, which an operator must
@@ -125,14 +131,16 @@ impl Injector {
         let nodes = self.choose_majority(outage.node, &groups)?;
         let is_hidden = nodes.iter().any(|&id| self.cluster.running(id).is_none());
         let majority = Majority {
-            may_be_wrong: is_hidden || Instant::now() < self.forced_until,
+            was_hidden: is_hidden,
+            is_forced: Instant::now() < self.forced_until,
             nodes,
         };
         let moves_voters = self.cluster.plan().has_zones || self.cluster.plan().features.has_factor;
         let is_changing = self.cluster.nodes().any(Node::is_busy)
             || groups.values().any(|group| group.voter_sets.len() > 1)
             || !self.running_operations().is_empty();
-        let may_change = majority.may_be_wrong || moves_voters || is_changing || self.is_joining();
+        let may_change =
+            is_hidden || majority.is_forced || moves_voters || is_changing || self.is_joining();
         for &id in &majority.nodes {
             self.update_member_list(id, &majority.nodes);
         }
