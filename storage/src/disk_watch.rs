@@ -12,9 +12,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::SnapshotErrors;
 use crate::limits::{FILL_RATE_MAX, RESERVE_BYTES, SPACE_INTERVAL_MAX, SPACE_INTERVAL_MIN};
 use crate::lock::lock;
+use crate::progress::Meters;
+use crate::{CopyProgress, SnapshotErrors};
 
 /// The size and the free space of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +48,7 @@ struct Shared {
     buffers: Mutex<Vec<Box<dyn Fn() -> u64 + Send>>>,
     is_low: watch::Sender<bool>,
     snapshot_errors: SnapshotErrors,
+    meters: Meters,
     state: Mutex<State>,
 }
 
@@ -144,6 +146,7 @@ impl DiskWatch {
             buffers: Mutex::default(),
             is_low: watch::Sender::new(false),
             snapshot_errors: SnapshotErrors::default(),
+            meters: Meters::default(),
             state: Mutex::default(),
         }))
     }
@@ -157,6 +160,16 @@ impl DiskWatch {
     /// this disk.
     pub fn snapshot_errors(&self) -> &SnapshotErrors {
         &self.0.snapshot_errors
+    }
+
+    /// Returns the progress of the snapshots on this disk that have been saved, sent, received or
+    /// loaded for at least a second, and are not done yet.
+    pub fn copies(&self) -> Vec<CopyProgress> {
+        self.0.meters.read()
+    }
+
+    pub(crate) fn meters(&self) -> &Meters {
+        &self.0.meters
     }
 
     /// Counts a write buffer against the free space. `bytes` returns the disk space that the

@@ -61,6 +61,7 @@ pub mod limits;
 mod lock;
 pub mod log_store;
 mod machine;
+mod progress;
 mod runner;
 mod shield;
 mod snapshot;
@@ -71,8 +72,9 @@ pub use disk_watch::LogSizes;
 pub use disk_watch::{DiskLevel, DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
 pub use error::StorageError;
 pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDigest};
+pub use progress::{CopyProgress, CopyStage};
 #[doc(hidden)]
 pub use runner::SimulatedWork;
-pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
+pub use snapshot::{Copies, IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;

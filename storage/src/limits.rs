@@ -36,6 +36,12 @@ pub const WATCHDOG_INTERVAL: Duration = Duration::from_millis(50);
 /// follower that needs the snapshot would keep the leader serializing its state.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long the snapshot of a [durable](crate::Durable) state is kept at most: 10 minutes. Until
-/// then, other followers can use the same file, and an interrupted transfer can resume.
+/// How long a snapshot and the log after it are kept for an interrupted transfer to a follower: 10
+/// minutes. The follower keeps its part of the snapshot for as long.
 pub const DEFERRED_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(10 * 60);
+
+/// How long the snapshot of a [durable](crate::Durable) state is kept if nothing reads it: 1 minute.
+pub const UNREAD_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(60);
+
+/// How long a stage of a copy runs before its [progress](crate::CopyProgress) is reported: 1 s.
+pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);

@@ -17,13 +17,15 @@ pub(crate) enum Runner {
 }
 
 /// The work that a simulator may delay.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(clippy::exhaustive_enums, reason = "only the simulator uses it")]
 pub enum SimulatedWork {
     /// A change to a file, followed by a sync.
     Sync,
     /// Applying a batch of a group's entries.
     Apply(GroupId),
+    /// Saving or loading a group's state.
+    Copy(GroupId),
 }
 
 impl fmt::Debug for Runner {
@@ -52,10 +54,10 @@ impl Runner {
         }
     }
 
-    /// Waits for as long as a simulator wants the next batch of `group` to take.
-    pub(crate) async fn before_apply(&self, group: GroupId) {
+    /// Waits for as long as a simulator wants `work` to take.
+    pub(crate) async fn simulate(&self, work: SimulatedWork) {
         if let Self::Simulated(delay) = self {
-            delay(SimulatedWork::Apply(group)).await;
+            delay(work).await;
         }
     }
 

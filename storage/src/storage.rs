@@ -67,7 +67,7 @@ impl Storage {
     ) -> Result<Self, StorageError> {
         Self::simulated_with(log, snapshots, move |work| match work {
             SimulatedWork::Sync => delay(),
-            SimulatedWork::Apply(_) => Box::pin(std::future::ready(())),
+            SimulatedWork::Apply(_) | SimulatedWork::Copy(_) => Box::pin(std::future::ready(())),
         })
     }
 
@@ -165,6 +165,7 @@ impl Storage {
         C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
     {
         let (mut log, snapshots) = (self.log.group::<C>(id)?, self.snapshots.group(id));
+        snapshots.copies().set_durable();
         let store = async {
             let (mut sink, mut left) = (snapshots.receive(length).await?, length);
             while left > 0 {

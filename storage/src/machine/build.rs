@@ -3,16 +3,16 @@
 use std::io;
 use std::sync::Arc;
 
-use openraft::RaftTypeConfig;
 use openraft::storage::{RaftSnapshotBuilder, Snapshot};
 use openraft::type_config::TypeConfigExt as _;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use tokio::sync::OwnedMutexGuard;
 
 use super::{Machine, State, encode};
 use crate::limits::REBUILD_PAUSE;
-use crate::lock::lock;
-use crate::snapshot::OnUnreadable;
-use crate::{SnapshotData, StorageError};
+use crate::snapshot::{Draft, OnUnreadable};
+use crate::{CopyStage, SimulatedWork, SnapshotData, StorageError};
 
 /// A writer that discards a limited number of bytes. It holds the number that it still accepts, or
 /// `None` once the limit has been exceeded.
@@ -46,18 +46,22 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             return self.check().is_ok();
         }
         let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
+        let measured = self.measure(Arc::new(turn), bytes).await;
+        measured.is_ok()
+    }
+
+    /// Returns the size of a snapshot of the current state, or an error if that exceeds `bytes_max`.
+    async fn measure(&self, turn: Arc<OwnedMutexGuard<()>>, bytes_max: u64) -> io::Result<u64> {
         let applied = Arc::clone(&self.0.applied).read_owned().await;
-        if self.check().is_err() {
-            return false;
-        }
+        self.check()?;
         let measure = move || {
             let (_turn, checkpoint) = (turn, applied.state.checkpoint()?);
             drop(applied);
-            let mut room = Room(Some(bytes));
-            checkpoint(&mut room).map(|()| room.0.is_some())
+            let mut room = Room(Some(bytes_max));
+            checkpoint(&mut room)?;
+            Ok(bytes_max - room.0.ok_or(io::ErrorKind::FileTooLarge)?)
         };
-        let fits = self.0.snapshots.runner().run(measure).await;
-        fits.unwrap_or(false)
+        self.0.snapshots.runner().run(measure).await
     }
 
     /// Writes a snapshot file, and records and logs any error.
@@ -78,25 +82,43 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         built
     }
 
+    /// Starts a snapshot. The snapshot of a durable state releases no space, so it is refused in
+    /// advance if it does not fit.
+    async fn draft(&self, turn: &Arc<OwnedMutexGuard<()>>) -> io::Result<Draft> {
+        let snapshots = &self.0.snapshots;
+        let expected = snapshots.copies().state_bytes();
+        if self.0.durability.is_none() {
+            return snapshots.growing_draft(expected).await;
+        }
+        match snapshots.draft(expected).await {
+            // The snapshot may be much smaller than the files.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                let bytes = self.measure(Arc::clone(turn), u64::MAX).await?;
+                snapshots.draft(bytes).await
+            }
+            draft => draft,
+        }
+    }
+
     async fn write_snapshot(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
-        let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
-        let mut draft = self
-            .0
-            .snapshots
-            .growing_draft(self.snapshot_bytes())
-            .await?;
+        let turn = Arc::new(Arc::clone(&self.0.snapshot_turn).lock_owned().await);
+        let expected = self.0.snapshots.copies().state_bytes();
+        let meter = self.0.snapshots.meter(CopyStage::Saving, expected);
+        let mut draft = self.draft(&turn).await?;
         let applied = Arc::clone(&self.0.applied).read_owned().await;
         self.check()?;
         let (this, runner) = (self.clone(), self.0.snapshots.runner());
         let capture = move || Ok((applied.position.clone(), applied.state.checkpoint()?));
         let (meta, checkpoint) = runner.run(capture).await?;
+        runner.simulate(SimulatedWork::Copy(self.0.group)).await;
         let write = move || {
             let _turn = turn;
-            checkpoint(draft.data())?;
+            checkpoint(&mut meter.wrap(draft.data()))?;
             let contents = draft.commit(&encode::<C>(&meta)?, |_| Ok(()))?;
-            *lock(&this.0.snapshot_bytes) = Some(contents.length());
+            this.set_snapshot_bytes(contents.length());
             this.on_file_written(&meta);
-            let snapshot = SnapshotData::stored(contents, this.on_unreadable());
+            let next_index = meta.last_log_id.next_index();
+            let snapshot = SnapshotData::stored(contents, next_index, this.on_unreadable());
             Ok(Snapshot { meta, snapshot })
         };
         runner.run(write).await

@@ -1,8 +1,8 @@
 //! Runs a state that keeps itself on disk, and so needs a snapshot only for other nodes.
 //!
 //! openraft purges its log only after a snapshot. For such a state, building one only syncs the
-//! state. The file is written when a follower or a backup opens the snapshot, and is deleted again
-//! soon afterwards.
+//! state. The file is written when a follower or a backup opens the snapshot, and is deleted when
+//! its last reader has finished.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,10 +20,10 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Applied, Durable, Machine, State, encode};
-use crate::limits::{DEFERRED_SNAPSHOT_LIFETIME, REBUILD_PAUSE};
+use crate::limits::{REBUILD_PAUSE, UNREAD_SNAPSHOT_LIFETIME};
 use crate::lock::lock;
 use crate::log_store::{GroupLog, LogProgress};
-use crate::snapshot::{Contents, StorageId};
+use crate::snapshot::{Contents, Holder, StorageId};
 use crate::{SnapshotData, Snapshots, StorageError};
 
 /// The parts of a machine that only a durable state needs.
@@ -135,6 +135,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             files: AtomicU64::new(0),
             expiry: Mutex::default(),
         };
+        snapshots.copies().set_durable();
         let machine = Self::with(group, state, snapshots, Some(Box::new(durability)));
         let reopened = machine.on_files("open", |state| state.reopen()).await?.1;
         let position = match reopened.as_deref().and_then(Stored::<C>::decode) {
@@ -254,7 +255,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let Some(durability) = &self.0.durability else {
             return Ok(());
         };
-        durability.set_current(self.on_files("sync", |state| state.sync()).await?.0);
+        let sync = |state: &mut dyn Durable| state.sync().map(|()| state.size());
+        let (position, bytes) = self.on_files("sync", sync).await?;
+        durability.set_current(position);
+        self.0.snapshots.copies().set_state_bytes(bytes);
         let failed = StorageError::io("delete", self.0.snapshots.path());
         *lock(&self.0.snapshot_bytes) = None;
         self.snapshots().delete().await.map_err(failed)
@@ -267,9 +271,12 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         };
         durability.set_current(position.clone());
         durability.files.fetch_add(1, Ordering::Relaxed);
-        let shared = Arc::downgrade(&self.0);
+        let (shared, copies) = (Arc::downgrade(&self.0), self.copies());
+        copies.release(Holder::FirstReader);
+        copies.advance(Holder::FirstReader, position.last_log_id.next_index(), 0);
+        copies.pause(Holder::FirstReader, UNREAD_SNAPSHOT_LIFETIME);
         let expire = async move {
-            sleep(DEFERRED_SNAPSHOT_LIFETIME).await;
+            copies.ended().await;
             if let Some(machine) = shared.upgrade().map(Self) {
                 let _turn = machine.0.snapshot_turn.lock().await;
                 // The next sync tries again.
@@ -292,13 +299,15 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
 
     /// Returns the data of the snapshot at `wanted`, which has no file yet.
     fn deferred(&self, wanted: LogIdOf<C>) -> SnapshotData {
-        let machine = self.clone();
+        let (machine, next_index) = (self.clone(), wanted.index + 1);
         let write = async move {
             let (sender, written) = oneshot::channel();
             // A transfer that is cancelled must not waste the work, because it will be retried.
             drop(tokio::spawn(async move {
                 let turn = Arc::clone(&machine.0.rebuild_turn).lock_owned().await;
+                machine.copies().advance(Holder::Writer, next_index, 0);
                 let file = machine.current_or_new_file().await;
+                machine.copies().release(Holder::Writer);
                 let has_failed = file.is_err();
                 drop((sender.send(file), machine));
                 if has_failed {
@@ -314,7 +323,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                 )),
             }
         };
-        SnapshotData::deferred(write.boxed(), self.on_unreadable())
+        SnapshotData::deferred(write.boxed(), next_index, self.on_unreadable())
     }
 
     async fn current_or_new_file(&self) -> io::Result<(SnapshotMetaOf<C>, Contents)> {

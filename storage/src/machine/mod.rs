@@ -30,7 +30,7 @@ use crate::lock::lock;
 use crate::runner::catch_panic;
 use crate::shield::shield;
 use crate::snapshot::Contents;
-use crate::{SnapshotData, Snapshots, StorageError};
+use crate::{Copies, CopyStage, SimulatedWork, SnapshotData, Snapshots, StorageError};
 
 /// The state machine of one group, from [`Storage::group`](crate::Storage::group). May be cloned to
 /// obtain another handle to the same state.
@@ -187,6 +187,17 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.0.snapshots.clone()
     }
 
+    /// Returns the handle that tells how much of the log is worth keeping.
+    pub fn copies(&self) -> Copies {
+        self.0.snapshots.copies().clone()
+    }
+
+    /// Records the size of a new current snapshot.
+    fn set_snapshot_bytes(&self, bytes: u64) {
+        *lock(&self.0.snapshot_bytes) = Some(bytes);
+        self.0.snapshots.copies().set_state_bytes(bytes);
+    }
+
     /// Returns the size in bytes of the current snapshot, or 0 if there is none.
     pub fn snapshot_bytes(&self) -> u64 {
         lock(&self.0.snapshot_bytes).unwrap_or(0)
@@ -240,12 +251,18 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
         let (this, path) = (self.clone(), self.0.snapshots.path());
+        let loading = SimulatedWork::Copy(self.0.group);
+        self.0.snapshots.runner().simulate(loading).await;
         let restore = move || {
-            let (_turn, bytes) = (turn, &this.0.snapshot_bytes);
+            let _turn = turn;
             let mut load = |contents: &Contents| {
-                let mut input = contents.reader();
+                let meter = this
+                    .0
+                    .snapshots
+                    .meter(CopyStage::Loading, contents.length());
+                let mut input = meter.wrap(contents.reader());
                 let restored = applied.state.restore(&mut input);
-                *lock(bytes) = Some(contents.length());
+                this.set_snapshot_bytes(contents.length());
                 // The state machine may have ignored or replaced an error, or stopped reading early.
                 io::copy(&mut input, &mut io::sink()).and(restored)
             };
@@ -297,7 +314,11 @@ where
             durability.log.synced(last).await?;
         }
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
-        self.0.snapshots.runner().before_apply(self.0.group).await;
+        self.0
+            .snapshots
+            .runner()
+            .simulate(SimulatedWork::Apply(self.0.group))
+            .await;
         let is_slow = |(entry, _): &EntryResponder<C>| match &entry.payload {
             EntryPayload::Normal(command) => applied.state.is_slow(command),
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
@@ -413,8 +434,9 @@ where
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, SnapshotData>>> {
         let error = match self.current().await {
             Ok(Some((meta, contents))) => {
+                let next_index = meta.last_log_id.next_index();
                 let snapshot = match self.0.digests.is_suspect() {
-                    false => SnapshotData::stored(contents, self.on_unreadable()),
+                    false => SnapshotData::stored(contents, next_index, self.on_unreadable()),
                     true => SnapshotData::withheld(),
                 };
                 return Ok(Some(Snapshot { meta, snapshot }));

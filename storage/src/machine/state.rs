@@ -96,6 +96,12 @@ pub trait Durable {
     /// Makes all commits survive a power failure. The log is purged afterwards.
     fn sync(&mut self) -> io::Result<()>;
 
+    /// Returns the approximate size of the files in bytes. More of the log is kept for a larger state,
+    /// because copying it costs more. Defaults to 0.
+    fn size(&self) -> u64 {
+        0
+    }
+
     /// Closes the files.
     fn close(&mut self);
 }

@@ -12,8 +12,9 @@ use tokio::sync::OwnedMutexGuard;
 use super::file::{Contents, FileWriter, no_room};
 use crate::disk::Disk;
 use crate::lock::lock;
+use crate::progress::Meter;
 use crate::runner::Runner;
-use crate::{DiskWatch, SpaceClaim, StorageError};
+use crate::{Copies, CopyStage, DiskWatch, SpaceClaim, StorageError};
 
 const COMPLETE: &str = ".snapshot";
 const TEMPORARY: &str = ".tmp";
@@ -96,6 +97,7 @@ impl SnapshotDirectory {
             directory: Arc::clone(self),
             group,
             owner: Some(owner),
+            copies: Copies::default(),
         }
     }
 
@@ -105,6 +107,7 @@ impl SnapshotDirectory {
             directory: Arc::clone(self),
             group,
             owner: None,
+            copies: Copies::default(),
         }
     }
 
@@ -126,6 +129,7 @@ pub struct Snapshots {
     group: GroupId,
     /// The number of this handle, or `None` for a scratch handle.
     owner: Option<u64>,
+    copies: Copies,
 }
 
 impl Snapshots {
@@ -139,6 +143,18 @@ impl Snapshots {
 
     pub(crate) fn runner(&self) -> &Runner {
         &self.directory.runner
+    }
+
+    pub(crate) const fn copies(&self) -> &Copies {
+        &self.copies
+    }
+
+    /// Starts to report the progress of a stage that has about `total` bytes.
+    pub(crate) fn meter(&self, stage: CopyStage, total: u64) -> Meter {
+        self.directory
+            .watch
+            .meters()
+            .begin(self.group, stage, total)
     }
 
     /// Returns the error of the latest attempt to build a snapshot.

@@ -18,10 +18,13 @@
 //! Only the data is sent to other nodes. Every block is verified when it is read, so damaged data
 //! is neither loaded nor sent. A running group replaces a damaged snapshot with a new one.
 
+mod copies;
 mod directory;
 mod file;
 mod transfer;
 
+pub use copies::Copies;
+pub(crate) use copies::Holder;
 pub use directory::Snapshots;
 pub(crate) use directory::{Draft, SnapshotDirectory, StorageId};
 pub(crate) use file::Contents;

@@ -7,24 +7,29 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::try_unfold;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use quicraft_transport::NodeId;
 use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use super::{Contents, Draft, Snapshots};
+use super::{Contents, Copies, Draft, Holder, Snapshots};
+use crate::CopyStage;
 use crate::error::Damage;
+use crate::limits::DEFERRED_SNAPSHOT_LIFETIME;
+use crate::progress::Meter;
 use crate::runner::Runner;
 
 /// The `SnapshotData` of a [`Machine`](crate::Machine). It is a handle to a file.
 #[derive(Debug)]
 pub struct SnapshotData(Option<Source>);
 
+/// The number in a variant is the index of the first entry after the snapshot.
 #[derive(Debug)]
 enum Source {
-    Stored(Contents, OnUnreadable),
+    Stored(Contents, u64, OnUnreadable),
     Received(Draft),
     /// A snapshot whose file is written when it is opened.
-    Deferred(Writing, OnUnreadable),
+    Deferred(Writing, u64, OnUnreadable),
     /// A snapshot whose file could not be opened, or must not be used.
     Unreadable(io::Error),
 }
@@ -70,16 +75,21 @@ impl SnapshotData {
     /// The data of a snapshot that could not be built.
     pub(crate) const NONE: Self = Self(None);
 
-    pub(crate) const fn stored(contents: Contents, on_unreadable: OnUnreadable) -> Self {
-        Self(Some(Source::Stored(contents, on_unreadable)))
+    pub(crate) const fn stored(
+        contents: Contents,
+        next_index: u64,
+        on_unreadable: OnUnreadable,
+    ) -> Self {
+        Self(Some(Source::Stored(contents, next_index, on_unreadable)))
     }
 
     pub(crate) fn deferred(
         write: BoxFuture<'static, io::Result<Contents>>,
+        next_index: u64,
         on_unreadable: OnUnreadable,
     ) -> Self {
         let writing = Writing(Mutex::new(write));
-        Self(Some(Source::Deferred(writing, on_unreadable)))
+        Self(Some(Source::Deferred(writing, next_index, on_unreadable)))
     }
 
     /// Reports that a snapshot's file cannot be opened, and returns data that fails to be read.
@@ -99,8 +109,8 @@ impl SnapshotData {
             Source::Received(draft) => return Ok(draft),
             Source::Unreadable(error) => return Err(error),
             // The application has passed on the snapshot of another state machine.
-            Source::Stored(contents, _) => contents,
-            Source::Deferred(writing, _) => writing.finish().await?,
+            Source::Stored(contents, ..) => contents,
+            Source::Deferred(writing, ..) => writing.finish().await?,
         };
         let mut draft = group.draft(contents.length()).await?;
         let copy = move || io::copy(&mut contents.reader(), draft.data()).map(|_| draft);
@@ -112,31 +122,102 @@ fn no_data() -> io::Error {
     io::Error::other("the snapshot has no stored data")
 }
 
+/// Reads a snapshot for a copy, and holds the snapshot from its first block until it is dropped.
+struct Reader {
+    contents: Contents,
+    /// The index of the first entry after the snapshot.
+    next_index: u64,
+    position: u64,
+    follower: Option<NodeId>,
+    holder: Holder,
+    copies: Copies,
+    runner: Runner,
+    meter: Meter,
+}
+
+impl Reader {
+    async fn next_block(mut self) -> io::Result<Option<(Bytes, Self)>> {
+        let (contents, position) = (self.contents.clone(), self.position);
+        let block = self.runner.run(move || contents.block(position)).await?;
+        self.position += block.len() as u64;
+        self.meter.add(block.len());
+        for holder in self
+            .follower
+            .map(Holder::Follower)
+            .into_iter()
+            .chain([self.holder])
+        {
+            self.copies.advance(holder, self.next_index, self.position);
+        }
+        if position == 0 {
+            self.copies.release(Holder::FirstReader);
+        }
+        Ok((!block.is_empty()).then_some((block, self)))
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.copies.release(self.holder);
+    }
+}
+
+impl Snapshots {
+    async fn read(
+        &self,
+        data: SnapshotData,
+        follower: Option<NodeId>,
+    ) -> io::Result<(u64, Box<dyn AsyncRead + Send + Unpin>)> {
+        let (contents, next_index, on_unreadable) = match data.0 {
+            Some(Source::Stored(contents, next_index, on_unreadable)) => {
+                (contents, next_index, on_unreadable)
+            }
+            Some(Source::Deferred(writing, next_index, on_unreadable)) => {
+                (writing.finish().await?, next_index, on_unreadable)
+            }
+            Some(Source::Unreadable(error)) => return Err(error),
+            Some(Source::Received(_)) | None => return Err(no_data()),
+        };
+        let length = contents.length();
+        let reader = Reader {
+            contents,
+            next_index,
+            position: 0,
+            follower,
+            holder: self.copies().new_reader(),
+            copies: self.copies().clone(),
+            runner: self.runner().clone(),
+            meter: self.meter(CopyStage::Sending, length),
+        };
+        let blocks = try_unfold(reader, Reader::next_block);
+        let blocks = blocks.map_err(move |error| on_unreadable.report(&error));
+        Ok((length, Box::new(StreamReader::new(blocks.boxed().fuse()))))
+    }
+}
+
 impl SnapshotIo for Snapshots {
     type Data = SnapshotData;
     type Source = Box<dyn AsyncRead + Send + Unpin>;
     type Sink = IncomingSnapshot;
 
     async fn open(&self, data: SnapshotData) -> io::Result<(u64, Self::Source)> {
-        let (contents, on_unreadable) = match data.0 {
-            Some(Source::Stored(contents, on_unreadable)) => (contents, on_unreadable),
-            Some(Source::Deferred(writing, on_unreadable)) => {
-                (writing.finish().await?, on_unreadable)
-            }
-            Some(Source::Unreadable(error)) => return Err(error),
-            Some(Source::Received(_)) | None => return Err(no_data()),
-        };
-        let (length, runner) = (contents.length(), self.runner().clone());
-        let blocks = try_unfold(0, move |position| {
-            let (contents, runner) = (contents.clone(), runner.clone());
-            async move {
-                let block: Bytes = runner.run(move || contents.block(position)).await?;
-                let next = position + block.len() as u64;
-                io::Result::Ok((next > position).then_some((block, next)))
-            }
-        });
-        let blocks = blocks.map_err(move |error| on_unreadable.report(&error));
-        Ok((length, Box::new(StreamReader::new(blocks.boxed().fuse()))))
+        self.read(data, None).await
+    }
+
+    async fn open_for(
+        &self,
+        data: SnapshotData,
+        follower: NodeId,
+    ) -> io::Result<(u64, Self::Source)> {
+        self.read(data, Some(follower)).await
+    }
+
+    fn transfer_ended(&self, follower: NodeId, is_complete: bool) {
+        let holder = Holder::Follower(follower);
+        match is_complete {
+            true => self.copies().release(holder),
+            false => self.copies().pause(holder, DEFERRED_SNAPSHOT_LIFETIME),
+        }
     }
 
     fn replaces_unreadable(&self) -> bool {
@@ -149,7 +230,8 @@ impl SnapshotIo for Snapshots {
 
     async fn receive(&self, length: u64) -> io::Result<IncomingSnapshot> {
         Ok(IncomingSnapshot {
-            draft: Some(self.draft(length).await?),
+            draft: Some(self.draft(self.copies().space_to_receive(length)).await?),
+            meter: self.meter(CopyStage::Receiving, length),
             runner: self.runner().clone(),
         })
     }
@@ -160,6 +242,7 @@ impl SnapshotIo for Snapshots {
 pub struct IncomingSnapshot {
     /// The file, unless a write has failed or was cancelled.
     draft: Option<Draft>,
+    meter: Meter,
     runner: Runner,
 }
 
@@ -167,6 +250,7 @@ impl SnapshotSink for IncomingSnapshot {
     type Data = SnapshotData;
 
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.meter.add(bytes.len());
         let (mut draft, bytes) = (self.draft.take().ok_or_else(no_data)?, bytes.to_vec());
         let write = move || draft.data().write_all(&bytes).map(|()| draft);
         self.draft = Some(self.runner.run(write).await?);

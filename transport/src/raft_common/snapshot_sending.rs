@@ -24,7 +24,7 @@ use super::wire::{
 };
 use crate::link::{Peer, Request};
 use crate::raft_limits::SNAPSHOT_OFFER_INTERVAL;
-use crate::{CallError, RefusalCode, SnapshotDirection};
+use crate::{CallError, NodeId, RefusalCode, SnapshotDirection};
 
 /// The state of one outgoing snapshot.
 struct SnapshotSending<'a, C: RaftTypes, S, H> {
@@ -35,6 +35,20 @@ struct SnapshotSending<'a, C: RaftTypes, S, H> {
     head: H,
     /// How long the transfer may go without progress.
     stall_limit: Duration,
+}
+
+/// Reports the end of an attempt when it is dropped.
+struct Attempt<'a, S: SnapshotIo> {
+    snapshots: &'a S,
+    follower: NodeId,
+    is_complete: bool,
+}
+
+impl<S: SnapshotIo> Drop for Attempt<'_, S> {
+    fn drop(&mut self) {
+        self.snapshots
+            .transfer_ended(self.follower, self.is_complete);
+    }
 }
 
 /// Sends a snapshot to the peer, and waits until the peer has installed it or rejected it because
@@ -67,7 +81,15 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
         head,
         stall_limit: client.stall_limit(stalled.max(limit)),
     };
-    sending.send(data).await.map_err(|failure| {
+    let mut attempt = Attempt::<S> {
+        snapshots: &client.snapshots,
+        follower: sending.peer.id(),
+        is_complete: false,
+    };
+    let sent = sending.send(data).await;
+    attempt.is_complete = sent.is_ok();
+    drop(attempt);
+    sent.map_err(|failure| {
         let is_unreadable = failure.verdict(Purpose::Snapshot) == Verdict::LocalStorage;
         if is_unreadable && client.snapshots.replaces_unreadable() {
             RaftCallError::SnapshotUnreadable(client.ends.route, failure.to_string()).into()
@@ -117,11 +139,20 @@ where
     F: Fn(u64, u64) -> H,
 {
     async fn send(&self, data: S::Data) -> Result<C::Vote, CallFailure> {
-        if self.client.snapshots.is_deferred(&data) && !self.peer.is_linked() {
-            let reason = "it is written only once that node is connected".to_owned();
-            return Err(RaftCallError::SnapshotUnreadable(self.client.ends.route, reason).into());
+        let snapshots = &self.client.snapshots;
+        if snapshots.is_deferred(&data) {
+            if !self.peer.is_linked() {
+                let reason = "it is written only once that node is connected".to_owned();
+                return Err(
+                    RaftCallError::SnapshotUnreadable(self.client.ends.route, reason).into(),
+                );
+            }
+            // Writing is expensive, so first check that the peer runs the group and needs the data.
+            if let SnapshotOfferReply::Applied(vote) = usable(self.ask(0, false).await, 0)? {
+                return Ok(vote);
+            }
         }
-        let (length, mut source) = self.client.snapshots.open(data).await?;
+        let (length, mut source) = snapshots.open_for(data, self.peer.id()).await?;
         let prefix = match usable(self.ask(length, false).await, length)? {
             SnapshotOfferReply::Applied(vote) => return Ok(vote),
             SnapshotOfferReply::Nothing => HashedPrefix::default(),

@@ -30,6 +30,8 @@ pub(crate) struct Places {
     /// The log index of the first slot.
     first: u64,
     places: VecDeque<Place>,
+    /// The total size of all records.
+    bytes: u64,
 }
 
 impl Places {
@@ -52,7 +54,9 @@ impl Places {
             self.places.push_back(Place::default());
         }
         let at = self.before(index);
-        Some(std::mem::replace(&mut self.places[at], place)).filter(Place::exists)
+        let old = std::mem::replace(&mut self.places[at], place);
+        self.bytes = self.bytes + u64::from(place.size) - u64::from(old.size);
+        Some(old).filter(Place::exists)
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<Place> {
@@ -63,8 +67,16 @@ impl Places {
     /// Returns the total size in bytes of the records of the entries in `indexes`.
     pub(crate) fn bytes(&self, indexes: Range<u64>) -> u64 {
         let (start, end) = (self.before(indexes.start), self.before(indexes.end));
-        let places = self.places.range(start..end.max(start));
-        places.map(|place| u64::from(place.size)).sum()
+        let (end, length) = (end.max(start), self.places.len());
+        // A log can have millions of entries, and callers ask for either few or most of them.
+        match end - start <= length / 2 {
+            true => self.sum(start..end),
+            false => self.bytes - self.sum(0..start) - self.sum(end..length),
+        }
+    }
+
+    fn sum(&self, slots: Range<usize>) -> u64 {
+        self.places.range(slots).map(|it| u64::from(it.size)).sum()
     }
 
     /// Returns the first and the last log index in the map, or `None` if the map is empty.
@@ -78,6 +90,7 @@ impl Places {
     /// start or the end of the log.
     pub(crate) fn remove(&mut self, indexes: Range<u64>) -> Vec<Place> {
         let (start, end) = (self.before(indexes.start), self.before(indexes.end));
+        self.bytes -= self.sum(start..end);
         let gone = self
             .places
             .drain(start..end)
@@ -157,7 +170,9 @@ mod tests {
             for index in 0..301 {
                 prop_assert_eq!(places.get(index), map.get(&index).copied());
             }
-            prop_assert_eq!(places.bytes(100..200), map.range(100..200).count() as u64);
+            for range in [100..200, 20..280] {
+                prop_assert_eq!(places.bytes(range.clone()), map.range(range).count() as u64);
+            }
             let there = map.iter().filter(|(_, place)| place.segment == 1);
             let there: Vec<_> = there.map(|(&index, _)| index).collect();
             prop_assert_eq!(places.in_segment(1).collect::<Vec<_>>(), there);

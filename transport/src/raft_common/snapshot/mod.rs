@@ -31,8 +31,8 @@ pub(crate) use self::keeper::{SnapshotKeeper, Spawn};
 #[cfg(feature = "openraft-09")]
 pub(crate) use self::memory::check_length;
 pub use self::memory::{MemoryData, MemorySnapshotSink, MemorySnapshots};
-use crate::GroupId;
 use crate::link::ReadChunks;
+use crate::{GroupId, NodeId};
 
 /// Converts a state machine's snapshot data to and from bytes.
 ///
@@ -63,6 +63,28 @@ pub trait SnapshotIo: Send + Sync + 'static {
         &self,
         data: Self::Data,
     ) -> impl Future<Output = io::Result<(u64, Self::Source)>> + Send;
+
+    /// Opens a snapshot for a transfer to `follower`. The default implementation calls
+    /// [`SnapshotIo::open`].
+    ///
+    /// # Errors
+    ///
+    /// See [`SnapshotIo::open`].
+    fn open_for(
+        &self,
+        data: Self::Data,
+        follower: NodeId,
+    ) -> impl Future<Output = io::Result<(u64, Self::Source)>> + Send {
+        let _ = follower;
+        self.open(data)
+    }
+
+    /// Is called after each attempt to transfer a snapshot to `follower`, even if the attempt was
+    /// cancelled. Unless `is_complete` is `true`, another attempt can resume the transfer if it has
+    /// the same snapshot. The default implementation does nothing.
+    fn transfer_ended(&self, follower: NodeId, is_complete: bool) {
+        let _ = (follower, is_complete);
+    }
 
     /// Returns whether the state machine builds a new snapshot when its current one cannot be read.
     /// If so, the leader keeps running after a read error, and retries the transfer after a pause.

@@ -1,0 +1,219 @@
+//! Records which copies use a group's snapshots, and so need the log entries that follow them.
+//!
+//! A copy is a transfer to a follower, a backup, or a request from a replica that has lost its files.
+//! All of them read a snapshot through [`Snapshots`](super::Snapshots).
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use quicraft_transport::NodeId;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use crate::lock::lock;
+
+/// The cost of copying one group's state, and the copies that are in progress, from
+/// [`Machine::copies`](crate::Machine::copies). May be cloned to obtain another handle to the same
+/// group.
+#[derive(Clone, Debug, Default)]
+pub struct Copies(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    state_bytes: AtomicU64,
+    is_durable: AtomicBool,
+    readers: AtomicU64,
+    holds: Mutex<BTreeMap<Holder, Hold>>,
+    released: Notify,
+}
+
+/// A user of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Holder {
+    /// The task that writes a snapshot for a copy.
+    Writer,
+    /// The copy for which a snapshot has been written, until it begins to read.
+    FirstReader,
+    /// An open reader, by its number.
+    Reader(u64),
+    /// A follower, until it has installed the snapshot.
+    Follower(NodeId),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    /// The index of the first entry after the snapshot.
+    next_index: u64,
+    /// The highest number of bytes that the holder has read.
+    furthest: u64,
+    /// The time at which a copy that is not running is given up.
+    expires: Option<Instant>,
+}
+
+impl Hold {
+    fn is_valid(&self) -> bool {
+        self.expires.is_none_or(|it| Instant::now() < it)
+    }
+}
+
+impl Copies {
+    /// Returns the number of bytes that a copy is expected to have. That is the size of the files of a
+    /// [durable](crate::Durable) state, and the size of the latest snapshot of any other state.
+    pub fn state_bytes(&self) -> u64 {
+        self.0.state_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a copy is running or may resume. Replacing the snapshot does not harm a running
+    /// copy, but makes it start again after an interruption.
+    pub fn is_active(&self) -> bool {
+        self.first_needed(|_, _| true).is_some()
+    }
+
+    /// Returns whether a snapshot for a copy is being written, or has not been read yet.
+    pub fn is_preparing(&self) -> bool {
+        let is_early = |holder, _: &Hold| matches!(holder, Holder::Writer | Holder::FirstReader);
+        self.first_needed(is_early).is_some()
+    }
+
+    /// Returns the first log index that a running copy needs after its snapshot.
+    pub fn needed_by_running(&self) -> Option<u64> {
+        self.first_needed(|_, hold| hold.expires.is_none())
+    }
+
+    /// Returns the first log index that an interrupted copy needs if it resumes.
+    pub fn needed_by_interrupted(&self) -> Option<u64> {
+        self.first_needed(|_, hold| hold.expires.is_some())
+    }
+
+    fn first_needed(&self, counts: impl Fn(Holder, &Hold) -> bool) -> Option<u64> {
+        let holds = lock(&self.0.holds);
+        let holds = holds
+            .iter()
+            .filter(|it| it.1.is_valid() && counts(*it.0, it.1));
+        holds.map(|(_, hold)| hold.next_index).min()
+    }
+
+    pub(crate) fn set_state_bytes(&self, bytes: u64) {
+        self.0.state_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_durable(&self) {
+        self.0.is_durable.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the disk space that is needed to receive and load a snapshot of `length` bytes.
+    pub(super) fn space_to_receive(&self, length: u64) -> u64 {
+        match self.0.is_durable.load(Ordering::Relaxed) {
+            true => length.saturating_add(length.saturating_sub(self.state_bytes())),
+            false => length,
+        }
+    }
+
+    pub(super) fn new_reader(&self) -> Holder {
+        Holder::Reader(self.0.readers.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Records that `holder` has read `bytes` bytes of the snapshot that ends before `next_index`.
+    /// Only new progress counts, so that a copy which keeps failing is given up.
+    pub(crate) fn advance(&self, holder: Holder, next_index: u64, bytes: u64) {
+        let mut holds = lock(&self.0.holds);
+        let known = holds.get(&holder);
+        if known.is_none_or(|it| it.next_index != next_index || it.furthest < bytes) {
+            let hold = Hold {
+                next_index,
+                furthest: bytes,
+                expires: None,
+            };
+            holds.insert(holder, hold);
+        }
+    }
+
+    /// Records that `holder` is not running, but may continue within `patience`.
+    pub(crate) fn pause(&self, holder: Holder, patience: Duration) {
+        if let Some(hold) = lock(&self.0.holds).get_mut(&holder) {
+            hold.expires
+                .get_or_insert_with(|| Instant::now() + patience);
+            self.0.released.notify_waiters();
+        }
+    }
+
+    pub(crate) fn release(&self, holder: Holder) {
+        if lock(&self.0.holds).remove(&holder).is_some() {
+            self.0.released.notify_waiters();
+        }
+    }
+
+    /// Waits until no copy is [active](Self::is_active).
+    pub(crate) async fn ended(&self) {
+        loop {
+            let released = self.0.released.notified();
+            let expiries: Vec<_> = {
+                let holds = lock(&self.0.holds);
+                let valid = holds.values().filter(|it| it.is_valid());
+                valid.map(|it| it.expires).collect()
+            };
+            if expiries.is_empty() {
+                return;
+            }
+            let expiry = expiries.into_iter().flatten().max().map(sleep_until);
+            tokio::select! {
+                biased;
+                () = released => {}
+                Some(()) = OptionFuture::from(expiry) => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    fn follower() -> Holder {
+        Holder::Follower(NodeId::new(2).unwrap())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_is_held_for_as_long_as_it_makes_progress() {
+        let copies = Copies::default();
+        for bytes in 1..100 {
+            copies.advance(follower(), 7, bytes);
+            assert!(timeout(60 * MINUTE, copies.ended()).await.is_err());
+            assert_eq!(copies.needed_by_running(), Some(7));
+            copies.pause(follower(), 2 * MINUTE);
+            sleep(MINUTE).await;
+            let needed = (copies.needed_by_running(), copies.needed_by_interrupted());
+            assert_eq!(needed, (None, Some(7)));
+        }
+        copies.release(follower());
+        assert!(!copies.is_active());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_that_keeps_failing_at_the_same_byte_is_given_up() {
+        let (copies, began) = (Copies::default(), Instant::now());
+        for _ in 0..5 {
+            copies.advance(follower(), 7, 100);
+            copies.pause(follower(), 10 * MINUTE);
+            sleep(MINUTE).await;
+        }
+        copies.ended().await;
+        assert_eq!(began.elapsed(), 10 * MINUTE);
+    }
+
+    #[test]
+    fn durable_state_needs_room_for_the_snapshot_and_for_its_own_growth() {
+        let copies = Copies::default();
+        copies.set_state_bytes(30);
+        assert_eq!(copies.space_to_receive(100), 100);
+        copies.set_durable();
+        assert_eq!([10, 100].map(|it| copies.space_to_receive(it)), [10, 170]);
+    }
+}
