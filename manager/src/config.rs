@@ -88,7 +88,8 @@ pub struct RaftManagerConfig {
     ///
     /// Defaults to 100,000, which at 1,000 writes per second allows a transfer of more than 90 s.
     /// If the limit is exceeded or is 0, openraft's `max_in_snapshot_log_to_keep` determines the
-    /// length of the log, and a follower that needs older entries is sent another snapshot.
+    /// length of the log, and a follower that needs older entries is sent another snapshot. A group that
+    /// reports its log sizes uses [`catch_up_bytes_max`](Self::catch_up_bytes_max) instead.
     pub catch_up_entries_max: u64,
     /// The timeout for one control request to another node, such as an identity or registration
     /// request. Defaults to 2 s, enough for a dial and an election.
@@ -179,8 +180,16 @@ pub struct RaftManagerConfig {
     /// limits on the number of entries.
     pub log_bytes_max: u64,
     /// Like [`catch_up_entries_max`](Self::catch_up_entries_max), but in bytes, for groups that
-    /// report their log sizes. Defaults to 1 GiB.
+    /// report their log sizes. Defaults to 1 GiB. With `StoredGroup`, a transfer that makes progress
+    /// keeps the entries that it needs even beyond this limit, unless the disk is low on space.
     pub catch_up_bytes_max: u64,
+    /// The total size in bytes of the old log entries that this node keeps, so that a follower which
+    /// was away can catch up without a copy. Each group keeps up to as many bytes as its state has,
+    /// and all groups together use at most a quarter of the free space above the disk's reserve.
+    /// Each entry also takes 12 bytes of memory.
+    ///
+    /// Defaults to 1 GiB, and applies to groups that [report their copies](crate::GroupSpec::copies).
+    pub log_retention_bytes: u64,
     /// The total size in bytes of the entries that this node's replicas have committed but not yet
     /// applied. A replica that has used up its part accepts no more entries or proposals until its
     /// state machine has caught up. The entries that are already in flight may exceed the limit.
@@ -243,6 +252,7 @@ impl Default for RaftManagerConfig {
             disk_reserve_bytes: None,
             log_bytes_max: 64 << 20,
             catch_up_bytes_max: 1 << 30,
+            log_retention_bytes: 1 << 30,
             backlog_bytes_max: 128 << 20,
             activates_releases: false,
             compare_interval: None,
@@ -407,6 +417,7 @@ mod tests {
         assert_eq!(config.disk_reserve_bytes, None);
         assert_eq!(config.log_bytes_max, 64 << 20);
         assert_eq!(config.catch_up_bytes_max, 1 << 30);
+        assert_eq!(config.log_retention_bytes, 1 << 30);
         assert_eq!(config.backlog_bytes_max, 128 << 20);
         assert!(!config.activates_releases);
         assert_eq!(config.compare_interval, None);

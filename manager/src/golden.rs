@@ -365,6 +365,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
         operations: BTreeMap::from([(2, "a".to_owned())]),
         is_impaired: true,
         down: BTreeSet::from([5]),
+        copies: vec![copy_progress()],
     };
     vec![
         (
@@ -418,10 +419,16 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             (encoded(&()), ""),
             (
                 encoded(&(crate::monitor::PeerReport::default(), condition)),
-                "00 00 00 00 01 01 03 01 07 01 01 02 01 61 01 01 05",
+                "00 00 00 00 01 01 03 01 07 01 01 02 01 61 01 01 05 01 07 03 08 09 02 00",
             ),
         ),
     ]
+}
+
+fn copy_progress() -> crate::health::CopyProgress {
+    use crate::health::{CopyProgress, CopyStage};
+
+    CopyProgress::new(7, CopyStage::Loading, (8, 9), Duration::from_secs(2))
 }
 
 fn row_of_outcome() -> Row {
@@ -1111,10 +1118,13 @@ fn states_have_golden_bytes() {
 }
 
 #[test]
-fn request_for_a_local_snapshot_has_golden_bytes() {
+fn later_requests_for_snapshots_have_golden_bytes() {
     let (token, group, id) = (9, name("a/1"), 4);
     let request = crate::cluster::exports::Request::OpenLocal { token, group, id };
     assert_eq!(*encoded(&request), *b"\x02\x09\x03a/1\x04");
+    let offset = 5;
+    let request = crate::cluster::exports::Request::ReadAt { token, offset };
+    assert_eq!(*encoded(&request), [3, 9, 5]);
 }
 
 #[test]

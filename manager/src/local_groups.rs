@@ -9,7 +9,7 @@ use quicraft_transport::{GroupId, Registration, TransportHandle};
 use crate::compare::Findings;
 use crate::config::{PROBES, Timing};
 use crate::forward::{Concerns, GroupClient, Origin, Windows};
-use crate::group::{Backlogs, Cycles, Repairable, Services};
+use crate::group::{Backlogs, Cycles, Repairable, Retention, Services};
 use crate::group_table::GroupTable;
 use crate::lock::lock;
 use crate::peers::Peers;
@@ -29,6 +29,7 @@ pub(crate) struct LocalGroups {
     cycles: Arc<Cycles>,
     windows: Arc<Windows>,
     backlogs: Arc<Backlogs>,
+    retention: Arc<Retention>,
     /// The running groups, as a repair sees them.
     pub(crate) repairable: Mutex<BTreeMap<GroupName, Arc<dyn Repairable>>>,
     /// The probes of adaptive timing, which peers can reach until the manager shuts down.
@@ -69,6 +70,7 @@ impl LocalGroups {
             config,
             table: GroupTable::default(),
             repairable: Mutex::default(),
+            retention: Arc::default(),
             concerns: Concerns::default(),
         })
     }
@@ -93,6 +95,7 @@ impl LocalGroups {
             peers: Arc::clone(&self.peers),
             cycles: Arc::clone(&self.cycles),
             backlogs: &self.backlogs,
+            retention: Arc::clone(&self.retention),
         }
     }
 

@@ -10,15 +10,17 @@ use openraft::vote::RaftLeaderId;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_storage::Storage;
 use quicraft_transport::{GroupId, NodeId};
-use tokio::time::Instant;
 
 use crate::backup::{GroupSnapshot, RaftHead, decode};
-use crate::cluster::exports::open_local;
+use crate::cluster::exports::{open_local, while_saving};
 use crate::{FactoryError, GroupName, RaftManager};
 
-/// The time that each replica first gets to write its snapshot, and the most that it gets. The time
-/// doubles, so that neither a hung replica nor a large state prevents the copy.
+/// The time that each replica first gets to begin its snapshot, and the most that it gets. The time
+/// doubles, so that neither a hung replica nor one that reports no progress prevents the copy.
 const PATIENCE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60 * 60));
+
+/// How much longer a replica that has begun its snapshot may write nothing.
+const SAVING_FACTOR: u32 = 6;
 
 /// The error of [`RaftManager::copy_state`].
 #[derive(Debug, thiserror::Error)]
@@ -63,11 +65,12 @@ impl RaftManager {
                     if !transport.peer(NodeId::new(node)?).is_linked() {
                         return Err("it is not connected".into());
                     }
-                    let began = Instant::now();
-                    let opened =
-                        open_local(transport, node, name, id.get(), began + patience).await;
-                    // The other node may give up shortly before the deadline.
-                    has_timed_out |= opened.is_err() && began.elapsed() > patience / 2;
+                    let open = |deadline| open_local(transport, node, name, id.get(), deadline);
+                    let (peers, patience) =
+                        (&self.local().peers, (patience, patience * SAVING_FACTOR));
+                    let opened = while_saving(peers, (node, id.get()), patience, open).await;
+                    has_timed_out |= opened.is_none();
+                    let opened = opened.ok_or("its snapshot makes no progress")?;
                     store::<C>(storage, id, purged, opened?).await
                 };
                 match copy.await {

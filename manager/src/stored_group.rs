@@ -44,8 +44,9 @@ where
     ) -> Result<Self, StorageError> {
         let (log, machine) = storage.group(id, state).await?;
         let (sizes, snapshots, digests) = (log.sizes(), machine.snapshots(), machine.digests());
+        let copies = machine.copies();
         let mut spec = Self::new(name, id, raft, log, machine, snapshots).with_log_sizes(sizes);
-        spec.digests = Some(digests);
+        (spec.digests, spec.copies) = (Some(digests), Some(copies));
         Ok(spec)
     }
 }

@@ -49,7 +49,7 @@ pub(crate) async fn write_backup(
     groups.sort_by_key(|(name, _)| Some(*name) != state.meta.as_ref());
     let mut writer = Writer::start(&mut output, header, limit).await?;
     for (name, record) in groups {
-        let written = match snapshot(cluster, name, record, limit).await {
+        let written = match snapshot(cluster, (name, record), limit, is_partial).await {
             Ok(snapshot) => writer.group(snapshot, &mut progress).await,
             // The meta group's snapshot may still list the group. It is then restored empty.
             Err(_) if cluster.meta.state().retired.contains(&record.id) => Ok(()),
@@ -76,9 +76,9 @@ pub(crate) async fn write_backup(
 /// members that work, this node is tried first.
 async fn snapshot(
     cluster: &Cluster,
-    name: &GroupName,
-    record: &GroupRecord,
+    (name, record): (&GroupName, &GroupRecord),
     limit: Duration,
+    is_partial: bool,
 ) -> Result<GroupSnapshot, BackupError> {
     // The group may have moved since the backup began.
     let state = cluster.meta.state();
@@ -89,6 +89,13 @@ async fn snapshot(
     let moving = state.replica_move(name).map(|it| [it.from, it.to]);
     let is_moving = |node| moving.is_some_and(|it| it.contains(&Some(node)));
     let table = cluster.peers().table();
+    let voters = record.voters.iter();
+    let down = voters.filter(|&&it| !table.is_up(it) && table.is_reported_down(it));
+    // Each member would wait for a leader first, and many groups may be in the same situation.
+    if is_partial && down.count() * 2 > record.voters.len() {
+        let (group, reason) = (name.clone(), "most of its voters are down".to_owned());
+        return Err(BackupError::Group { group, reason });
+    }
     members.sort_by_key(|&node| {
         // Each of these replicas would hold the request until its timeout.
         let is_late = !table.is_up(node) || table.fitness(node, record.id) >= Fitness::Lagging;
@@ -101,11 +108,17 @@ async fn snapshot(
     });
     let mut errors = Vec::new();
     for node in members {
-        let (local, deadline) = (&cluster.local, Instant::now() + limit);
-        let opened = match node == cluster.me() {
-            true => exports::open_here(local, name, record.id, deadline).await,
-            false => exports::open(&local.transport, node, name, record.id, deadline).await,
+        let local = &cluster.local;
+        let open = |deadline| async move {
+            match node == cluster.me() {
+                true => exports::open_here(local, name, record.id, deadline).await,
+                false => exports::open(&local.transport, node, name, record.id, deadline).await,
+            }
         };
+        let opened = exports::while_saving(&local.peers, (node, record.id), (limit, limit), open);
+        let opened = opened.await;
+        let opened =
+            opened.unwrap_or_else(|| Err(format!("its snapshot made no progress for {limit:?}")));
         match opened {
             Ok(snapshot) => return Ok(snapshot),
             Err(error) => errors.push(format!("node {node}: {error}")),

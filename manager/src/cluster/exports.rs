@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,15 +13,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
+use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::{TransportHandle, chance};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::backup::{GroupHead, GroupSnapshot, decode, encode};
 use crate::control::method;
+use crate::health::CopyStage;
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
+use crate::peers::Peers;
 use crate::{GroupName, GroupOperations, control};
 
 /// The number of snapshots that a node keeps open for backups on other nodes. Each backup reads one
@@ -29,6 +33,9 @@ const EXPORTS_MAX: usize = 16;
 
 /// How long a snapshot stays open, at least, after another node last read from it.
 const EXPORT_IDLE: Duration = Duration::from_secs(60);
+
+/// The pause before a read is repeated.
+const READ_PAUSE: Duration = Duration::from_millis(250);
 
 /// A request of the `SNAPSHOT` control method.
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,10 +55,38 @@ pub(crate) enum Request {
         group: GroupName,
         id: u64,
     },
+    /// Like `Read`, but may repeat the latest read. Since protocol version 7.
+    ReadAt { token: u64, offset: u64 },
 }
 
 /// The response to a [`Request`], or an error message.
 type Response = Result<Bytes, String>;
+
+/// Waits while `node` opens a snapshot of the group `id`, for as long as it makes progress. `open`
+/// receives a distant deadline.
+///
+/// Returns `None` if the node has not begun to save the state after the first of `patience`, or if it
+/// then writes nothing for the second.
+pub(crate) async fn while_saving<F: Future>(
+    peers: &Peers,
+    (node, id): (u64, u64),
+    patience: (Duration, Duration),
+    open: impl FnOnce(Instant) -> F,
+) -> Option<F::Output> {
+    let mut opening = pin!(open(Instant::now() + WAIT_MAX));
+    let (mut limit, mut furthest) = (patience.0, None);
+    loop {
+        if let Ok(opened) = timeout(limit, &mut opening).await {
+            return Some(opened);
+        }
+        let is_saving = |at, stage| (at, stage) == (node, CopyStage::Saving);
+        let saved = peers.table().furthest_copy(id, is_saving);
+        if saved <= furthest {
+            return None;
+        }
+        (limit, furthest) = (patience.1, saved);
+    }
+}
 
 /// Opens an up-to-date snapshot of a group on this node.
 pub(super) async fn open_here(
@@ -106,20 +141,46 @@ async fn open_with(
     (name, id): (&GroupName, u64),
     deadline: Instant,
 ) -> Result<GroupSnapshot, String> {
-    let token = chance::random();
+    let (token, began) = (chance::random(), Instant::now());
     let head = ask(handle, node, request(token, name.clone()), deadline).await?;
     let head: GroupHead = decode(&head).map_err(|error| error.to_string())?;
     if (&head.group.name, head.group.id) != (name, id) {
         return Err(format!("it sent group {}", head.group.name));
     }
-    let chunks = stream::unfold(handle.clone(), move |handle| async move {
-        let deadline = Instant::now() + EXPORT_IDLE;
-        let chunk = ask(&handle, node, Request::Read { token }, deadline).await;
-        let chunk = chunk.map_err(|error| io::Error::other(format!("node {node}: {error}")));
-        Some((chunk, handle))
+    let chunks = stream::try_unfold((handle.clone(), 0), move |(handle, offset)| async move {
+        // Waiting for longer than the copy has taken so far would cost more than starting again.
+        let chunk = read(&handle, node, token, offset, began.elapsed()).await;
+        let chunk = chunk.map_err(|error| io::Error::other(format!("node {node}: {error}")))?;
+        let offset = offset + chunk.len() as u64;
+        Ok(Some((chunk, (handle, offset))))
     });
     let chunks = chunks.boxed();
     Ok(GroupSnapshot { head, chunks })
+}
+
+/// Reads the bytes at `offset`. If the link fails, the read is repeated for up to `patience`.
+async fn read(
+    handle: &TransportHandle,
+    node: u64,
+    token: u64,
+    offset: u64,
+    patience: Duration,
+) -> Response {
+    let (began, deadline) = (Instant::now(), Instant::now() + EXPORT_IDLE);
+    if control::is_outdated(handle, node) {
+        return ask(handle, node, Request::Read { token }, deadline).await;
+    }
+    let request = Request::ReadAt { token, offset };
+    loop {
+        match control::ask(handle, node, method::SNAPSHOT, &request, deadline).await {
+            Ok(response) => return response,
+            Err(error) if began.elapsed() >= patience.min(EXPORT_IDLE) => {
+                return Err(error.to_string());
+            }
+            Err(_) => {}
+        }
+        sleep(READ_PAUSE).await;
+    }
 }
 
 async fn ask(handle: &TransportHandle, node: u64, request: Request, deadline: Instant) -> Response {
@@ -132,12 +193,27 @@ async fn ask(handle: &TransportHandle, node: u64, request: Request, deadline: In
 pub(crate) struct Exports(Mutex<BTreeMap<(u64, u64), Arc<Export>>>);
 
 struct Export {
-    /// The number of bytes that have not been read yet, and those bytes.
-    rest: tokio::sync::Mutex<(u64, BoxStream<'static, io::Result<Bytes>>)>,
+    length: u64,
+    cursor: tokio::sync::Mutex<Cursor>,
     /// Whether the snapshot has been read since the last check for idleness.
     used: AtomicBool,
     /// Stops the checks for idleness.
     _checks: DropGuard,
+}
+
+struct Cursor {
+    /// The bytes that have not been read yet, or `None` after the last byte or an error.
+    rest: Option<BoxStream<'static, io::Result<Bytes>>>,
+    /// The result of the latest read, in case the response is lost.
+    latest: Bytes,
+    /// The offset after `latest`.
+    position: u64,
+}
+
+impl Export {
+    fn is_finished(&self) -> bool {
+        self.cursor.try_lock().is_ok_and(|it| it.rest.is_none())
+    }
 }
 
 impl Exports {
@@ -159,7 +235,8 @@ impl Exports {
                 let snapshot = snapshot.map_err(|error| error.to_string())?;
                 self.keep(local.transport.runtime(), (from, token), snapshot)
             }
-            Request::Read { token } => self.read((from, token)).await,
+            Request::Read { token } => self.read((from, token), None).await,
+            Request::ReadAt { token, offset } => self.read((from, token), Some(offset)).await,
         }
     }
 
@@ -178,13 +255,21 @@ impl Exports {
         }
         let mut open = lock(&self.0);
         if open.len() >= EXPORTS_MAX {
+            open.retain(|_, export| !export.is_finished());
+        }
+        if open.len() >= EXPORTS_MAX {
             return Err(format!(
                 "it is already serving {EXPORTS_MAX} backups; try again later"
             ));
         }
         let closed = CancellationToken::new();
         let export = Export {
-            rest: tokio::sync::Mutex::new((length, snapshot.chunks)),
+            length,
+            cursor: tokio::sync::Mutex::new(Cursor {
+                rest: Some(snapshot.chunks),
+                latest: Bytes::new(),
+                position: 0,
+            }),
             used: AtomicBool::new(true),
             _checks: closed.clone().drop_guard(),
         };
@@ -212,20 +297,29 @@ impl Exports {
         used
     }
 
-    async fn read(&self, key: (u64, u64)) -> Response {
+    async fn read(&self, key: (u64, u64), offset: Option<u64>) -> Response {
         let export = lock(&self.0).get(&key).map(Arc::clone);
         let export = export.ok_or("it closed the snapshot after a restart or a long pause")?;
         export.used.store(true, Ordering::Relaxed);
-        let (left, chunks) = &mut *export.rest.lock().await;
-        let chunk = chunks.next().await.transpose();
-        let chunk = chunk.map(Option::unwrap_or_default);
-        *left = match &chunk {
-            Ok(chunk) => left.saturating_sub(chunk.len() as u64),
-            Err(_) => 0,
-        };
-        if *left == 0 {
-            lock(&self.0).remove(&key);
+        let cursor = &mut *export.cursor.lock().await;
+        if offset == Some(cursor.position - cursor.latest.len() as u64) && !cursor.latest.is_empty()
+        {
+            return Ok(cursor.latest.clone());
         }
+        let rest = cursor
+            .rest
+            .as_mut()
+            .filter(|_| offset.is_none_or(|it| it == cursor.position));
+        let chunk = rest.ok_or("it has no data at that offset")?.next().await;
+        let chunk = chunk.transpose().map(Option::unwrap_or_default);
+        if let Ok(chunk) = &chunk {
+            cursor.position += chunk.len() as u64;
+            cursor.latest = chunk.clone();
+        }
+        // Closing the snapshot lets its file be deleted.
+        cursor
+            .rest
+            .take_if(|_| chunk.is_err() || cursor.position >= export.length);
         chunk.map_err(|error| error.to_string())
     }
 }
@@ -253,14 +347,25 @@ mod tests {
             keep(token).unwrap();
         }
         assert!(keep(100).unwrap_err().contains("try again later"));
-        assert!(exports.read((3, 0)).await.is_err(), "another node's token");
+        assert!(
+            exports.read((3, 0), None).await.is_err(),
+            "another node's token"
+        );
         // A snapshot that is read slowly outlives the idle ones.
         for byte in 1..=3 {
-            assert_eq!(exports.read((2, 0)).await.unwrap(), [byte][..]);
+            let offset = u64::from(byte) - 1;
+            assert!(exports.read((2, 0), Some(offset + 1)).await.is_err());
+            // The first response may have been lost.
+            for _ in 0..2 {
+                assert_eq!(
+                    exports.read((2, 0), Some(offset)).await.unwrap(),
+                    [byte][..]
+                );
+            }
             sleep(EXPORT_IDLE - Duration::from_secs(1)).await;
         }
-        assert!(exports.read((2, 0)).await.is_err());
-        assert!(exports.read((2, 1)).await.is_err());
+        assert!(exports.read((2, 0), None).await.is_err());
+        assert!(exports.read((2, 1), None).await.is_err());
         keep(100).unwrap();
     }
 }

@@ -53,6 +53,8 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) backlog: Option<Arc<Backlog>>,
     /// The errors of the state machines on this group's disk, if the application has named it.
     pub(super) snapshot_errors: Option<SnapshotErrors>,
+    /// The copies of the replica, if its storage reports them.
+    pub(super) copies: Option<quicraft_storage::Copies>,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {

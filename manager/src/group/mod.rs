@@ -31,6 +31,7 @@ mod plan;
 mod purging;
 mod queries;
 mod reads;
+mod retention;
 mod returning;
 mod role_changes;
 mod sample;
@@ -52,7 +53,7 @@ use openraft::metrics::{Metric, RaftMetrics, WaitError};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ReadPolicy};
-use quicraft_storage::Digests;
+use quicraft_storage::{Copies, Digests};
 use quicraft_transport::openraft_010::compat::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, RaftFactory, SnapshotIo};
 use quicraft_transport::{GroupId, Registration, TransportHandle};
@@ -83,6 +84,7 @@ pub use sample::{FollowerSample, GroupSample, GroupStatus};
 
 pub(crate) use backlog::Backlogs;
 pub(crate) use local_raft::LocalRaft;
+pub(crate) use retention::Retention;
 pub(crate) use returning::{Left, Restrictions, Returned};
 pub(crate) use takeover::{Repairable, Takeover};
 pub(crate) use writes::Cycles;
@@ -112,6 +114,10 @@ pub struct GroupSpec<L, SM, S> {
     /// compared](crate::RaftManager::compare_replicas). `StoredGroup::open` sets this field. If it
     /// is `None`, the replica is left out of comparisons.
     pub digests: Option<Digests>,
+    /// Reports the size of the state and the copies of it that are in progress, so that the log is
+    /// kept [for longer](crate::RaftManagerConfig::log_retention_bytes). `StoredGroup::open` sets
+    /// this field.
+    pub copies: Option<Copies>,
     /// Responds to the [queries](crate::GroupClient::query) of nodes that have no replica of the
     /// group. Defaults to `None`.
     pub queries: Option<Queries>,
@@ -136,6 +142,7 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
             snapshots,
             log_sizes: None,
             digests: None,
+            copies: None,
             queries: None,
         }
     }
@@ -158,6 +165,7 @@ pub(crate) struct Services<'a> {
     pub(crate) peers: Arc<Peers>,
     pub(crate) cycles: Arc<Cycles>,
     pub(crate) backlogs: &'a Arc<Backlogs>,
+    pub(crate) retention: Arc<Retention>,
 }
 
 /// The facts from the cluster that affect how a group starts on this node.
@@ -293,7 +301,7 @@ where
         let campaigns = restrictions.campaigns();
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
         let mut settings = raft_settings(&spec.raft, &origin, campaigns);
-        let entries_wanted = purging::keep_more(&mut settings, origin.config.catch_up_entries_max);
+        let entries_wanted = purging::keep_more(&mut settings, entries_max(&spec, &origin));
         let timers = Timers::new(id, services.probes, &mut settings);
         let participant = Participant::new(&origin, spec.digests, services.findings);
         let machine = MachineTracker::default();
@@ -315,6 +323,7 @@ where
             timers,
             participant,
             peers: services.peers,
+            copies: spec.copies,
             commit_waiters: CommitWaiters::new(in_cluster.is_meta),
             snapshot_errors: disk.map(|disk| disk.snapshot_errors().clone()),
         });
@@ -328,7 +337,8 @@ where
             let group = name();
             StartGroupError::Registered { group, source }
         })?;
-        launch(&raft, campaigns, entries_wanted, spec.log_sizes);
+        let purger = LogPurger::new(&raft, entries_wanted, spec.log_sizes, services.retention);
+        launch(&raft, campaigns, purger);
         Ok(Self {
             inner: Arc::new(GroupInner {
                 client: GroupClient::new(origin, Arc::clone(&handler) as _, true),
@@ -554,14 +564,8 @@ fn unapplied<C: RaftTypeConfig>(
 fn launch<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     raft: &Arc<LocalRaft<C, SM>>,
     campaigns: bool,
-    entries_wanted: u64,
-    sizes: Option<Arc<dyn LogSizes>>,
+    purger: LogPurger<C, SM>,
 ) {
-    let purger = LogPurger {
-        raft: Arc::downgrade(raft),
-        entries_wanted,
-        sizes,
-    };
     if !campaigns {
         raft.runtime_config().elect(false);
     }
@@ -570,6 +574,14 @@ fn launch<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     drop(runtime.spawn(purger.run()));
     if let Some(timers) = raft.timers.adaptive() {
         drop(runtime.spawn(timers::run(Arc::downgrade(raft), Arc::clone(timers))));
+    }
+}
+
+/// Returns the number of covered entries beyond which openraft purges the log of a group itself.
+fn entries_max<L, SM, S>(spec: &GroupSpec<L, SM, S>, origin: &Origin) -> u64 {
+    match spec.log_sizes {
+        Some(_) => u64::MAX,
+        None => origin.config.catch_up_entries_max,
     }
 }
 

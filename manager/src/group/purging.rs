@@ -1,16 +1,12 @@
 //! Decides how many log entries a node keeps after its latest snapshot has covered them.
 //!
-//! openraft keeps a fixed number of such entries. A follower that receives a large snapshot needs
-//! the entries that are written during the transfer. If those entries have been purged, the
-//! follower is sent another snapshot, and may never catch up.
+//! openraft keeps a fixed number of such entries, and sends a snapshot to a follower that needs older
+//! ones. That is wasteful if the state is large, and never ends if the entries that are written during
+//! the transfer are purged too.
 //!
-//! openraft is therefore configured to keep more entries than the application asked for. This
-//! module purges the extra entries once no follower needs them.
-//!
-//! A limit on entries does not bound a log of large entries, so this module also applies limits in
-//! bytes if the log reports its sizes.
+//! openraft is therefore configured to keep more entries than the application asked for, and this
+//! module purges the extra ones. If the log reports its sizes, all limits are in bytes.
 
-use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,9 +14,11 @@ use futures_util::future::OptionFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, LogIdOptionExt as _, RaftTypeConfig, SnapshotPolicy};
+use quicraft_storage::Copies;
 use tokio::time::sleep;
 
 use super::LocalRaft;
+use super::retention::{Retention, Share, first_within};
 use crate::health::LogSizes;
 
 /// How often to check whether entries retained for a follower can be purged, and whether a growing
@@ -40,14 +38,29 @@ pub(super) fn keep_more(config: &mut Config, most: u64) -> u64 {
 
 /// Purges one group's log after each snapshot, and triggers snapshots by the size of the log.
 pub(super) struct LogPurger<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
-    pub(super) raft: Weak<LocalRaft<C, SM>>,
+    raft: Weak<LocalRaft<C, SM>>,
     /// The number of entries to keep among those that the latest snapshot covers.
-    pub(super) entries_wanted: u64,
+    entries_wanted: u64,
     /// If this is set, the log is also limited in bytes.
-    pub(super) sizes: Option<Arc<dyn LogSizes>>,
+    sizes: Option<Arc<dyn LogSizes>>,
+    retention: Arc<Retention>,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
+    pub(super) fn new(
+        raft: &Arc<LocalRaft<C, SM>>,
+        entries_wanted: u64,
+        sizes: Option<Arc<dyn LogSizes>>,
+        retention: Arc<Retention>,
+    ) -> Self {
+        Self {
+            raft: Arc::downgrade(raft),
+            entries_wanted,
+            sizes,
+            retention,
+        }
+    }
+
     /// Limits the log until the Raft stops. This does not keep the Raft alive.
     pub(super) async fn run(self) {
         let Some(mut snapshots) = self.raft.upgrade().map(|it| it.watch_snapshot_progress()) else {
@@ -55,11 +68,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         };
         let sizes = self.sizes.as_deref();
         let purge = async {
+            let mut share = Share::new(Arc::clone(&self.retention));
             while let Some(raft) = self.raft.upgrade() {
                 let was_low = sizes.is_some_and(|sizes| sizes.disk().is_low());
                 // The Raft metrics are published later, and may not show the snapshot yet.
                 let snapshot_end = snapshots.get().next_index();
-                let (upto, is_held) = self.purgeable(&raft, snapshot_end);
+                let (upto, is_held) = self.purgeable(&raft, snapshot_end, &mut share);
                 if let Some(upto) = upto
                     && Box::pin(raft.trigger().purge_log(upto)).await.is_err()
                 {
@@ -93,7 +107,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 let metrics = raft.now.borrow_watched();
                 metrics.snapshot.next_index()..metrics.last_applied.next_index()
             };
-            let is_due = sizes.bytes(new) > raft.origin.config.log_bytes_max;
+            // A snapshot that is being copied stays longer, so that the copy can resume.
+            let (config, is_held) = (
+                &raft.origin.config,
+                raft.copies.as_ref().is_some_and(Copies::is_active),
+            );
+            let held = config.catch_up_bytes_max * u64::from(is_held);
+            let is_due = sizes.bytes(new) > config.log_bytes_max.max(held);
             if is_due && raft.trigger().snapshot().await.is_err() {
                 return;
             }
@@ -107,42 +127,57 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
     }
 
     /// Returns the index of the last entry that can be purged now, if any, and whether a lagging
-    /// follower prevents purging more.
+    /// follower or a copy prevents purging more.
     ///
     /// The latest snapshot covers the entries before `snapshot_end`. Nothing can be purged without
     /// a snapshot.
-    fn purgeable(&self, raft: &LocalRaft<C, SM>, snapshot_end: u64) -> (Option<u64>, bool) {
+    fn purgeable(
+        &self,
+        raft: &LocalRaft<C, SM>,
+        snapshot_end: u64,
+        share: &mut Share,
+    ) -> (Option<u64>, bool) {
         let metrics = raft.metrics().borrow_watched().clone();
         let followers = metrics.replication.iter().flatten();
         let followers = followers
             .filter(|(node, _)| **node != metrics.id && raft.is_responsive(&metrics, node));
-        let covered = metrics.purged.next_index()..snapshot_end;
-        let within = |bytes_max| match &self.sizes {
-            None => 0,
-            Some(sizes) if sizes.disk().is_low() => covered.end,
-            Some(sizes) => first_within(covered.clone(), bytes_max, |it| sizes.bytes(it)),
+        let lagging = followers.map(|(_, matched)| matched.next_index()).min();
+        let (first, recent) = (
+            metrics.purged.next_index(),
+            snapshot_end.saturating_sub(self.entries_wanted),
+        );
+        let Some(sizes) = &self.sizes else {
+            return purgeable(first, recent, lagging);
         };
-        let config = &raft.origin.config;
-        let wanted = covered.end.saturating_sub(self.entries_wanted);
-        let wanted = wanted.max(within(config.log_bytes_max / KEPT_DIVISOR));
-        let needed = followers.map(|(_, matched)| matched.next_index()).min();
-        let needed = needed.map(|needed| needed.max(within(config.catch_up_bytes_max)));
-        purgeable(covered.start, wanted, needed)
-    }
-}
-
-/// Returns the lowest index in `indexes` from which the remaining entries fit in `bytes_max`.
-/// `bytes` returns the total size of a range of entries.
-fn first_within(indexes: Range<u64>, bytes_max: u64, bytes: impl Fn(Range<u64>) -> u64) -> u64 {
-    let (mut first, mut total) = (indexes.end, 0_u64);
-    while first > indexes.start {
-        total = total.saturating_add(bytes(first - 1..first));
-        if total > bytes_max {
-            break;
+        if sizes.disk().is_low() {
+            return purgeable(first, snapshot_end, None);
         }
-        first -= 1;
+        let within = |from: u64, bytes_max| {
+            first_within(from.max(first)..snapshot_end, bytes_max, |it| {
+                sizes.bytes(it)
+            })
+        };
+        let (config, copies) = (&raft.origin.config, raft.copies.as_ref());
+        let room = sizes
+            .disk()
+            .level()
+            .map(|it| it.free.saturating_sub(it.needed(true)));
+        let state_bytes = copies.map_or(0, Copies::state_bytes);
+        let cheaper = within(
+            first,
+            share.update(state_bytes, config.log_retention_bytes, room),
+        );
+        let wanted = cheaper.min(within(recent, config.log_bytes_max / KEPT_DIVISOR));
+        let waiting = lagging
+            .into_iter()
+            .chain(copies.and_then(Copies::needed_by_interrupted));
+        let waiting = waiting.min().filter(|&it| it < wanted);
+        let waiting = waiting.map(|from| within(from, config.catch_up_bytes_max));
+        let needed = waiting
+            .into_iter()
+            .chain(copies.and_then(Copies::needed_by_running));
+        purgeable(first, wanted, needed.min())
     }
-    first
 }
 
 /// Returns the index of the last entry to purge, if any, and whether more could be purged once a
@@ -175,12 +210,6 @@ mod tests {
         // Nothing to purge.
         assert_eq!(purgeable(10, 10, Some(0)), (None, false));
         assert_eq!(purgeable(0, 0, None), (None, false));
-    }
-
-    #[test]
-    fn newest_entries_are_kept_up_to_the_byte_limit() {
-        let first = |bytes_max| first_within(10..20, bytes_max, |it| (it.end - it.start) * 100);
-        assert_eq!([0, 299, 300, 1_000, 5_000].map(first), [20, 18, 17, 10, 10]);
     }
 
     /// openraft purges entries beyond its configured limit even if a follower needs them, so that

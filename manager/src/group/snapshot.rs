@@ -12,6 +12,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftMetrics;
 use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig, ReadPolicy};
+use quicraft_storage::Copies;
 use quicraft_transport::openraft_010::SnapshotIo;
 use tokio::time::{Instant, timeout_at};
 
@@ -26,7 +27,7 @@ type Opening = BoxFuture<'static, Result<GroupSnapshot, OperationError>>;
 pub(super) enum Covers {
     /// All that have been acknowledged. This needs a majority.
     Acknowledged,
-    /// All that this replica has applied.
+    /// All that this replica has applied, or had applied when it began a snapshot that is not read yet.
     Applied,
 }
 
@@ -77,7 +78,12 @@ where
         ),
         Covers::Applied => {
             group.check_serving()?;
-            raft.now.borrow_watched().last_applied.index()
+            let metrics = raft.now.borrow_watched();
+            // A caller that asks again gets the snapshot that its first request has caused.
+            match raft.copies.as_ref().is_some_and(Copies::is_preparing) {
+                true => metrics.snapshot.index(),
+                false => metrics.last_applied.index(),
+            }
         }
     };
     let is_built = move |metrics: &RaftMetrics<C>| metrics.snapshot.index() >= needed;

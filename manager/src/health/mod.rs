@@ -30,7 +30,9 @@ mod report;
 
 use sysinfo::System;
 
-pub use quicraft_storage::{DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim};
+pub use quicraft_storage::{
+    CopyProgress, CopyStage, DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim,
+};
 
 pub use self::report::{Health, LowDiskSpace, Reason};
 

@@ -17,9 +17,10 @@ use self::links::{connectivity, own_links};
 use crate::control::at_most;
 use crate::directory::Directory;
 use crate::forward::GroupClient;
+use crate::health::CopyStage;
 use crate::local_groups::LocalGroups;
 use crate::many::each_group;
-use crate::peers::{Fitness, Table};
+use crate::peers::{Fitness, Table, Trouble};
 use crate::plan::leaders::{self as plan, Handover, LedGroup};
 use crate::plan::rank::{Connectivity, Rank};
 use crate::{
@@ -127,7 +128,18 @@ impl<'a> Leaders<'a> {
         let (fetched, links) = join(fetching, connectivity(self.directory, peers, deadline)).await;
         let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
         let table = self.local.peers.table();
-        let led = Vec::from_iter(observed.map(|it| self.plan_input(it, &table, &links)));
+        let led = Vec::from_iter(observed.map(|it| {
+            let mut led = self.plan_input(it, &table, &links);
+            // Another leader would have to start a copy again.
+            let is_source = |node, stage| node == led.leader && stage <= CopyStage::Sending;
+            let id = it.0.id().get();
+            // Slow disks leave one replica after another behind, and make each transfer expensive.
+            let is_behind = table.trouble(led.leader, id) == Some(Trouble::Behind);
+            if is_behind || table.furthest_copy(id, is_source).is_some() {
+                led.candidates.retain(|&node| node == led.leader);
+            }
+            led
+        }));
         let is_complete = led.iter().all(LedGroup::can_use_every_voter);
         let plan = plan::balance(&led);
         let plan = plan.into_iter().map(|step| (step.group.clone(), step));

@@ -143,7 +143,7 @@ impl RaftManager {
         &self.shared.directory
     }
 
-    fn local(&self) -> &LocalGroups {
+    pub(crate) fn local(&self) -> &LocalGroups {
         &self.shared.directory.local
     }
 

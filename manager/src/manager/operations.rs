@@ -261,8 +261,9 @@ impl RaftManager {
     /// streamed, so the backup itself needs only a few MiB of memory. `progress` is called at the
     /// start of each group, and after each MiB.
     ///
-    /// `step_timeout` limits the time to build one snapshot, and each wait for `output`. It is
-    /// capped at one day. `output` is flushed at the end, but a file still has to be synced.
+    /// `step_timeout` limits each wait for `output`, and the time for which a snapshot may be built
+    /// without [reporting progress](Self::copies). It is capped at one day.
+    /// `output` is flushed at the end, but a file still has to be synced.
     ///
     /// # Errors
     ///

@@ -5,9 +5,17 @@ use tokio::time::Instant;
 use super::RaftManager;
 use crate::cluster::factors;
 use crate::error::ClusterError;
+use crate::health::CopyProgress;
 use crate::replication::{Rebalancing, ReplicationCommand};
 
 impl RaftManager {
+    /// Returns the progress of the snapshots that this node and its peers have been saving, sending,
+    /// receiving or loading for at least a second, each with the ID of its node. The values can be
+    /// about two seconds old, and cover only the nodes that use protocol version 7.
+    pub fn copies(&self) -> Vec<(u64, CopyProgress)> {
+        self.local().peers.table().copies().collect()
+    }
+
     /// Sets the number of voters in each group of `family`, including groups that are created
     /// later. The manager chooses the voters of these groups from then on, and the setting cannot
     /// be removed. If the cluster has fewer nodes than `replicas`, every node has a replica.

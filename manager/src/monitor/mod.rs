@@ -435,6 +435,7 @@ impl State {
                 .min(),
             troubles,
             is_impaired: self.is_impaired,
+            copies: self.disks.iter().flat_map(DiskWatch::copies).collect(),
             ..Condition::default()
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quicraft_storage::CopyProgress;
 use serde::{Deserialize, Serialize};
 
 /// The state of a node's disks, from best to worst.
@@ -56,4 +57,6 @@ pub(crate) struct Condition {
     pub(crate) is_impaired: bool,
     /// The members to which the node has no link.
     pub(crate) down: BTreeSet<u64>,
+    /// The snapshots that the node is saving, sending, receiving or loading.
+    pub(crate) copies: Vec<CopyProgress>,
 }

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quicraft_storage::{CopyProgress, CopyStage};
+
 use super::report::{Condition, Disk, Trouble};
 
 /// How well a node responds.
@@ -152,6 +154,25 @@ impl Table {
             Some(Trouble::Behind | Trouble::Stuck) => Fitness::Lagging,
             Some(Trouble::Outvoted | Trouble::Full | Trouble::Failed) => Fitness::Unable,
         })
+    }
+
+    /// Returns the stages of copies that the nodes report, each with its node.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = (u64, CopyProgress)> {
+        let rows = self.rows.iter().filter(|(_, row)| row.link != Link::Down);
+        rows.flat_map(|(&node, row)| row.condition.copies.iter().map(move |&it| (node, it)))
+    }
+
+    /// Returns the most advanced stage and its bytes, among the stages of `group` that `counts`
+    /// accepts together with their node.
+    pub(crate) fn furthest_copy(
+        &self,
+        group: u64,
+        counts: impl Fn(u64, CopyStage) -> bool,
+    ) -> Option<(CopyStage, u64)> {
+        let copies = self
+            .copies()
+            .filter(|(node, it)| it.group == group && counts(*node, it.stage));
+        copies.map(|(_, it)| (it.stage, it.bytes)).max()
     }
 
     /// Returns the progress of an operation, if some node reports that it is carrying it out.

@@ -14,8 +14,8 @@ use crate::replication::{MoveStage, MoveStep, ReplicaMove};
 /// copies no data.
 const DELETIONS_PER_COPY: usize = 4;
 
-/// How much longer a move may wait for a replica that responds than for one that does not. The
-/// replica stores no entry while a snapshot is built, sent and loaded.
+/// How much longer a move may wait for a replica that responds than for one that does not. Not
+/// every storage reports the progress of its snapshots.
 const COPY_PATIENCE: u32 = 10;
 
 /// Counts the moves that occupy each node. Repairs are counted separately, so that they never wait
@@ -83,7 +83,7 @@ pub(crate) fn begin(
     steps.collect()
 }
 
-/// The time for which the new replica of a move has stored no further entry.
+/// The time for which the new replica of a move has made no progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stall {
     pub(crate) duration: Duration,

@@ -18,7 +18,7 @@ use crate::Error;
 use crate::error::Problem;
 use crate::shard::{Factory, Families, Host, Types};
 
-/// How long one shard may take to build its snapshot for a backup.
+/// How long the snapshot of one shard may make no progress during a backup.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 impl Node {

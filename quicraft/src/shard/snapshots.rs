@@ -69,6 +69,8 @@ pub(super) struct Schedule<'a> {
     pub(super) machine: &'a ShardMachine,
     pub(super) log: &'a dyn LogSizes,
     pub(super) is_durable: bool,
+    /// The cost in bytes of the commands after which a snapshot is replaced although a copy uses it.
+    pub(super) held_bytes_max: u64,
     /// The total cost in bytes of the applied commands.
     pub(super) applied_bytes: watch::Receiver<u64>,
     /// The index of the latest release marker that has been applied.
@@ -96,13 +98,14 @@ impl Schedule<'_> {
 
     /// Triggers a snapshot whenever the commands since the last trigger are as large as the current
     /// snapshot. The cost of snapshots is then proportional to the writes, whatever the size of the
-    /// state.
+    /// state. A snapshot that is being copied stays longer, so that the copy can resume.
     async fn limit_log(&self) -> Option<()> {
         let (mut applied_bytes, mut covered) = (self.applied_bytes.clone(), 0);
         loop {
             applied_bytes.changed().await.ok()?;
             let applied = *applied_bytes.borrow_and_update();
-            if applied - covered >= self.machine.snapshot_bytes() {
+            let held = self.held_bytes_max * u64::from(self.machine.copies().is_active());
+            if applied - covered >= self.machine.snapshot_bytes().max(held) {
                 covered = applied;
                 self.trigger().await?;
             }
@@ -152,7 +155,11 @@ impl Schedule<'_> {
             }
             let (was_low, applied) = (disk.is_low(), applies.get());
             // The file of a durable state is being sent, and is deleted afterwards.
-            if was_low || !self.is_durable && self.machine.snapshot_bytes() >= SHRINK_BYTES_MIN {
+            let is_large = !self.is_durable && self.machine.snapshot_bytes() >= SHRINK_BYTES_MIN;
+            if !was_low && is_large && self.machine.copies().is_active() {
+                continue;
+            }
+            if was_low || is_large {
                 let is_triggered = Box::pin(self.shrink(measuring)).await?;
                 // openraft ignores a trigger while it builds an earlier snapshot, so check again.
                 if is_triggered && self.machine.snapshot_error().is_none() {

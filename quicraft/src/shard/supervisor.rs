@@ -83,6 +83,7 @@ impl Supervisor {
             machine: &self.machine,
             log: &*self.log,
             is_durable: self.kind == Kind::Durable,
+            held_bytes_max: manager.config().catch_up_bytes_max,
             applied_bytes: published.applied_bytes.subscribe(),
             upgraded_at: published.upgraded_at.subscribe(),
         };

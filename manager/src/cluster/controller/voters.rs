@@ -13,6 +13,7 @@ use super::Controller;
 use crate::cluster::ChangeOptions;
 use crate::cluster::change::match_record;
 use crate::error::ClusterError;
+use crate::health::CopyStage;
 use crate::many::{Scan, pause_after_scan, scan_interval};
 use crate::meta::{MetaCommand, MetaState};
 use crate::peers::Table;
@@ -35,6 +36,9 @@ struct Attempt {
     progress: Option<GroupProgress>,
 }
 
+/// The last entry that a new replica has stored, and the stage and the bytes of its snapshot.
+type Reached = (Option<u64>, Option<(CopyStage, u64)>);
+
 /// The work in progress.
 #[derive(Default)]
 struct Work {
@@ -43,8 +47,8 @@ struct Work {
     busy: BTreeSet<GroupName>,
     /// The groups without a factor whose latest attempt has failed.
     unmatched: BTreeSet<GroupName>,
-    /// The last entry that the new replica of each slow move has stored, and since when.
-    stored: BTreeMap<GroupName, (Option<u64>, Instant)>,
+    /// The furthest point that each slow move has reached, and since when.
+    stored: BTreeMap<GroupName, (Reached, Instant)>,
 }
 
 impl Controller {
@@ -200,9 +204,14 @@ impl Controller {
             }
             return Some((group, MoveStep::Advance(moving)));
         };
+        let is_for_move = |node, stage| stage == CopyStage::Saving || Some(node) == to;
+        let copied = state
+            .groups
+            .get(&group)
+            .and_then(|it| table.furthest_copy(it.id, is_for_move));
         let stall = to.map_or_else(Stall::default, |to| Stall {
             strikes: peers.strikes(to),
-            ..work.stall(&group, to, attempt.progress.as_ref())
+            ..work.stall(&group, to, attempt.progress.as_ref(), copied)
         });
         let patience = self.cluster.config().change_timeout;
         let Some(reason) = schedule::is_hopeless((state, table), (&group, moving), stall, patience)
@@ -240,7 +249,13 @@ impl Controller {
 impl Work {
     /// Records the `progress` of the new replica on the node `to`, and returns how long it has been
     /// stalled. A group without a leader makes no progress through no fault of that node.
-    fn stall(&mut self, group: &GroupName, to: u64, progress: Option<&GroupProgress>) -> Stall {
+    fn stall(
+        &mut self,
+        group: &GroupName,
+        to: u64,
+        progress: Option<&GroupProgress>,
+        copied: Option<(CopyStage, u64)>,
+    ) -> Stall {
         let Some(progress) = progress else {
             return Stall::default();
         };
@@ -249,6 +264,8 @@ impl Work {
             .last_log_index
             .zip(lag)
             .map(|(last, lag)| last.saturating_sub(lag));
+        let has_responded = progress.since_acked.get(&to).is_some_and(Option::is_some);
+        let stored = (stored, copied.filter(|_| has_responded));
         let known = self
             .stored
             .entry(group.clone())
@@ -258,7 +275,7 @@ impl Work {
         }
         Stall {
             duration: known.1.elapsed(),
-            has_responded: progress.since_acked.get(&to).is_some_and(Option::is_some),
+            has_responded,
             strikes: 0,
         }
     }

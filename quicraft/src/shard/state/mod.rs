@@ -322,6 +322,10 @@ impl Durable for ShardState {
         self.files.complete()
     }
 
+    fn size(&self) -> u64 {
+        self.files.size()
+    }
+
     fn close(&mut self) {
         self.application = None;
     }

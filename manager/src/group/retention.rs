@@ -1,0 +1,98 @@
+//! Divides a node's budget for old log entries among its groups.
+//!
+//! Replaying the log is cheaper than a copy as long as the log is smaller than the state. Each group
+//! therefore keeps as many bytes as its state has, or the same fraction of that as all other groups.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Old entries may take the room above the disk's reserve divided by this value. The files of the log
+/// can be twice as large as their entries, and the states need room to grow.
+const ROOM_DIVISOR: u64 = 4;
+
+/// The total size in bytes of the states on one node.
+#[derive(Debug, Default)]
+pub(crate) struct Retention(AtomicU64);
+
+/// One group's part of the total.
+pub(super) struct Share {
+    node: Arc<Retention>,
+    state_bytes: u64,
+}
+
+impl Share {
+    pub(super) const fn new(node: Arc<Retention>) -> Self {
+        Self {
+            node,
+            state_bytes: 0,
+        }
+    }
+
+    /// Records the size of the group's state, and returns the bytes of old entries that the group may
+    /// keep. All groups together keep at most `bytes_max`, and part of the disk's `room`.
+    pub(super) fn update(&mut self, state_bytes: u64, bytes_max: u64, room: Option<u64>) -> u64 {
+        let growth = state_bytes.wrapping_sub(self.state_bytes);
+        let total = self
+            .node
+            .0
+            .fetch_add(growth, Ordering::Relaxed)
+            .wrapping_add(growth);
+        self.state_bytes = state_bytes;
+        let limit = room.map_or(bytes_max, |room| bytes_max.min(room / ROOM_DIVISOR));
+        let share = u128::from(state_bytes) * u128::from(limit) / u128::from(total.max(1));
+        u64::try_from(share).map_or(state_bytes, |it| it.min(state_bytes))
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.node.0.fetch_sub(self.state_bytes, Ordering::Relaxed);
+    }
+}
+
+/// Returns the lowest index in `indexes` from which the remaining entries fit in `bytes_max`. `bytes`
+/// returns the total size of a range of entries. The cost depends on the entries that do not fit.
+pub(super) fn first_within(
+    indexes: Range<u64>,
+    bytes_max: u64,
+    bytes: impl Fn(Range<u64>) -> u64,
+) -> u64 {
+    let mut excess = bytes(indexes.clone()).saturating_sub(bytes_max);
+    let (mut first, mut step) = (indexes.start, 1_024);
+    while excess > 0 && first < indexes.end {
+        let next = indexes.end.min(first.saturating_add(step));
+        let size = bytes(first..next);
+        if size >= excess && step > 1 {
+            step /= 32;
+        } else {
+            (first, excess) = (next, excess.saturating_sub(size));
+        }
+    }
+    first
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_keep_as_much_as_their_states_have_within_the_limits_of_the_node() {
+        let node = Arc::<Retention>::default();
+        let [mut small, mut large] = [(); 2].map(|()| Share::new(Arc::clone(&node)));
+        assert_eq!(small.update(100, 1_000, None), 100);
+        assert_eq!(large.update(1_900, 1_000, None), 950);
+        assert_eq!(small.update(100, 1_000, None), 50);
+        assert_eq!(large.update(1_900, 1_000, Some(400)), 95);
+        assert_eq!(large.update(900, u64::MAX, None), 900);
+        drop(large);
+        assert_eq!(small.update(100, 100, None), 100);
+    }
+
+    #[test]
+    fn newest_entries_are_kept_up_to_the_byte_limit() {
+        let first = |bytes_max| first_within(10..5_000, bytes_max, |it| (it.end - it.start) * 100);
+        let limits = [0, 299, 300, 498_999, 499_000, u64::MAX];
+        assert_eq!(limits.map(first), [5_000, 4_998, 4_997, 11, 10, 10]);
+    }
+}
