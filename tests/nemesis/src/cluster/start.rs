@@ -73,6 +73,10 @@ impl Cluster {
             manager.compare_interval = self.plan.uses_api.then_some(COMPARE_INTERVAL);
             manager.rebalance_delay = REBALANCE_DELAY;
             manager.backlog_bytes_max = 256 << 10;
+            // The states are small, so snapshots would otherwise rarely be sent or replaced.
+            if id % 2 == 1 {
+                (manager.log_retention_bytes, manager.catch_up_bytes_max) = (0, 256 << 10);
+            }
             manager.rebuild_after = self.plan.rebuilds_lost_nodes().then_some(REBALANCE_DELAY);
         }
         NodeConfig {

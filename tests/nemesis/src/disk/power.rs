@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quicraft_manager::health::DiskSpace;
+use quicraft_manager::storage::SimulatedWork;
 use quicraft_tests::lock;
-use quicraft_transport::GroupId;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -47,8 +47,8 @@ struct State {
     cut: Option<Box<dyn FnOnce() + Send>>,
     sync: SyncTime,
     stalled_until: Option<Instant>,
-    /// The time that a slow state machine takes for each batch, and until when it stays slow.
-    slow_groups: BTreeMap<GroupId, (Duration, Instant)>,
+    /// The time that a slow state machine takes for some work, and until when it stays slow.
+    slow_work: BTreeMap<SimulatedWork, (Duration, Instant)>,
     /// The time by which all syncs and stalls so far have ended.
     busy_until: Instant,
     is_low_on_space: bool,
@@ -74,7 +74,7 @@ impl Power {
                 cut: Some(Box::new(cut)),
                 sync,
                 stalled_until: None,
-                slow_groups: BTreeMap::new(),
+                slow_work: BTreeMap::new(),
                 busy_until: Instant::now(),
                 is_low_on_space: false,
                 rng: SmallRng::seed_from_u64(seed),
@@ -128,21 +128,21 @@ impl Power {
         state.busy_until = state.busy_until.max(until);
     }
 
-    /// Makes the state machine of `group` take the time `batch` for each batch, until `until`.
-    pub fn slow_down(&self, group: GroupId, batch: Duration, until: Instant) {
+    /// Makes a state machine take the time `each` whenever it does `work`, until `until`.
+    pub fn slow_down(&self, work: SimulatedWork, each: Duration, until: Instant) {
         let mut state = lock(&self.state);
-        state.slow_groups.insert(group, (batch, until));
+        state.slow_work.insert(work, (each, until));
         state.busy_until = state.busy_until.max(until);
     }
 
-    /// Waits for as long as the state machine of `group` takes for a batch.
-    pub(super) async fn apply(&self, group: GroupId) {
+    /// Waits for as long as a state machine takes for `work`.
+    pub(super) async fn work(&self, work: SimulatedWork) {
         let (slow, now) = (
-            lock(&self.state).slow_groups.get(&group).copied(),
+            lock(&self.state).slow_work.get(&work).copied(),
             Instant::now(),
         );
-        if let Some((batch, until)) = slow.filter(|it| it.1 > now) {
-            sleep_until(until.min(now + batch)).await;
+        if let Some((each, until)) = slow.filter(|it| it.1 > now) {
+            sleep_until(until.min(now + each)).await;
         }
     }
 

@@ -109,7 +109,9 @@ impl Storage {
             match work {
                 // If the power fails, the work that follows fails too.
                 SimulatedWork::Sync => async move { drop(power.sync().await) }.boxed(),
-                SimulatedWork::Apply(group) => async move { power.apply(group).await }.boxed(),
+                SimulatedWork::Apply(_) | SimulatedWork::Copy(_) => {
+                    async move { power.work(work).await }.boxed()
+                }
             }
         })
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quicraft_manager::storage::SimulatedWork;
 use tokio::time::{Instant, sleep};
 
 use super::injector::Injector;
@@ -20,7 +21,7 @@ pub(super) async fn check(injector: &mut Injector, clients: &Clients, observer: 
     let nodes = Vec::from_iter(injector.cluster.nodes().map(|node| node.id));
     let groups = injector.cluster.plan().groups.clone();
     for &node in &nodes {
-        injector.slow_down(0, node, STUCK_MILLIS, STUCK_MILLIS);
+        injector.slow_down(0, node, SimulatedWork::Apply, [STUCK_MILLIS; 2]);
         injector.flood(0, node);
     }
     let end = Instant::now() + Duration::from_millis(STUCK_MILLIS.into());

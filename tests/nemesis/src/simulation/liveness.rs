@@ -125,8 +125,8 @@ fn unready_nodes(cluster: &Cluster, majority: &Majority) -> Vec<String> {
         if majority.awaits_operator(cluster, id) {
             let is_expected = |reason: &Reason| match reason {
                 Reason::Starting { .. } | Reason::Excluded { .. } => true,
-                // No leader sends entries to a replica that it has not added.
-                Reason::CatchingUp { groups, .. } => {
+                // No leader sends entries to a replica that it has not added, or has to reach it.
+                Reason::CatchingUp { groups, .. } | Reason::NoQuorum { groups, .. } => {
                     groups.iter().all(|it| !majority.lists(cluster, it, id))
                 }
                 _ => false,

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quicraft_manager::health::CopyStage;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::Handle;
@@ -322,6 +323,16 @@ impl Simulation {
     /// Describes the first group that differs between nodes or should be gone, if any.
     async fn unequal(&self, cluster: &Cluster) -> Option<String> {
         for node in cluster.nodes() {
+            // The data of an interrupted transfer may still wait to be resumed.
+            let mut copies = node.storage.watch().copies().into_iter();
+            if let Some(copy) =
+                copies.find(|it| matches!(it.stage, CopyStage::Saving | CopyStage::Loading))
+            {
+                return Some(format!(
+                    "a copy on node {} has not ended: {copy:?}",
+                    node.id
+                ));
+            }
             let mut permanent = self.plan.permanent_ids();
             let created = node
                 .cluster_state()

@@ -51,6 +51,8 @@ pub enum Step {
     /// Makes a shard's state machine on a node take the first number of milliseconds for each batch,
     /// until the second number has passed.
     SlowShard(u32, u64, u16, u16),
+    /// Like `SlowShard`, but for saving and loading the state.
+    SlowCopies(u32, u64, u16, u16),
     /// Proposes more to a shard through a node than is admitted at once.
     Flood(u32, u64),
     /// Makes a node's free space drop below its reserve.

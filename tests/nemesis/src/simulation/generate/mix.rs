@@ -137,6 +137,7 @@ const ON_NODE: &[Weighted] = &[
     (4, G::leaders),
     (2, G::rebuild_replica),
     (3, G::slow_shard),
+    (2, G::slow_copies),
     (2, G::flood),
     (1, G::online_backup),
 ];

@@ -251,6 +251,7 @@ mod tests {
             Step::SlowDisk(1, 1),
             Step::Stall(1, 1),
             Step::SlowShard(0, 1, 1, 1),
+            Step::SlowCopies(0, 1, 1, 1),
             Step::Flood(0, 1),
             Step::Skew(1, 1),
             Step::SetClock(1, 1),

@@ -90,6 +90,18 @@ impl Generator {
         }
     }
 
+    /// Makes saving and loading a shard slow on all nodes, while a node restarts and may need a copy.
+    pub(super) fn slow_copies(&mut self) {
+        let (group, each) = (
+            self.rng.random_range(0..self.groups),
+            self.wide(200, LONGEST),
+        );
+        for node in 1..=self.nodes {
+            self.step(Duration::ZERO, Step::SlowCopies(group, node, each, LONGEST));
+        }
+        self.stop_and_start();
+    }
+
     pub(super) fn flood(&mut self) {
         let (group, node) = (self.rng.random_range(0..self.groups), self.node());
         self.step(Duration::ZERO, Step::Flood(group, node));

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quicraft_manager::GroupName;
+use quicraft_manager::storage::SimulatedWork;
 use quicraft_manager::zones::ZonePolicy;
 use quicraft_tests::switch::{Conditions, address};
 use tokio::time::Instant;
@@ -120,7 +121,12 @@ impl Injector {
             Step::Start(node) => self.start(node),
             Step::CrashAfter(..) | Step::CrashInSnapshot(..) => self.disk(step),
             Step::SlowDisk(..) | Step::HealthyDisk(_) | Step::Stall(..) => self.disk(step),
-            Step::SlowShard(group, node, batch, lasts) => self.slow_down(group, node, batch, lasts),
+            Step::SlowShard(group, node, batch, lasts) => {
+                self.slow_down(group, node, SimulatedWork::Apply, [batch, lasts])
+            }
+            Step::SlowCopies(group, node, each, lasts) => {
+                self.slow_down(group, node, SimulatedWork::Copy, [each, lasts])
+            }
             Step::Flood(group, node) => self.flood(group, node),
             Step::FillDisk(node) => {
                 self.filled.insert(node);

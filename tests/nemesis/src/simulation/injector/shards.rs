@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quicraft_manager::storage::SimulatedWork;
 use quicraft_transport::GroupId;
 use tokio::time::Instant;
 
@@ -15,8 +16,14 @@ use crate::ledger::Action;
 const FLOOD: (usize, usize) = (32, 8 << 10);
 
 impl Injector {
-    pub(in crate::simulation) fn slow_down(&self, group: u32, node: u64, batch: u16, lasts: u16) {
-        let [batch, lasts] = [batch, lasts].map(|it| Duration::from_millis(it.into()));
+    pub(in crate::simulation) fn slow_down(
+        &self,
+        group: u32,
+        node: u64,
+        work: fn(GroupId) -> SimulatedWork,
+        times: [u16; 2],
+    ) {
+        let [each, lasts] = times.map(|it| Duration::from_millis(it.into()));
         if let Some(node) = self.cluster.running(self.cluster.current(node))
             && let Some(record) = node
                 .cluster_state()
@@ -24,7 +31,7 @@ impl Injector {
                 .get(&self.groups[group as usize])
         {
             let (id, until) = (GroupId::new(record.id), Instant::now() + lasts);
-            node.storage.power.slow_down(id, batch, until);
+            node.storage.power.slow_down(work(id), each, until);
         }
     }
 
