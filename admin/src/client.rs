@@ -3,15 +3,21 @@
 use std::fmt;
 #[cfg(unix)]
 use std::path::Path;
+use std::pin::pin;
+#[cfg(unix)]
+use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::{ClientBuilder, Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use crate::deadline::{HEADER, TIMEOUT_MAX};
 use crate::millis;
 use crate::routes::STEP_TIMEOUT;
+#[cfg(unix)]
+use crate::socket_path::SocketPath;
 
 /// The time allowed for connecting, and for a response to arrive after the node's own timeout.
 const GRACE: Duration = Duration::from_secs(10);
@@ -54,6 +60,9 @@ pub struct Client {
     base: String,
     node: String,
     advice: &'static str,
+    /// Keeps the path of the socket valid.
+    #[cfg(unix)]
+    _socket: Option<Arc<SocketPath>>,
 }
 
 impl fmt::Display for Client {
@@ -90,7 +99,17 @@ impl Client {
         let (base, node) = ("http://localhost".to_owned(), socket.display().to_string());
         let advice = "check that the node is running with its tools enabled, that this is its data \
                       directory, and that you are the user that runs it";
-        Self::new(ClientBuilder::new().unix_socket(socket), base, node, advice)
+        let socket = SocketPath::new(directory);
+        let client = Self::new(
+            ClientBuilder::new().unix_socket(socket.path.clone()),
+            base,
+            node,
+            advice,
+        )?;
+        Ok(Self {
+            _socket: Some(Arc::new(socket)),
+            ..client
+        })
     }
 
     fn new(
@@ -100,16 +119,14 @@ impl Client {
         advice: &'static str,
     ) -> Result<Self, ClientError> {
         let http = http.no_proxy().redirect(reqwest::redirect::Policy::none());
-        match http
-            .connect_timeout(GRACE)
-            .read_timeout(STEP_TIMEOUT + GRACE)
-            .build()
-        {
+        match http.connect_timeout(GRACE).build() {
             Ok(http) => Ok(Self {
                 http,
                 base,
                 node,
                 advice,
+                #[cfg(unix)]
+                _socket: None,
             }),
             Err(source) => Err(ClientError::Unreachable {
                 node,
@@ -152,7 +169,23 @@ impl Client {
     pub(crate) async fn backup(&self, is_partial: bool) -> Result<Response, ClientError> {
         let query = if is_partial { "?partial" } else { "" };
         let url = format!("{}/admin/backup{query}", self.base);
-        self.send(self.http.get(url)).await
+        self.while_responsive(self.send(self.http.get(url))).await?
+    }
+
+    /// Waits for `work` for as long as the node responds to other requests. A node sends nothing
+    /// while it saves a state, and itself gives up a save that makes no progress.
+    pub(crate) async fn while_responsive<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ClientError> {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(output) = timeout(STEP_TIMEOUT, &mut work).await {
+                return Ok(output);
+            }
+            let check = self.request::<Value>(Method::GET, "/admin/events", &Value::Null, GRACE);
+            check.await?;
+        }
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, ClientError> {

@@ -35,6 +35,8 @@ pub mod overview;
 mod refusal;
 mod routes;
 mod server;
+#[cfg(unix)]
+mod socket_path;
 mod task;
 mod text;
 

@@ -3,15 +3,19 @@
 //! The port is open to anyone. Without limits, its connections could use up the file descriptors
 //! that the log needs.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
 use axum::serve::Listener;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
@@ -23,7 +27,8 @@ use crate::Refusal;
 /// The name of the Unix socket in a node's data directory.
 pub const SOCKET: &str = "admin.sock";
 
-/// The number of connections that a server handles concurrently. Further ones wait in the kernel.
+/// The number of connections that a server handles concurrently. At the limit, the oldest one that
+/// has not sent a request is closed, so that idle clients cannot delay a probe.
 const CONNECTIONS_MAX: usize = 128;
 
 /// The time within which a client must send its request.
@@ -90,7 +95,7 @@ pub(crate) async fn on_port(address: SocketAddr, router: Router) -> Result<Serve
 
 pub(crate) async fn on_socket(directory: &Path, router: Router) -> Result<Server, ServeError> {
     let path = directory.join(SOCKET);
-    match bind_socket(&path).await {
+    match bind_socket(directory).await {
         Ok(listener) => Ok(Server {
             // A backup or a membership change may take any time.
             task: tokio::spawn(serve(listener, router, Duration::MAX)).abort_handle(),
@@ -102,13 +107,15 @@ pub(crate) async fn on_socket(directory: &Path, router: Router) -> Result<Server
 }
 
 #[cfg(unix)]
-async fn bind_socket(path: &Path) -> io::Result<tokio::net::UnixListener> {
+async fn bind_socket(directory: &Path) -> io::Result<tokio::net::UnixListener> {
     use std::fs::Permissions;
     use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 
     use tokio::fs;
     use tokio::net::{UnixSocket, UnixStream};
 
+    let short = crate::socket_path::SocketPath::new(directory);
+    let path = &short.path;
     // A process that was killed has left its socket behind.
     let existing = fs::symlink_metadata(path).await;
     if existing.is_ok_and(|it| it.file_type().is_socket())
@@ -136,14 +143,30 @@ async fn serve(mut listener: impl Listener, router: Router, lifetime: Duration) 
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new());
     http.header_read_timeout(REQUEST_TIMEOUT).keep_alive(false);
+    // The connections that may not have sent a request yet, oldest first.
+    let mut silent = VecDeque::<(AbortHandle, Arc<AtomicBool>)>::new();
     let mut connections = JoinSet::new();
     loop {
+        silent
+            .retain(|(task, has_asked)| !task.is_finished() && !has_asked.load(Ordering::Relaxed));
+        let has_room = connections.len() < CONNECTIONS_MAX + usize::from(!silent.is_empty());
         tokio::select! {
             Some(_) = connections.join_next() => {}
-            (stream, _) = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                let service = TowerToHyperService::new(router.clone());
+            (stream, _) = listener.accept(), if has_room => {
+                if connections.len() >= CONNECTIONS_MAX {
+                    // A request that has already arrived is read first.
+                    tokio::task::yield_now().await;
+                    let oldest = silent.iter().find(|it| !it.1.load(Ordering::Relaxed));
+                    oldest.inspect(|(task, _)| task.abort());
+                }
+                let has_asked = Arc::new(AtomicBool::new(false));
+                let (asked, routes) = (Arc::clone(&has_asked), TowerToHyperService::new(router.clone()));
+                let service = service_fn(move |request| {
+                    asked.store(true, Ordering::Relaxed);
+                    routes.call(request)
+                });
                 let connection = http.serve_connection(TokioIo::new(stream), service);
-                connections.spawn(timeout(lifetime, connection));
+                silent.push_back((connections.spawn(timeout(lifetime, connection)), has_asked));
             }
         }
     }
@@ -158,7 +181,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connection_over_the_limit_waits_until_a_silent_one_is_closed() {
+    async fn connection_over_the_limit_replaces_the_oldest_silent_one() {
         let server = on_port(([127, 0, 0, 1], 0).into(), Router::new())
             .await
             .unwrap();
@@ -180,9 +203,19 @@ mod tests {
         request().await;
         assert!(started.elapsed() < REQUEST_TIMEOUT);
         silent.push(connect().await);
-        tokio::time::pause();
         request().await;
-        assert!(started.elapsed() >= REQUEST_TIMEOUT);
+        assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0);
+        assert!(started.elapsed() < REQUEST_TIMEOUT);
+    }
+
+    #[cfg(all(target_os = "linux", feature = "client"))]
+    #[tokio::test]
+    async fn socket_works_in_a_directory_with_a_long_path() {
+        let directory = tempfile::TempDir::with_prefix("long".repeat(50)).unwrap();
+        let _server = on_socket(directory.path(), Router::new()).await.unwrap();
+        let client = crate::Client::of_directory(directory.path()).unwrap();
+        let error = client.backup(false).await.unwrap_err();
+        assert!(error.to_string().contains("unknown path"), "{error}");
     }
 
     #[cfg(unix)]

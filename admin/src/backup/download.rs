@@ -46,7 +46,12 @@ pub async fn download(
         .map_err(|it| lost(it.into()))?;
     let (mut copy, input) = tokio::io::duplex(BUFFER_BYTES);
     let saving = async move {
-        while let Some(chunk) = response.chunk().await.map_err(|it| lost(it.into()))? {
+        loop {
+            let chunk = client.while_responsive(response.chunk()).await;
+            let chunk = chunk.map_err(|it| lost(it.into()))?;
+            let Some(chunk) = chunk.map_err(|it| lost(it.into()))? else {
+                break;
+            };
             let written = output.writer().write_all(&chunk).await;
             written.map_err(|error| output.error(error))?;
             // The verification stops reading only when it fails, and then reports why.

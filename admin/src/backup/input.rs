@@ -1,9 +1,9 @@
 //! Reads a backup from a file, a pipe or standard input.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quicraft_manager::backup::{BackupError, BackupFile, BackupSummary};
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 use tokio::fs::{self, File};
 use tokio::io::AsyncRead;
 
@@ -42,7 +42,34 @@ pub async fn verify(path: &Path, inspect: Inspect<'_>) -> Result<BackupSummary, 
 pub(crate) struct Input {
     pub(crate) file: BackupFile,
     /// The copy of a backup that has come through a pipe. It is deleted when it is dropped.
-    _copy: Option<NamedTempFile>,
+    _copy: Option<Spooled>,
+}
+
+/// A temporary file. Where possible it has no name, so that it is deleted even if the process is
+/// killed.
+struct Spooled {
+    path: PathBuf,
+    file: std::fs::File,
+    _name: Option<TempPath>,
+}
+
+impl Spooled {
+    fn new() -> std::io::Result<Self> {
+        let (file, name) = NamedTempFile::with_prefix("quicraft-backup-")?.into_parts();
+        #[cfg(unix)]
+        if let Some(path) = crate::socket_path::path_of(&file) {
+            return Ok(Self {
+                path,
+                file,
+                _name: None,
+            });
+        }
+        Ok(Self {
+            path: name.to_path_buf(),
+            file,
+            _name: Some(name),
+        })
+    }
 }
 
 impl Input {
@@ -52,7 +79,7 @@ impl Input {
             true => Some(spool(open(path).await?).await?),
             false => None,
         };
-        let file = BackupFile::open(copy.as_ref().map_or(path, |it| it.path()), inspect).await;
+        let file = BackupFile::open(copy.as_ref().map_or(path, |it| &it.path), inspect).await;
         Ok(Self {
             file: file.map_err(unusable(path))?,
             _copy: copy,
@@ -61,10 +88,10 @@ impl Input {
 }
 
 /// Copies `input` to a temporary file that only this user can read.
-async fn spool(mut input: impl AsyncRead + Unpin) -> Result<NamedTempFile, FileError> {
+async fn spool(mut input: impl AsyncRead + Unpin) -> Result<Spooled, FileError> {
     let copied = async {
-        let copy = NamedTempFile::with_prefix("quicraft-backup-")?;
-        tokio::io::copy(&mut input, &mut File::from_std(copy.reopen()?)).await?;
+        let copy = Spooled::new()?;
+        tokio::io::copy(&mut input, &mut File::from_std(copy.file.try_clone()?)).await?;
         Ok(copy)
     };
     let directory = std::env::temp_dir();

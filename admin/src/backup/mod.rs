@@ -88,8 +88,14 @@ pub fn describe(summary: &BackupSummary) -> String {
     let began = header
         .began
         .map(|time| format!(", begun at Unix time {time}"));
+    let missing = match summary.missing().count() {
+        missing @ 1.. if header.kind == BackupKind::Online => {
+            format!(" ({missing} of them missing)")
+        }
+        _ => String::new(),
+    };
     format!(
-        "{kind} of cluster {} ({:032x}), {} groups, {} bytes, format {FORMAT_VERSION}{}",
+        "{kind} of cluster {} ({:032x}), {} groups{missing}, {} bytes, format {FORMAT_VERSION}{}",
         header.cluster.escape_debug(),
         header.uid,
         summary.groups.len(),

@@ -6,7 +6,7 @@ use quicraft_admin::backup::{self, contents, describe, is_standard_stream, print
 use quicraft_manager::backup::BackupSummary;
 use serde_json::{Value, json};
 
-use crate::session::{Failure, Session};
+use crate::session::{Failure, Session, list};
 
 pub(crate) async fn backup(
     session: &Session,
@@ -14,7 +14,15 @@ pub(crate) async fn backup(
     is_partial: bool,
 ) -> Result<(), Failure> {
     let client = session.client()?;
-    let summary = backup::download(&client, path, is_partial, &mut |_, _| Ok(())).await?;
+    let download = async { backup::download(&client, path, is_partial, &mut |_, _| Ok(())).await };
+    // Dropping the download removes its temporary file.
+    let summary = tokio::select! {
+        biased;
+        Ok(()) = signalled() => {
+            return Err(Failure::Problem("the backup was ended by a signal".to_owned()));
+        }
+        summary = download => summary?,
+    };
     for group in summary
         .groups
         .iter()
@@ -32,13 +40,31 @@ pub(crate) async fn backup(
     Ok(())
 }
 
+/// Waits for a signal that asks the process to end.
+async fn signalled() -> std::io::Result<()> {
+    #[cfg(unix)]
+    {
+        use tokio::signal::unix::{SignalKind, signal};
+        let mut terminated = signal(SignalKind::terminate())?;
+        tokio::select! {
+            interrupted = tokio::signal::ctrl_c() => interrupted,
+            _ = terminated.recv() => Ok(()),
+        }
+    }
+    #[cfg(not(unix))]
+    tokio::signal::ctrl_c().await
+}
+
 pub(crate) async fn verify(session: &Session, path: &Path) -> Result<(), Failure> {
     let summary = backup::verify(path, &mut |_, _| Ok(())).await?;
-    let text = format!(
-        "{}The backup is intact: {}",
-        contents(&summary),
-        describe(&summary)
-    );
+    let verdict = match summary.missing().next() {
+        None => "The backup is intact".to_owned(),
+        Some(_) => format!(
+            "There is no data for {}.\nThe backup is undamaged, but incomplete",
+            list(summary.missing())
+        ),
+    };
+    let text = format!("{}{verdict}: {}", contents(&summary), describe(&summary));
     session.print(&to_json(&summary), &text)
 }
 
@@ -52,6 +78,7 @@ fn to_json(summary: &BackupSummary) -> Value {
         "uid": format!("{:032x}", summary.header.uid),
         "began": summary.header.began,
         "bytes": summary.bytes,
+        "missing": summary.missing().collect::<Vec<_>>(),
         "groups": groups.collect::<Vec<_>>(),
     })
 }

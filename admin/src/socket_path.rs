@@ -1,0 +1,37 @@
+//! Finds a path to a node's socket that is short enough for the operating system.
+
+use std::fs::File;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+
+use crate::SOCKET;
+
+/// The longest path of a socket that all Unix systems accept, in bytes.
+const PATH_BYTES_MAX: usize = 103;
+
+/// A path to the socket in a data directory. It is valid for as long as this value exists.
+#[derive(Debug)]
+pub(crate) struct SocketPath {
+    pub(crate) path: PathBuf,
+    _directory: Option<File>,
+}
+
+impl SocketPath {
+    /// Reaches a directory with a long path through a file descriptor, where that is possible.
+    pub(crate) fn new(directory: &Path) -> Self {
+        let path = directory.join(SOCKET);
+        let is_long = path.as_os_str().len() > PATH_BYTES_MAX;
+        let opened = is_long.then(|| File::open(directory).ok()).flatten();
+        let alias = opened.as_ref().and_then(path_of);
+        Self {
+            path: alias.map_or(path, |it| it.join(SOCKET)),
+            _directory: opened,
+        }
+    }
+}
+
+/// Returns a path with which this process can open `file` again, if the system has one.
+pub(crate) fn path_of(file: &File) -> Option<PathBuf> {
+    let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+    path.exists().then_some(path)
+}
