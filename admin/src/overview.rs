@@ -10,6 +10,8 @@ use quicraft_manager::{
     ClusterError, ClusterStatus, GroupHealth, GroupName, GroupRole, GroupView, LinkStanding,
     Liveness, MemberView, MetaState, NodeView, RaftManager, Reach,
 };
+use quicraft_transport::TransportHandle;
+use quicraft_transport::certs::CrlStage;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -56,8 +58,29 @@ pub struct Overview {
     pub factors: BTreeMap<String, usize>,
     /// The replica moves that are in progress or planned.
     pub rebalancing: Rebalancing,
+    /// The snapshots that have been saved, sent, received or loaded for at least a second.
+    #[serde(default)]
+    pub copies: Vec<CopySeen>,
     /// The problems that need an operator's attention.
     pub concerns: Vec<Concern>,
+}
+
+/// The progress of one stage of a copy.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CopySeen {
+    /// The ID of the node that does the work.
+    pub node: u64,
+    /// The group's name.
+    pub group: GroupName,
+    /// The stage: `saving`, `sending`, `receiving` or `loading`.
+    pub stage: String,
+    /// The number of bytes that are done.
+    pub bytes: u64,
+    /// The total number of bytes. This is an estimate while a state is being saved.
+    pub total: u64,
+    /// The estimated time until the stage ends, in milliseconds.
+    pub remaining_ms: Option<u64>,
 }
 
 /// The summary of a zone.
@@ -190,7 +213,7 @@ impl Overview {
         let nodes = status.nodes.iter();
         let nodes = nodes.map(|it| NodeSeen::new(it, &status, &state, release_of(it.node)));
         let nodes: Vec<_> = nodes.collect();
-        let health = health.into_iter().flatten();
+        let health = health.into_iter().flatten().chain(expiries(transport));
         Ok(Self {
             cluster: transport.credentials().identity().cluster().to_string(),
             node: me,
@@ -216,8 +239,52 @@ impl Overview {
                 .flat_map(|it| it.factors.clone())
                 .collect(),
             rebalancing: manager.rebalancing()?,
+            copies: copies(manager, &state),
         })
     }
+}
+
+/// Returns the problems that will keep this node from restarting or reconnecting.
+fn expiries(transport: &TransportHandle) -> impl Iterator<Item = Concern> {
+    let (node, store) = (transport.node_id(), transport.credentials());
+    let (credentials, now) = (store.current(), store.now());
+    let days = credentials.not_after().saturating_sub(now.as_secs()) / (24 * 60 * 60);
+    let certificate = (now.as_secs() >= credentials.renewal_due()).then(|| {
+        format!(
+            "The certificate of node {node} has {days} full days left; run `quicraft-certs renew`"
+        )
+    });
+    let crl = credentials
+        .trust()
+        .crl_due(now)
+        .and_then(|due| match due.stage {
+            CrlStage::Fresh => None,
+            CrlStage::Refusing => {
+                Some("has expired, so the node can neither restart nor reconnect")
+            }
+            _ => Some("expires soon, after which the node can neither restart nor reconnect"),
+        });
+    let crl = crl.map(|it| format!("The revocation list of node {node} {it}; run `quicraft-certs crl`, and copy the file to every node"));
+    let groups = Vec::new;
+    crl.into_iter().chain(certificate).map(move |what| Concern {
+        what,
+        groups: groups(),
+    })
+}
+
+fn copies(manager: &RaftManager, state: &MetaState) -> Vec<CopySeen> {
+    let copies = manager.copies().into_iter().filter_map(|(node, copy)| {
+        let (group, _) = state.groups.iter().find(|(_, it)| it.id == copy.group)?;
+        Some(CopySeen {
+            node,
+            group: group.clone(),
+            stage: copy.stage.label().to_owned(),
+            bytes: copy.bytes,
+            total: copy.total,
+            remaining_ms: copy.remaining().map(millis),
+        })
+    });
+    copies.collect()
 }
 
 fn zones(nodes: &[NodeSeen], status: &ClusterStatus, state: &MetaState) -> Vec<ZoneSeen> {

@@ -1,6 +1,6 @@
 //! The commands that only show the state of the cluster.
 
-use quicraft_admin::overview::Overview;
+use quicraft_admin::overview::{CopySeen, Overview};
 use quicraft_manager::replication::{MoveStage, Rebalancing};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -9,6 +9,9 @@ use crate::session::{Failure, PAUSE, Session, list, table};
 
 /// The number of groups that are named after a problem.
 const GROUPS_NAMED_MAX: usize = 3;
+
+/// The number of copies whose progress the status shows.
+const COPIES_SHOWN_MAX: usize = 5;
 
 pub(crate) async fn status(session: &Session) -> Result<(), Failure> {
     let overview = session.overview().await?;
@@ -28,6 +31,7 @@ pub(crate) async fn status(session: &Session) -> Result<(), Failure> {
     if !overview.rebalancing.is_done() || overview.rebalancing.is_paused {
         text += &format!("\n\n{}", describe_rebalancing(&overview.rebalancing));
     }
+    text += &describe_copies(&overview.copies);
     text += if overview.concerns.is_empty() {
         ""
     } else {
@@ -55,6 +59,26 @@ pub(crate) async fn status(session: &Session) -> Result<(), Failure> {
             "{unserved} groups have no leader; see docs/runbook/not-ready.md"
         ))),
     }
+}
+
+fn describe_copies(copies: &[CopySeen]) -> String {
+    let mut text = if copies.is_empty() { "" } else { "\n" }.to_owned();
+    for copy in copies.iter().take(COPIES_SHOWN_MAX) {
+        let estimate = match copy.remaining_ms.map(|it| it.div_ceil(1_000)) {
+            None => String::new(),
+            Some(seconds @ ..120) => format!(", about {seconds} s left"),
+            Some(seconds) => format!(", about {} min left", seconds / 60),
+        };
+        let [done, total] = [copy.bytes, copy.total].map(|it| it.div_ceil(1 << 20));
+        text += &format!(
+            "\nNode {} is {} {}: {done} of {total} MiB{estimate}.",
+            copy.node, copy.stage, copy.group
+        );
+    }
+    if copies.len() > COPIES_SHOWN_MAX {
+        text += &format!("\nUse --json to see all {} copies.", copies.len());
+    }
+    text
 }
 
 pub(crate) async fn members(session: &Session) -> Result<(), Failure> {
