@@ -1,6 +1,7 @@
 //! The layout of a node's data directory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use quicraft_identity::NodeIdentity;
 use quicraft_storage::Storage;
@@ -29,6 +30,9 @@ impl DataDirectory {
 
     /// Opens the logs and snapshots, unless they belong to another node. This function blocks.
     pub(super) fn open(&self, identity: &NodeIdentity) -> Result<Storage, Error> {
+        let raft = self.0.join("raft");
+        let mut new = vec![self.0.clone(), raft.clone(), self.states()];
+        new.retain(|it| !it.exists());
         let (locked, own) = (
             StoppedIncarnation::open(&self.incarnation())?,
             identity.uri(),
@@ -47,6 +51,28 @@ impl DataDirectory {
         let mut options = LogStoreOptions::default();
         // A node that has joined a cluster must not start again with an empty log.
         options.must_exist = locked.cluster_uid() != 0;
-        Ok(Storage::open(self.0.join("raft"), options)?)
+        let storage = Storage::open(raft, options)?;
+        // An existing directory keeps the permissions that the operator has chosen.
+        for directory in new {
+            make_private(&directory).map_err(Error::io("create", &directory))?;
+        }
+        Ok(storage)
     }
+}
+
+/// Creates `directory` if necessary, and lets only its owner use it.
+fn make_private(directory: &Path) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::PermissionsExt as _;
+        // Some file systems have no permissions, and the node must still start on them.
+        if let Err(error) = fs::set_permissions(directory, fs::Permissions::from_mode(0o700)) {
+            tracing::warn!(
+                target: "quicraft::node", path = %directory.display(), %error,
+                "cannot make the directory private, so other users may be able to read its data"
+            );
+        }
+    }
+    Ok(())
 }

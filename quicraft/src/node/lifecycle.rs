@@ -58,7 +58,9 @@ impl Lifecycle {
     ) {
         let stop = self.stop.clone();
         tokio::spawn(async move {
-            if let Some(error) = stop.run_until_cancelled(fatal).await {
+            // A shutdown itself makes `fatal` return.
+            let error = stop.run_until_cancelled(fatal).await;
+            if let Some(error) = error.filter(|_| !stop.is_cancelled()) {
                 host.report(&error);
                 drop(host.stopped.set(error));
                 stop.cancel();

@@ -134,3 +134,16 @@ async fn changed_number_of_shards_is_refused() {
     assert_eq!(count(cluster.node(1), "a").await, 1);
     cluster.shutdown().await.unwrap();
 }
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn directories_with_the_data_are_private() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let cluster = cluster(1).await;
+    for name in ["raft", "state"] {
+        let metadata = cluster.directory(1).join(name).metadata().unwrap();
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o700, "{name}");
+    }
+    cluster.shutdown().await.unwrap();
+}
