@@ -68,8 +68,13 @@ impl StateMachine for Locks {
             }
             Command::Lock { lease, name } => {
                 let lease = self.leases.get_mut(&lease).ok_or(Refusal::Expired)?;
-                if self.tokens.contains_key(&name) {
-                    return Err(Refusal::Held);
+                if let Some(&held) = self.tokens.get(&name) {
+                    // A client retries if it has missed the response, and must not wait for itself.
+                    return lease
+                        .locks
+                        .contains(&name)
+                        .then_some(held)
+                        .ok_or(Refusal::Held);
                 }
                 lease.locks.insert(name.clone());
                 self.tokens.insert(name, token);
@@ -82,6 +87,11 @@ impl StateMachine for Locks {
             }
         }
         Ok(token)
+    }
+
+    /// Leases keep expiring while a disk is low on space, so clients must be able to renew them.
+    fn frees_space(command: &Command) -> bool {
+        matches!(command, Command::KeepAlive { .. } | Command::Unlock { .. })
     }
 
     fn next_timer(&self) -> Option<SystemTime> {
@@ -159,6 +169,7 @@ async fn main() -> Result<()> {
 
     let first = Client::connect(cluster.node(1), "first client").await?;
     let old_token = first.lock("printer").await?;
+    assert_eq!(first.lock("printer").await?, old_token);
     let second = Client::connect(cluster.node(2), "second client").await?;
     cluster.kill(1).await?;
     let first_again = Client::connect(cluster.node(3), "first client").await?;

@@ -75,8 +75,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
         self.apply(command)
     }
 
-    /// Returns whether `command` deletes data and adds none. Only such commands are accepted while
-    /// a node is low on disk space. Defaults to `false`.
+    /// Returns whether `command` adds no data, because it deletes some or only renews a lease. Only such
+    /// commands are accepted while a node is low on disk space. Defaults to `false`.
     ///
     /// This is called only on the node that proposes the command, so a new release may change it.
     fn frees_space(command: &Self::Command) -> bool {

@@ -5,6 +5,7 @@
 mod administration;
 mod bad_shards;
 mod configuration;
+mod copies;
 mod disk_space;
 mod durable;
 mod failures;
@@ -19,6 +20,10 @@ mod request_ids;
 mod requests;
 mod scaling;
 mod slow_shards;
+mod sql;
+#[path = "../../examples/sqlite.rs"]
+#[expect(dead_code, reason = "the example has its own entry point")]
+mod sqlite;
 mod time;
 mod waiting;
 mod waiting_queries;

@@ -1,0 +1,223 @@
+//! Copies of a large state happen only when necessary, finish, and leave no files behind.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
+
+use futures_util::future::try_join_all;
+use quicraft::manager::health::CopyStage;
+use quicraft::testing::TestCluster;
+use quicraft::{Bookmark, DurableStateMachine, Node, NodeBuilder, Shard, StreamingStateMachine};
+
+use crate::{PATIENCE, eventually, purge_logs, snapshot};
+
+const STATE_BYTES: u64 = 4 << 20;
+
+/// Counts and delays the saves and loads of the whole cluster.
+#[derive(Default)]
+struct Probe {
+    saves: AtomicU64,
+    loads: AtomicU64,
+    blocked: Mutex<Option<CopyStage>>,
+    changed: Condvar,
+}
+
+impl Probe {
+    fn block(&self, stage: Option<CopyStage>) {
+        *self.blocked.lock().unwrap() = stage;
+        self.changed.notify_all();
+    }
+
+    fn pass(&self, stage: CopyStage) {
+        let blocked = self.blocked.lock().unwrap();
+        drop(
+            self.changed
+                .wait_timeout_while(blocked, PATIENCE, |it| *it == Some(stage)),
+        );
+    }
+
+    fn counts(&self) -> [u64; 2] {
+        [&self.saves, &self.loads].map(|it| it.load(Ordering::Relaxed))
+    }
+}
+
+/// A state that only takes up space.
+struct Ballast {
+    path: PathBuf,
+    bookmarks: Vec<Vec<u8>>,
+    probe: Arc<Probe>,
+}
+
+impl StreamingStateMachine for Ballast {
+    type Command = ();
+    type Response = ();
+    type Checkpoint = Arc<Probe>;
+
+    fn apply(&mut self, (): ()) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn checkpoint(&self) -> io::Result<Arc<Probe>> {
+        Ok(Arc::clone(&self.probe))
+    }
+
+    fn save(probe: Arc<Probe>, output: &mut dyn Write) -> io::Result<()> {
+        probe.saves.fetch_add(1, Ordering::Relaxed);
+        io::copy(&mut io::repeat(0).take(STATE_BYTES), output)?;
+        probe.pass(CopyStage::Saving);
+        Ok(())
+    }
+
+    fn load(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        self.probe.loads.fetch_add(1, Ordering::Relaxed);
+        self.probe.pass(CopyStage::Loading);
+        Ok(())
+    }
+}
+
+impl DurableStateMachine for Ballast {
+    type Settings = Arc<Probe>;
+
+    fn open(directory: &Path, probe: &Arc<Probe>) -> io::Result<Self> {
+        File::create(directory.join("ballast"))?.set_len(STATE_BYTES)?;
+        let (path, probe) = (directory.join("bookmarks"), Arc::clone(probe));
+        let decode = |bytes: Vec<u8>| {
+            bincode::decode_from_slice(&bytes, bincode::config::standard())
+                .unwrap()
+                .0
+        };
+        let bookmarks = fs::read(&path).map(decode).unwrap_or_default();
+        Ok(Self {
+            path,
+            bookmarks,
+            probe,
+        })
+    }
+
+    fn bookmarks(&self) -> io::Result<Vec<Vec<u8>>> {
+        Ok(self.bookmarks.clone())
+    }
+
+    fn commit(&mut self, bookmark: &Bookmark) -> io::Result<()> {
+        if bookmark.replaces_earlier() {
+            self.bookmarks.clear();
+        }
+        self.bookmarks.push(bookmark.bytes().to_vec());
+        let bytes = bincode::encode_to_vec(&self.bookmarks, bincode::config::standard());
+        fs::write(&self.path, bytes.unwrap())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Starts three nodes that keep `retained` bytes of old entries, and none for a lagging follower.
+async fn start(retained: u64) -> (TestCluster, Arc<Probe>) {
+    let probe = Arc::<Probe>::default();
+    let shared = Arc::clone(&probe);
+    let declare = move |node: NodeBuilder| {
+        let node = node.durable_shards::<Ballast>("ballast", 1, Arc::clone(&shared));
+        node.snapshot_after_bytes(1_024)
+            .configure_manager(|config| {
+                config.log_retention_bytes = retained;
+                (config.log_bytes_max, config.catch_up_bytes_max) = (1_024, 0);
+            })
+    };
+    (TestCluster::start(3, declare).await.unwrap(), probe)
+}
+
+fn shard(node: &Node) -> Shard<Ballast> {
+    node.shards("ballast")
+        .unwrap()
+        .for_key("")
+        .with_timeout(PATIENCE)
+}
+
+/// Writes enough commands for several syncs.
+async fn write(node: &Node) {
+    let shard = shard(node);
+    for _ in 0..10 {
+        try_join_all((0..50).map(|_| shard.propose(())))
+            .await
+            .unwrap();
+    }
+}
+
+async fn files_are_deleted(cluster: &TestCluster) {
+    let exists = |node: &Node| {
+        cluster
+            .directory(node.id())
+            .join("raft/snapshots/2.snapshot")
+            .exists()
+    };
+    eventually(|| !cluster.nodes().any(exists)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_was_down_catches_up_from_the_retained_log() {
+    let (mut cluster, probe) = start(u64::MAX).await;
+    cluster.stop(3).await.unwrap();
+    let operations = |node: &Node| node.manager().operations(shard(node).name()).unwrap();
+    let has_synced = |node: &Node| operations(node).status().snapshot_index > Some(1_500);
+    while !cluster.nodes().all(has_synced) {
+        write(cluster.node(1)).await;
+    }
+    cluster.restart(3).await.unwrap();
+    shard(cluster.node(3)).read(|_| ()).await.unwrap();
+    assert_eq!(probe.counts(), [0, 0]);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_copy_reports_its_progress_and_holds_the_log_even_if_a_backup_replaces_its_snapshot() {
+    let (mut cluster, probe) = start(0).await;
+    let first = cluster.node(1).clone();
+    shard(cluster.node(3)).read(|_| ()).await.unwrap();
+    cluster.stop(3).await.unwrap();
+    write(&first).await;
+    purge_logs(&cluster, shard, 0).await;
+    let leader = cluster
+        .node(crate::leader_of(&first, &shard(&first)).await)
+        .clone();
+    probe.block(Some(CopyStage::Saving));
+    let is_in = |stage| {
+        first
+            .manager()
+            .copies()
+            .iter()
+            .any(|(_, it)| it.stage == stage && it.total >= STATE_BYTES)
+    };
+    let (restarted, ()) = tokio::join!(cluster.restart(3), async {
+        eventually(|| is_in(CopyStage::Saving)).await;
+        probe.block(Some(CopyStage::Loading));
+        eventually(|| is_in(CopyStage::Loading)).await;
+        write(&first).await;
+        snapshot(&leader).await;
+        write(&first).await;
+        probe.block(None);
+    });
+    restarted.unwrap();
+    shard(cluster.node(3)).read(|_| ()).await.unwrap();
+    assert_eq!(probe.counts(), [2, 1]);
+    files_are_deleted(&cluster).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_files_and_a_backup_each_cause_one_save_whose_file_is_deleted() {
+    let (mut cluster, probe) = start(0).await;
+    write(cluster.node(1)).await;
+    purge_logs(&cluster, shard, 0).await;
+    cluster.stop(3).await.unwrap();
+    fs::remove_dir_all(cluster.directory(3).join("state")).unwrap();
+    cluster.restart(3).await.unwrap();
+    shard(cluster.node(3)).read(|_| ()).await.unwrap();
+    files_are_deleted(&cluster).await;
+    snapshot(cluster.node(2)).await;
+    files_are_deleted(&cluster).await;
+    assert_eq!(probe.counts(), [2, 1]);
+    cluster.shutdown().await.unwrap();
+}

@@ -1,0 +1,287 @@
+//! Tests of the SQLite example.
+
+use std::fs;
+use std::path::Path;
+
+use futures_util::future::try_join_all;
+use quicraft::testing::TestCluster;
+use quicraft::{
+    Context, DurableStateMachine as _, Node, Queryable as _, Shard, StreamingStateMachine,
+};
+use rusqlite::Connection;
+
+use crate::sqlite::{Database, Outcome, Script, Value};
+use crate::{PATIENCE, purge_logs};
+
+const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, v UNIQUE);
+    INSERT INTO t (v) VALUES ('first')";
+
+const ENDLESS: &str = "WITH RECURSIVE n (i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n)";
+
+fn script(text: &str) -> Script {
+    (text.to_owned(), Vec::new())
+}
+
+fn open(directory: &Path) -> Database {
+    let mut database = Database::open(directory, &1_024).unwrap();
+    database.steps_max = 500_000;
+    database
+}
+
+fn apply(database: &mut Database, text: &str) -> Outcome {
+    database
+        .apply_with_context(script(text), &Context::default())
+        .unwrap()
+}
+
+/// Returns the first value in the result of the last statement.
+fn value(outcome: Outcome) -> Value {
+    outcome.unwrap().pop().unwrap().rows.remove(0).remove(0)
+}
+
+fn text(text: &str) -> Value {
+    Value::Text(text.to_owned())
+}
+
+async fn cluster() -> TestCluster {
+    let declare = |node: quicraft::NodeBuilder| {
+        node.durable_shards::<Database>("sql", 1, 1_024)
+            .queries::<Database>()
+    };
+    TestCluster::start(3, declare).await.unwrap()
+}
+
+fn shard(node: &Node) -> Shard<Database> {
+    node.shards("sql")
+        .unwrap()
+        .for_key("")
+        .with_timeout(PATIENCE)
+}
+
+#[test]
+fn refused_script_changes_nothing_and_keeps_the_earlier_scripts_of_its_batch() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = open(directory.path());
+    apply(&mut database, SCHEMA).unwrap();
+    let endless_insert = format!("{ENDLESS} INSERT INTO t (v) SELECT i FROM n");
+    let (endless_result, many) = (
+        format!("{ENDLESS} SELECT zeroblob(9999) FROM n"),
+        "SELECT 1;".repeat(1_000),
+    );
+    for (statement, reason) in [
+        ("SELEC 1", "syntax error"),
+        ("INSERT OR ROLLBACK INTO t (v) VALUES ('first')", "UNIQUE"),
+        (
+            "INSERT OR FAIL INTO t (v) VALUES ('new'), ('first')",
+            "UNIQUE",
+        ),
+        (
+            "INSERT INTO t VALUES (9223372036854775807, 1)",
+            "largest row ID",
+        ),
+        (
+            "INSERT OR IGNORE INTO t VALUES (9223372036854775807, 'first'), (NULL, 1)",
+            "AUTOINCREMENT",
+        ),
+        (&endless_insert, "too many steps"),
+        (&endless_result, "result exceeds"),
+        (&many, "more than 1000"),
+        ("SELECT length(zeroblob(20000000))", "too big"),
+        ("SELECT ?", "too few parameters"),
+        ("SELECT 1\0", "NUL"),
+        (
+            "CREATE TABLE u (v DEFAULT (random())); INSERT INTO u DEFAULT VALUES",
+            "differs",
+        ),
+        ("SELECT datetime('NOW')", "clock"),
+        ("SELECT strftime('%s')", "clock"),
+        ("SELECT time(0, 'localtime')", "clock"),
+        ("EXPLAIN SELECT 1", "use a query"),
+        ("PRAGMA data_version", "use a query"),
+        ("COMMIT", "replicated database"),
+        ("RELEASE script", "replicated database"),
+        ("ANALYZE", "replicated database"),
+        ("VACUUM", "within a transaction"),
+        ("ATTACH ':memory:' AS other", "replicated database"),
+        ("CREATE TABLE temp.u (v)", "replicated database"),
+        ("PRAGMA max_page_count = 1", "replicated database"),
+        ("SELECT * FROM pragma_page_count", "replicated database"),
+        ("SELECT count(*) FROM dbstat", "replicated database"),
+        ("SELECT rootpage FROM sqlite_schema", "replicated database"),
+        ("DROP TABLE [_BOOKMARKS]", "reserved"),
+        (
+            "CREATE TABLE u (number INTEGER PRIMARY KEY, bytes BLOB); INSERT INTO u SELECT * FROM _bookmarks",
+            "reserved",
+        ),
+    ] {
+        let outcome = apply(
+            &mut database,
+            &format!("INSERT INTO t (v) VALUES ('undone'); {statement}"),
+        );
+        assert!(
+            outcome.as_ref().is_err_and(|it| it.contains(reason)),
+            "{statement:.80}: {outcome:?}"
+        );
+        assert_eq!(
+            value(apply(&mut database, "SELECT group_concat(v) FROM t")),
+            text("first")
+        );
+    }
+    assert!(database.query(&script("DELETE FROM t")).is_err());
+}
+
+#[test]
+fn ordinary_statements_are_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = open(directory.path());
+    apply(&mut database, SCHEMA).unwrap();
+    assert_eq!(apply(&mut database, "\n; -- nothing"), Ok(Vec::new()));
+    for (statements, expected) in [
+        ("SELECT last_insert_rowid()", Value::Integer(0)),
+        ("INSERT INTO t (v) VALUES (2) RETURNING id", Value::Integer(2)),
+        ("INSERT INTO t (v) VALUES (3); SELECT last_insert_rowid()", Value::Integer(3)),
+        ("SELECT date('2020-01-01', '+1 day')", text("2020-01-02")),
+        ("SELECT CAST(x'ff' AS TEXT)", text("\u{fffd}")),
+        (
+            "CREATE TABLE user_bookmarks (at DEFAULT CURRENT_TIMESTAMP);
+            CREATE INDEX days ON user_bookmarks (date(at));
+            INSERT INTO user_bookmarks DEFAULT VALUES RETURNING at",
+            text("1970-01-01 00:00:00"),
+        ),
+        (
+            "CREATE VIRTUAL TABLE words USING fts5 (body); INSERT INTO words VALUES ('a quick fox');
+            SELECT body FROM words ('fox')",
+            text("a quick fox"),
+        ),
+        (
+            "ALTER TABLE t ADD w CHECK (w > 0); ALTER TABLE t RENAME TO u; DROP INDEX days; DROP TABLE u;
+            DROP TABLE words; PRAGMA quick_check",
+            text("ok"),
+        ),
+    ] {
+        assert_eq!(value(apply(&mut database, statements)), expected, "{statements}");
+    }
+    let values = vec![
+        Value::Null,
+        Value::Real(0.5),
+        text("'; --"),
+        Value::Blob(vec![0]),
+    ];
+    let results = database.query(&("SELECT ?; SELECT ?, ?, ?".to_owned(), values.clone()));
+    let rows = results.unwrap().into_iter().flat_map(|it| it.rows.concat());
+    assert_eq!(rows.collect::<Vec<_>>(), values);
+    let frees_space = |text| Database::frees_space(&script(text));
+    assert!(frees_space("delete FROM t; DROP TABLE t;") && !frees_space("DELETE FROM t; REINDEX"));
+}
+
+#[test]
+fn snapshot_has_the_state_of_its_checkpoint_even_if_an_older_reader_holds_the_wal() {
+    for has_older_reader in [false, true] {
+        let [source, target] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let database = open(source.path());
+        let write = |text: &str| database.sql().execute_batch(text).unwrap();
+        let grow = format!("{ENDLESS} INSERT INTO t SELECT zeroblob(5000) FROM n LIMIT 1000");
+        write("CREATE TABLE t (v)");
+        let mut older = has_older_reader.then(|| database.digest().unwrap());
+        write(&grow);
+        let checkpoint = database.checkpoint().unwrap();
+        drop(older.take());
+        write(&format!(
+            "DELETE FROM t; PRAGMA wal_checkpoint; {grow}; {grow}"
+        ));
+        let (mut bytes, mut copy) = (Vec::new(), open(target.path()));
+        Database::save(checkpoint, &mut bytes).unwrap();
+        assert_eq!(bytes[..8] != [0; 8], has_older_reader);
+        copy.load(&mut &bytes[..]).unwrap();
+        assert_eq!(
+            value(copy.query(&script("SELECT count(*) FROM t"))),
+            Value::Integer(1_000)
+        );
+        assert_eq!(value(copy.query(&script("PRAGMA quick_check"))), text("ok"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_are_equal_after_a_restart_and_a_copy_until_one_is_changed() {
+    let mut cluster = cluster().await;
+    let first = shard(cluster.node(1));
+    let schema = format!("{SCHEMA}; CREATE VIRTUAL TABLE words USING fts5 (body)");
+    first.propose(script(&schema)).await.unwrap().unwrap();
+    let insert = |n: i64| {
+        let text = "INSERT INTO words VALUES (CURRENT_TIMESTAMP); INSERT OR ROLLBACK INTO t (v) VALUES (?)";
+        first.propose((text.to_owned(), vec![Value::Integer(n / 2)]))
+    };
+    try_join_all((0..40).map(insert)).await.unwrap();
+    purge_logs(&cluster, shard, 0).await;
+    cluster.kill(2).await.unwrap();
+    cluster.restart(2).await.unwrap();
+    cluster.add_node().await.unwrap();
+    try_join_all((40..80).map(insert)).await.unwrap();
+    let count = shard(cluster.node(4))
+        .query(script("SELECT count(*) FROM words"))
+        .await;
+    assert_eq!(value(count.unwrap()), Value::Integer(40));
+    cluster.compare_replicas().await.unwrap();
+
+    let damage = |it: &Database| {
+        it.sql()
+            .execute("UPDATE t SET v = 'other' WHERE id = 1", [])
+    };
+    shard(cluster.node(3)).read(damage).await.unwrap().unwrap();
+    assert!(cluster.compare_replicas().await.is_err());
+}
+
+/// Runs a statement on an ordinary connection.
+fn plain_rows(sql: &Connection, text: &str) -> rusqlite::Result<Vec<Vec<Value>>> {
+    let mut statement = sql.prepare(text)?;
+    let columns = statement.column_count();
+    let values = |row: &rusqlite::Row<'_>| {
+        (0..columns)
+            .map(|at| row.get_ref(at).map(Value::new))
+            .collect()
+    };
+    statement.query_map([], values)?.collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs SQLLOGICTEST to name a directory with files of SQLite's sqllogictest suite"]
+async fn sqllogictest_has_the_same_results_as_on_a_plain_connection() {
+    let Some(directory) = std::env::var_os("SQLLOGICTEST") else {
+        return println!("skipped, because SQLLOGICTEST is not set");
+    };
+    for path in fs::read_dir(directory)
+        .unwrap()
+        .map(|it| it.unwrap().path())
+    {
+        let (cluster, plain) = (cluster().await, Connection::open_in_memory().unwrap());
+        let (shard, mut compared) = (shard(cluster.node(1)), 0);
+        for record in fs::read_to_string(&path)
+            .unwrap()
+            .replace('\r', "")
+            .split("\n\n")
+        {
+            let is_head = |line: &str| line.starts_with("statement") || line.starts_with("query");
+            let mut lines = record.lines().skip_while(|it| !is_head(it));
+            let Some(head) = lines.next() else { continue };
+            let text = Vec::from_iter(lines.take_while(|&it| it != "----")).join("\n");
+            let outcome = match head.starts_with("query") {
+                true => shard.query(script(&text)).await,
+                false => shard.propose(script(&text)).await,
+            };
+            let outcome = outcome.unwrap();
+            if outcome
+                .as_ref()
+                .is_err_and(|it| it.contains("replicated database"))
+            {
+                println!("refused: {text}");
+                continue;
+            }
+            let rows = outcome.ok().and_then(|mut it| it.pop()).map(|it| it.rows);
+            assert_eq!(rows, plain_rows(&plain, &text).ok(), "{text}");
+            compared += 1;
+        }
+        cluster.compare_replicas().await.unwrap();
+        cluster.shutdown().await.unwrap();
+        println!("{}: {compared} records are equal", path.display());
+    }
+}
