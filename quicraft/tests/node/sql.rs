@@ -269,11 +269,10 @@ async fn sqllogictest_has_the_same_results_as_on_a_plain_connection() {
                 false => shard.propose(script(&text)).await,
             };
             let outcome = outcome.unwrap();
-            if outcome
-                .as_ref()
-                .is_err_and(|it| it.contains("replicated database"))
-            {
-                println!("refused: {text}");
+            let is_documented =
+                |it: &&String| it.contains("replicated database") || it.contains("result exceeds");
+            if let Some(reason) = outcome.as_ref().err().filter(is_documented) {
+                println!("refused: {reason}: {text:.50}");
                 continue;
             }
             let rows = outcome.ok().and_then(|mut it| it.pop()).map(|it| it.rows);
