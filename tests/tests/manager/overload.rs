@@ -84,7 +84,7 @@ async fn overloaded_cluster_keeps_its_throughput_and_recovers_quickly() {
 macro_rules! at_20_megabits {
     ($($name:ident: $groups:expr, $bytes:expr;)*) => {$(
         #[tokio::test(start_paused = true)]
-        #[ignore = "takes up to two minutes; run `make slow-tests`"]
+        #[ignore = "takes several minutes and up to 4 GB; run `make slow-tests`"]
         async fn $name() {
             Writes { groups: $groups, bytes: $bytes }.check_overload(20).await;
         }
