@@ -83,6 +83,13 @@ pub(crate) fn begin(
     steps.collect()
 }
 
+/// Returns whether the node that a move is adding is being removed. Such a node gets no vote, so
+/// continuing the move would leave the group one voter short.
+pub(crate) fn is_overtaken(state: &MetaState, moving: ReplicaMove) -> bool {
+    let to = moving.to.filter(|_| moving.stage == MoveStage::Adding);
+    to.is_some_and(|node| state.is_vacating(node) || !state.stays(node))
+}
+
 /// The time for which the new replica of a move has made no progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stall {
@@ -190,6 +197,15 @@ mod tests {
         let node = (1..=3).find(|&node| !is_source(node)).unwrap();
         apply(&meta, ReplicationCommand::Vacate { node });
         assert_eq!((first.len(), begun(&meta, &Table::default()).len()), (2, 4));
+    }
+
+    #[test]
+    fn move_does_not_continue_to_a_node_that_is_being_removed() {
+        let meta = cluster(3, 4, 24);
+        let (_, moving) = begun(&meta, &Table::default()).remove(0);
+        assert!(!is_overtaken(&meta.state(), moving));
+        apply(&meta, ReplicationCommand::Vacate { node: 4 });
+        assert!(is_overtaken(&meta.state(), moving));
     }
 
     #[test]

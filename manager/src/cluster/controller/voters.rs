@@ -197,6 +197,9 @@ impl Controller {
             return None;
         };
         let Err(error) = attempt.result else {
+            if schedule::is_overtaken(state, moving) {
+                return Some((group, MoveStep::Cancel(moving)));
+            }
             if let (Some(to), MoveStage::Adding) = (to, stage) {
                 peers.record_move(to, true);
                 metrics::counter!("quicraft_replicas_copied_total").increment(1);
