@@ -8,7 +8,8 @@ use quicraft::testing::TestCluster;
 use quicraft::{
     Context, DurableStateMachine as _, Node, Queryable as _, Shard, StreamingStateMachine,
 };
-use rusqlite::Connection;
+use rusqlite::fallible_iterator::FallibleIterator as _;
+use rusqlite::{Batch, Connection};
 
 use crate::sqlite::{Database, Outcome, Script, Value};
 use crate::{PATIENCE, purge_logs};
@@ -231,16 +232,19 @@ async fn replicas_are_equal_after_a_restart_and_a_copy_until_one_is_changed() {
     assert!(cluster.compare_replicas().await.is_err());
 }
 
-/// Runs a statement on an ordinary connection.
+/// Runs statements on an ordinary connection, and returns the rows of the last one.
 fn plain_rows(sql: &Connection, text: &str) -> rusqlite::Result<Vec<Vec<Value>>> {
-    let mut statement = sql.prepare(text)?;
-    let columns = statement.column_count();
-    let values = |row: &rusqlite::Row<'_>| {
-        (0..columns)
-            .map(|at| row.get_ref(at).map(Value::new))
-            .collect()
-    };
-    statement.query_map([], values)?.collect()
+    let (mut statements, mut rows) = (Batch::new(sql, text), Vec::new());
+    while let Some(mut statement) = statements.next()? {
+        let columns = statement.column_count();
+        let values = |row: &rusqlite::Row<'_>| {
+            (0..columns)
+                .map(|at| row.get_ref(at).map(Value::new))
+                .collect()
+        };
+        rows = statement.query_map([], values)?.collect::<Result<_, _>>()?;
+    }
+    Ok(rows)
 }
 
 #[tokio::test(flavor = "multi_thread")]
