@@ -65,8 +65,8 @@ type Response = Result<Bytes, String>;
 /// Waits while `node` opens a snapshot of the group `id`, for as long as it makes progress. `open`
 /// receives a distant deadline.
 ///
-/// Returns `None` if the node has not begun to save the state after the first of `patience`, or if it
-/// then writes nothing for the second.
+/// Returns `None` if the node has not begun to save the state within `patience.0`, or if it then
+/// writes nothing for `patience.1`.
 pub(crate) async fn while_saving<F: Future>(
     peers: &Peers,
     (node, id): (u64, u64),

@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Old entries may take the room above the disk's reserve divided by this value. The files of the log
-/// can be twice as large as their entries, and the states need room to grow.
+/// Old entries may use the free space above the disk's reserve, divided by this value. The log's files
+/// can be twice as large as their entries, and the states need space to grow.
 const ROOM_DIVISOR: u64 = 4;
 
 /// The total size in bytes of the states on one node.

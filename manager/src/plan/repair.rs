@@ -20,7 +20,7 @@ pub(crate) struct ReplicaState {
     pub(crate) can_vote: bool,
 }
 
-/// What is known about one surviving node's part in a group.
+/// The state of one surviving node's replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Survivor {
     /// The node has no replica.

@@ -79,7 +79,7 @@ fn last_index(node: &Node, number: u32) -> u64 {
     group.unwrap().status().last_log_index.unwrap()
 }
 
-/// Twelve replicas block at once, on two workers. The large commands exceed the link's budget for
+/// Twelve replicas block concurrently, on two workers. The large commands exceed the link's budget for
 /// calls, and the small ones its limit on their number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn healthy_shard_serves_while_all_others_are_stuck() {

@@ -53,7 +53,7 @@ pub enum Step {
     SlowShard(u32, u64, u16, u16),
     /// Like `SlowShard`, but for saving and loading the state.
     SlowCopies(u32, u64, u16, u16),
-    /// Proposes more to a shard through a node than is admitted at once.
+    /// Proposes more commands to a shard than the node admits concurrently.
     Flood(u32, u64),
     /// Makes a node's free space drop below its reserve.
     FillDisk(u64),
