@@ -354,6 +354,7 @@ where
     GroupSample {
         status: raft.status_from(&metrics),
         voter_sets: raft.voter_sets(metrics.membership_config.membership()),
+        membership_index: metrics.membership_config.log_id().index(),
         term: metrics.current_term.as_u64(),
         committed: metrics.local_committed.index(),
         closing: raft.origin.is_closed(),

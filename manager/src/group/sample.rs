@@ -46,6 +46,9 @@ pub struct GroupSample {
     pub status: GroupStatus,
     /// The sets of voters, each of which needs a majority. There are two during a membership change.
     pub voter_sets: Vec<BTreeSet<u64>>,
+    /// The index of the entry that set the voters and learners. They take effect before that entry
+    /// is committed, so a new leader may revert them.
+    pub membership_index: Option<u64>,
     /// The term as a number, if the group's type config uses numeric terms.
     pub term: Option<u64>,
     /// The index of the last entry that this node knows to be committed.
@@ -143,6 +146,7 @@ impl GroupSample {
                 since_quorum: None,
             },
             voter_sets: vec![[1, 2, 3].into()],
+            membership_index: Some(0),
             term: Some(term),
             committed: Some(10),
             closing: false,

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use super::schedule::needed_again;
 use super::voters::{Inputs, will_resize};
 use crate::GroupName;
 use crate::meta::{MetaState, NodeStanding};
@@ -34,15 +35,13 @@ pub(crate) enum Way {
     Later,
 }
 
-/// Returns whether `voters` keep a majority after the loss of any zone. A voter without a zone may
-/// turn out to be in any of them.
-fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>) -> bool {
+/// Returns whether `voters` keep a majority after the loss of any zone. `fears_unknown` is whether a
+/// voter without a zone counts towards every zone, rather than towards none.
+fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, fears_unknown: bool) -> bool {
     let zones = voters.iter().map(|&voter| state.zone(voter));
     let lost_with = |zone| {
-        zones
-            .clone()
-            .filter(|it| it.is_none() || *it == zone)
-            .count()
+        let is_lost = |it: &Option<_>| it.map_or(fears_unknown, |it| Some(it) == zone);
+        zones.clone().filter(is_lost).count()
     };
     zones.clone().all(|zone| lost_with(zone) * 2 < voters.len())
 }
@@ -59,7 +58,9 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
         return Way::Alone;
     };
     // The record has changed since the step was planned, and no longer asks for it.
-    if !change.is_forced && record.voters.contains(&node) == voters.contains(&node) {
+    let is_outdated = record.voters.contains(&node) == voters.contains(&node)
+        || voters.contains(&node) && needed_again(state, table, group) == Some(node);
+    if is_outdated && !change.is_forced {
         return Way::Later;
     }
     let is_wanted = |&it: &u64| record.voters.contains(&it) && !state.is_losing_vote(group, it);
@@ -86,11 +87,20 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     let exchanged = &alone ^ &BTreeSet::from_iter(partner);
     let complete = &(&exchanged | &incoming) - &outgoing.filter(is_spare).collect();
 
-    let is_protected = state.spread_settings(group).is_some() && survives_any_zone(state, voters);
-    let is_safe = |next: &&BTreeSet<u64>| !is_protected || survives_any_zone(state, next);
+    // A new node reports its zone only after it has joined, so assume the worst for this change.
+    let is_protected =
+        state.spread_settings(group).is_some() && survives_any_zone(state, voters, false);
+    let is_safe = |next: &&BTreeSet<u64>| !is_protected || survives_any_zone(state, next, true);
+    let is_even_promotion =
+        complete == alone && alone.len() > voters.len() && alone.len().is_multiple_of(2);
     let next = match [&exchanged, &complete].into_iter().find(is_safe) {
         Some(next) => next,
         None if may_defer(state, table, change) => return Way::Later,
+        // An even number of voters tolerates no more failures. A zone that is lost now may return,
+        // and the planner would then take the vote back.
+        None if is_even_promotion && may_defer(state, &Table::default(), change) => {
+            return Way::Later;
+        }
         None => &exchanged,
     };
     // The leader must be able to hand over to a voter that stays.

@@ -90,6 +90,18 @@ pub(crate) fn is_overtaken(state: &MetaState, moving: ReplicaMove) -> bool {
     to.is_some_and(|node| state.is_vacating(node) || !state.stays(node))
 }
 
+/// Returns the node that a move is taking out of `group` without a substitute, if the group lacks
+/// voters by now. That happens when the factor is raised, or another voter departs, during the move.
+pub(crate) fn needed_again(state: &MetaState, table: &Table, group: &GroupName) -> Option<u64> {
+    let moving = state.replica_move(group)?;
+    let node = moving.from.filter(|_| moving.to.is_none())?;
+    // The meta group may have fewer voters than its factor on purpose.
+    let is_needed = state.meta.as_ref() != Some(group) && state.lacks_replicas(group);
+    let is_available = state.stays(node) && !state.is_vacating(node) && !table.is_lost(node);
+    let has_data = state.groups.get(group)?.learners.contains(&node);
+    (is_needed && is_available && has_data).then_some(node)
+}
+
 /// The time for which the new replica of a move has made no progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stall {
@@ -206,6 +218,32 @@ mod tests {
         assert!(!is_overtaken(&meta.state(), moving));
         apply(&meta, ReplicationCommand::Vacate { node: 4 });
         assert!(is_overtaken(&meta.state(), moving));
+    }
+
+    #[test]
+    fn surplus_voter_is_needed_again_once_the_factor_is_raised() {
+        let (meta, table) = (cluster(3, 3, 1), Table::default());
+        let family = || {
+            meta.state()
+                .groups
+                .keys()
+                .last()
+                .unwrap()
+                .family()
+                .to_owned()
+        };
+        let set_factor = |replicas| {
+            let family = family();
+            apply(&meta, ReplicationCommand::Factor { family, replicas });
+        };
+        set_factor(2);
+        let (group, moving) = begun(&meta, &table).remove(0);
+        assert_eq!(needed_again(&meta.state(), &table, &group), None);
+        set_factor(3);
+        let node = needed_again(&meta.state(), &table, &group).unwrap();
+        assert_eq!(Some(node), moving.from);
+        apply(&meta, ReplicationCommand::Vacate { node });
+        assert_eq!(needed_again(&meta.state(), &table, &group), None);
     }
 
     #[test]

@@ -424,11 +424,13 @@ impl<'a> Change<'a> {
             learners: &next.learners,
             is_forced: matches!(target, Target::Requested | Target::NoVote),
         };
-        choose(
-            &self.cluster.meta.state(),
-            &self.cluster.peers().table(),
-            change,
-        )
+        let cluster = self.cluster;
+        let way = choose(&cluster.meta.state(), &cluster.peers().table(), change);
+        tracing::debug!(
+            target: "quicraft::cluster", node = cluster.me(), peer = node, %group, ?voters, ?way,
+            "chose how to change a vote"
+        );
+        way
     }
 
     /// Returns whether a joining node has received part of the group's log.

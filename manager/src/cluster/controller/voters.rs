@@ -15,7 +15,7 @@ use crate::cluster::change::match_record;
 use crate::error::ClusterError;
 use crate::health::CopyStage;
 use crate::many::{Scan, pause_after_scan, scan_interval};
-use crate::meta::{MetaCommand, MetaState};
+use crate::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
 use crate::peers::Table;
 use crate::plan::schedule::{self, Hopeless, Stall};
 use crate::plan::voters::assignments;
@@ -124,13 +124,20 @@ impl Controller {
     }
 
     fn continue_moves(&self, work: &mut Work) {
-        let state = self.cluster.meta.state();
+        let (state, table) = (self.cluster.meta.state(), self.cluster.peers().table());
         work.stored
             .retain(|group, _| state.replica_move(group).is_some());
         for (group, &moving) in state.replication.iter().flat_map(|it| &it.moves) {
             if work.busy.insert(group.clone()) {
+                // The move ends without effect once its node is recorded as a voter again.
+                let keep = schedule::needed_again(&state, &table, group);
+                let keep = Vec::from_iter(keep.map(|node| MetaCommand::Place {
+                    node,
+                    groups: GroupSelection::Some([group.clone()].into()),
+                    role: Some(GroupRole::Voter),
+                }));
                 work.attempts
-                    .spawn(self.attempt(group.clone(), Some(moving), Vec::new()));
+                    .spawn(self.attempt(group.clone(), Some(moving), keep));
             }
         }
     }
@@ -199,6 +206,9 @@ impl Controller {
         let Err(error) = attempt.result else {
             if schedule::is_overtaken(state, moving) {
                 return Some((group, MoveStep::Cancel(moving)));
+            }
+            if schedule::needed_again(state, table, &group).is_some() {
+                return None;
             }
             if let (Some(to), MoveStage::Adding) = (to, stage) {
                 peers.record_move(to, true);

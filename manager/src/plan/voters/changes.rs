@@ -33,10 +33,9 @@ impl Model<'_> {
     }
 
     /// Returns the next change that removes a surplus voter.
-    pub(super) fn trim(&self, group: usize) -> Option<Change> {
+    fn trim(&self, group: usize) -> Option<Change> {
         let group = &self.groups[group];
-        let voters = group.voters.iter().copied();
-        let staying = voters.filter(|&voter| !group.loses(&self.nodes[voter]));
+        let staying = self.staying(group);
         if staying.clone().count() <= group.count || !self.is_settled(group) {
             return None;
         }

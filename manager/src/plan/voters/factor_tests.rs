@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::{Inputs, place, plan};
 use crate::peers::{Disk, Link, Row, Table};
+use crate::plan::joint::{VoteChange, Way, choose};
 use crate::replication::{MoveStep, ReplicaMove, ReplicationCommand};
 use crate::zones::{ZoneCommand, ZonePolicy};
 use crate::{
@@ -317,6 +318,20 @@ fn meta_group_has_fewer_voters_if_only_those_survive_a_zone() {
     set_zones(&meta, |node| node.max(3));
     rebalance(&meta);
     assert_eq!(meta_voters(&meta)[1..], [4, 5]);
+}
+
+#[test]
+fn fourth_vote_in_the_meta_group_waits_even_while_a_zone_is_lost() {
+    let meta = cluster(4, 4, 1);
+    set_zones(&meta, |node| node % 3);
+    let change = VoteChange {
+        group: &GroupName::meta(),
+        node: 4,
+        voters: &[1, 2, 3].into(),
+        learners: &[4],
+        is_forced: false,
+    };
+    assert_eq!(choose(&meta.state(), &lost(&[2]), change), Way::Later);
 }
 
 #[test]

@@ -90,13 +90,16 @@ pub(crate) fn plan(inputs: Inputs<'_>, limit: usize) -> Vec<Planned> {
 }
 
 /// Returns whether the planner will change the number of voters in `group`, once its current move
-/// has ended and its departing voters have left.
+/// has ended and its departing voters have left. A surplus voter is removed sooner or later, even if
+/// too few nodes are known to be up for that now.
 pub(super) fn will_resize(inputs: Inputs<'_>, group: &GroupName) -> bool {
     let mut model = Model::new(inputs, |name| name == group);
-    model.groups.first_mut().is_some_and(|it| {
-        it.is_busy = false;
-        it.kind != Kind::Meta
-    }) && (model.replenish(0).is_some_and(|it| it.1.is_some()) || model.trim(0).is_some())
+    let Some(it) = model.groups.first_mut().filter(|it| it.kind != Kind::Meta) else {
+        return false;
+    };
+    it.is_busy = false;
+    let it = &model.groups[0];
+    model.staying(it).count() > it.count || model.replenish(0).is_some_and(|it| it.1.is_some())
 }
 
 /// Returns whether `node` may take over the votes of other nodes, if it is fit.

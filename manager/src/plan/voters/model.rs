@@ -189,10 +189,8 @@ impl<'a> Model<'a> {
     /// survive the loss of any zone. For example, four voters in three zones lose their quorum with
     /// the zone that has two of them, but three voters do not.
     fn surviving_count(&self, group: &Group<'_>) -> usize {
-        let voters = group.voters.iter().copied();
-        let staying = voters.filter(|&voter| !group.loses(&self.nodes[voter]));
         let mut sizes = BTreeMap::<_, usize>::new();
-        for node in staying.chain(self.receivers(group)) {
+        for node in self.staying(group).chain(self.receivers(group)) {
             *sizes.entry(self.nodes[node].zone).or_default() += 1;
         }
         let survives = |&count: &usize| {
@@ -256,6 +254,12 @@ impl<'a> Model<'a> {
         let is_standby =
             matches!(group.kind, Kind::Spread(it) if it.standby.contains(&self.nodes[node].id));
         (!is_standby, self.load(group.family, node))
+    }
+
+    /// Returns the voters of `group` that need no substitute.
+    pub(super) fn staying(&self, group: &Group<'_>) -> impl Iterator<Item = usize> + Clone {
+        let voters = group.voters.iter().copied();
+        voters.filter(|&voter| !group.loses(&self.nodes[voter]))
     }
 
     /// Returns the voters that `group` has after `change`.

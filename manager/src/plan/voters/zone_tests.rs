@@ -295,6 +295,26 @@ fn votes_change_together_if_one_alone_would_make_a_zone_indispensable() {
     );
 }
 
+#[test]
+fn fourth_vote_waits_even_if_a_zone_is_unknown_or_the_voters_seem_down() {
+    let (cluster, group) = (Cluster::new("abc", &[&[1, 2, 3]]), orders(0));
+    let change = VoteChange {
+        group: &group,
+        node: 4,
+        voters: &[1, 2, 3].into(),
+        learners: &[4],
+        is_forced: false,
+    };
+    let way = |table| choose(&cluster.0.state(), &table, change);
+    let label = |zone| cluster.zones(ZoneCommand::Label { node: 3, zone });
+    cluster.join(4, GroupRole::Voter);
+    label(None);
+    assert_eq!(way(Table::default()), Way::Later);
+    label(Some(zone('c')));
+    cluster.joined(4, 'a');
+    assert_eq!(way(Table::down(&[2, 3])), Way::Later);
+}
+
 proptest! {
     /// With three zones, every group of at least three voters survives the loss of any zone. The
     /// plan ends, keeps the number of replicas, and does not react to an outage.
