@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::app::META;
 use super::lifecycle::Cluster;
-use super::plan::node_ids;
+use super::plan::{RETIRED, node_ids};
 use crate::disk::{Power, Storage, SyncTime, Tail, with_real_files};
 use crate::kv::{Content, KvMachine, KvTypes};
 
@@ -39,6 +39,8 @@ pub struct OnlineBackup {
     pub began: Instant,
     /// The backup file.
     pub bytes: Vec<u8>,
+    /// Whether the backup has shards that only release 1 declares.
+    pub needs_old_release: bool,
 }
 
 /// The data from which a node builds a new cluster.
@@ -58,9 +60,13 @@ impl Cluster {
         };
         node.run(|manager| async move {
             let (began, mut bytes) = (Instant::now(), Vec::new());
-            let written = manager.backup(&mut bytes, BACKUP_TIMEOUT, |_| {}).await;
-            if written.is_ok() {
-                lock(&backups).push(OnlineBackup { began, bytes });
+            if let Ok(summary) = manager.backup(&mut bytes, BACKUP_TIMEOUT, |_| {}).await {
+                let needs_old_release = summary.groups.iter().any(|it| it.name.family() == RETIRED);
+                lock(&backups).push(OnlineBackup {
+                    began,
+                    bytes,
+                    needs_old_release,
+                });
             }
         });
     }

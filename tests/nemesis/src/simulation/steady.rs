@@ -19,6 +19,10 @@ const SLOW_SYNCS: u32 = 100;
 /// For how long nothing may move afterwards. The pause between the passes that balance leaders
 /// doubles, and this covers a pass that comes 30 s after the fault.
 const QUIET: Duration = Duration::from_secs(20);
+/// For how long nothing may move if something did move in that time. A node that was slow before the
+/// fault counts as slow for up to 30 s, and may get its share of the leaders only then. This covers
+/// the pass that comes a minute after the fault.
+const QUIET_AFTER_MOVE: Duration = Duration::from_secs(45);
 
 /// The term, the voters and the learners of each group.
 type Placement = BTreeMap<GroupName, (String, Vec<BTreeSet<u64>>, Vec<u64>)>;
@@ -38,8 +42,13 @@ pub(super) async fn check(
         _ => return,
     };
     observing(injector, observer, sleep(SETTLE + sync * SLOW_SYNCS)).await;
-    let before = placement(injector, majority);
+    let mut before = placement(injector, majority);
     observing(injector, observer, sleep(QUIET)).await;
+    if placement(injector, majority) != before {
+        observing(injector, observer, sleep(SETTLE)).await;
+        before = placement(injector, majority);
+        observing(injector, observer, sleep(QUIET_AFTER_MOVE)).await;
+    }
     for (group, after) in placement(injector, majority) {
         if let Some(before) = before.get(&group).filter(|it| **it != after) {
             observer.violate(format_args!(

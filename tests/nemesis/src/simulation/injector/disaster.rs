@@ -10,7 +10,8 @@ use quicraft_tests::managed::meta_name;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Injector, STOP};
-use crate::cluster::{Contents, Node, Source};
+use crate::cluster::{Contents, Next, Node, Source};
+use crate::kv::Version;
 use crate::ledger::Oracle;
 use crate::simulation::schedule::{Disaster, Remedy};
 
@@ -137,9 +138,14 @@ impl Injector {
         sleep(REACTION).await;
         let directory = new_directory();
         let (node, path) = (disaster.node, directory.path().join("file"));
+        let version = self.cluster.version(node);
         let (source, bytes) = match disaster.remedy {
             Remedy::Restore => {
                 let backup = self.cluster.online_backups().pop().ok_or("no backup")?;
+                // A release refuses a backup with shards that it does not declare.
+                if backup.needs_old_release {
+                    self.cluster.prepare(node, Next::Version(Version::One));
+                }
                 (Source::Backup(&path), backup.bytes)
             }
             Remedy::Repair(_) => unreachable!("a repair builds no new cluster"),
@@ -160,6 +166,7 @@ impl Injector {
             rebuilt = self.cluster.rebuild(node, source, None).await;
         }
         let mut contents = rebuilt?;
+        self.cluster.prepare(node, Next::Version(version));
         if self.cluster.plan().uses_api {
             self.start(node);
             contents = self.read_shards(node).await?;

@@ -5,10 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{GroupName, MetaState};
+use quicraft_transport::NodeId;
 
 use super::Injector;
 use super::outage::newest_replicas;
-use crate::cluster::Protocol;
+use crate::cluster::{Node, Protocol};
+
+/// The first protocol version with joint changes.
+const JOINT_CHANGES_SINCE: u16 = 7;
 
 type Voters = BTreeSet<u64>;
 
@@ -24,9 +28,9 @@ pub(super) struct Tolerance {
 struct History {
     applied_index: Option<u64>,
     factor: Option<usize>,
-    /// The latest memberships under that factor, oldest first. A joint membership needs only the
-    /// majorities of its neighbours, so it is left out.
-    voters: Vec<Voters>,
+    /// The latest memberships under that factor with their log indexes, oldest first. A joint
+    /// membership needs only the majorities of its neighbours, so it is left out.
+    voters: Vec<(Option<u64>, Voters)>,
 }
 
 impl Tolerance {
@@ -73,8 +77,17 @@ impl Injector {
     pub(in crate::simulation) fn watch_tolerance(&mut self) -> Vec<String> {
         let cluster = &self.cluster;
         let nodes = || cluster.nodes().filter(|node| !node.is_alone);
-        // An older leader cannot make joint changes.
-        let is_current = |id| cluster.protocol(id) == Protocol::Current;
+        // An older leader cannot make joint changes. A node that has been upgraded while it is down
+        // still counts as old for its peers.
+        let seems_old = |id, to: &Node| {
+            let peer = NodeId::new(id)
+                .ok()
+                .filter(|_| id != to.id && self.members.contains(&id));
+            let version = peer.and_then(|it| to.manager.transport().peer(it).version());
+            version.is_some_and(|it| it < JOINT_CHANGES_SINCE)
+        };
+        let is_current =
+            |id| cluster.protocol(id) == Protocol::Current && !nodes().any(|it| seems_old(id, it));
         let (Some(node), true) = (self.member_from(1), (1..=self.nodes).all(is_current)) else {
             self.tolerance.start_over();
             return Vec::new();
@@ -94,11 +107,14 @@ impl Injector {
                 continue;
             };
             history.applied_index = sample.status.applied_index;
-            if history.voters.last() == Some(voters) {
+            // A membership that was never committed disappears with its entry.
+            let index = sample.membership_index;
+            history.voters.retain(|it| it.0 <= index);
+            if history.voters.last().is_some_and(|it| it.1 == *voters) {
                 continue;
             }
-            history.voters.push(voters.clone());
-            let [.., before, between, after] = &*history.voters else {
+            history.voters.push((index, voters.clone()));
+            let [.., (_, before), (_, between), (_, after)] = &*history.voters else {
                 continue;
             };
             let is_placed = |&node: &u64| self.tolerance.placed.contains(&(name.clone(), node));
