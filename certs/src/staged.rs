@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 #[cfg(unix)]
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
@@ -78,6 +78,9 @@ impl StagedFiles {
     /// Writes `text` to a temporary file next to `target`. The directory is created with mode 0700
     /// if needed.
     ///
+    /// A file that replaces another one gets that file's owner, group and mode, so that its reader
+    /// keeps its access. A file for [`Audience::Owner`] never gets permissions for all users.
+    ///
     /// # Errors
     ///
     /// Returns [`WriteError::Exists`] if `target` exists and may not be overwritten, and
@@ -112,6 +115,8 @@ impl StagedFiles {
             target: target.to_path_buf(),
             progress: Progress::Temporary,
         });
+        #[cfg(unix)]
+        inherit_access(&file, target, audience).map_err(|source| failed(target, source))?;
         file.write_all(text.as_bytes())
             .and_then(|()| file.sync_all())
             .map_err(|source| failed(target, source))
@@ -194,6 +199,27 @@ impl Drop for StagedFiles {
             }
         }
     }
+}
+
+/// Gives `file` the owner, group and mode of `target`, if that exists.
+#[cfg(unix)]
+fn inherit_access(file: &File, target: &Path, audience: Audience) -> io::Result<()> {
+    let (Ok(old), new) = (target.metadata(), file.metadata()?) else {
+        return Ok(());
+    };
+    if (old.uid(), old.gid()) != (new.uid(), new.gid()) {
+        fchown(file, Some(old.uid()), Some(old.gid())).map_err(|error| {
+            let reason =
+                format!("cannot keep its owner, so run this as that user or as root: {error}");
+            io::Error::new(error.kind(), reason)
+        })?;
+    }
+    let mask = match (audience, old.mode() & 0o007) {
+        // The old key was exposed, so its mode is no choice worth keeping.
+        (Audience::Owner, 1..) => 0o700,
+        _ => 0o777,
+    };
+    file.set_permissions(fs::Permissions::from_mode(old.mode() & mask))
 }
 
 /// Creates a directory and any missing parents, and syncs each new directory entry to disk. Without

@@ -8,7 +8,7 @@ use clap::{ArgMatches, Parser, Subcommand};
 
 use crate::commands::{
     bundle, ca_adopt, ca_init, crl, doctor, fingerprint, inspect, needs_renewal, node_csr,
-    node_issue, node_sign, renew, revoke, verify,
+    node_issue, node_sign, refresh, renew, revoke, verify,
 };
 use crate::failure::Failure;
 use crate::report::{Report, write_both};
@@ -38,6 +38,7 @@ enum Command {
     /// Issue, request or sign a node's certificate
     #[command(subcommand)]
     Node(Node),
+    Refresh(refresh::Refresh),
     Renew(renew::Renew),
     Revoke(revoke::Revoke),
     Crl(crl::Crl),
@@ -70,6 +71,7 @@ impl Arguments {
             Command::Node(Node::Issue(command)) => command.run(),
             Command::Node(Node::Csr(command)) => command.run(),
             Command::Node(Node::Sign(command)) => command.run(),
+            Command::Refresh(command) => command.run(),
             Command::Renew(command) => command.run(),
             Command::Revoke(command) => command.run(),
             Command::Crl(command) => command.run(),

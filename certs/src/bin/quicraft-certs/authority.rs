@@ -41,7 +41,7 @@ pub(crate) struct AuthorityArgs {
 
 /// The command-line options that set the validity period and the additional DNS names of a node's
 /// certificate.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct LifeArgs {
     /// Validity period in days [default: 90, or until the CA expires]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=36_500))]

@@ -69,6 +69,12 @@ impl Failure {
     }
 }
 
+impl Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
 /// Formats an error and its chain of sources. A source is skipped if the message already contains
 /// its text.
 pub(crate) fn explain(error: &dyn Error) -> String {

@@ -60,6 +60,11 @@ impl Report {
         self.warnings.push(warning.into());
     }
 
+    /// Adds the warnings of `step`, and discards the rest of its output.
+    pub(crate) fn take_warnings(&mut self, step: Self) {
+        self.warnings.extend(step.warnings);
+    }
+
     /// Adds a field to the object that is printed with `--json`.
     pub(crate) fn field(&mut self, name: &str, value: impl Into<Value>) {
         self.fields.insert(name.to_owned(), value.into());

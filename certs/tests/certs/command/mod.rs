@@ -7,6 +7,7 @@ mod lifecycle;
 mod mistakes;
 mod openssl;
 mod readme;
+mod refreshing;
 mod revoking;
 mod rotating;
 mod workdir;

@@ -86,13 +86,14 @@ impl ListArgs {
         Ok((path, overwrite(self.overwrite || former.is_some())))
     }
 
-    /// Writes a CRL that lists every certificate that the CA's record marks as revoked.
+    /// Writes a CRL that lists every certificate that the CA's record marks as revoked, and returns
+    /// it as PEM text.
     pub(crate) fn write(
         &self,
         open: &mut OpenAuthority,
         (path, overwrite): &Target,
         report: &mut Report,
-    ) -> Result<(), Failure> {
+    ) -> Result<String, Failure> {
         let mut revoked = Vec::new();
         for entry in &open.record.certificates {
             let Some(at) = entry.revoked else { continue };
@@ -133,7 +134,7 @@ impl ListArgs {
             "if nodes trust several CAs, combine all CRLs using {BUNDLE_ALL}; with only this \
              CRL, nodes refuse certificates from the other CAs"
         ));
-        Ok(())
+        Ok(text)
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod needs_renewal;
 pub(crate) mod node_csr;
 pub(crate) mod node_issue;
 pub(crate) mod node_sign;
+pub(crate) mod refresh;
 pub(crate) mod renew;
 pub(crate) mod revoke;
 pub(crate) mod verify;

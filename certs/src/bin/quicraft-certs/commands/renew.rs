@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quicraft_certs::NodeId;
 
-use crate::authority::{AuthorityArgs, Key, LifeArgs};
+use crate::authority::{AuthorityArgs, Key, LifeArgs, OpenAuthority};
 use crate::failure::Failure;
 use crate::folder::{certificate_file, folder_of};
 use crate::pem::first_certificate;
@@ -14,11 +14,18 @@ use crate::report::Report;
 /// Renew a node's certificate, keeping its key unless --new-key is given
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
+    #[command(flatten)]
+    authority: AuthorityArgs,
+    #[command(flatten)]
+    renewal: Renewal,
+}
+
+/// The certificate to renew, and how to renew it.
+#[derive(Debug, Default, Args)]
+pub(crate) struct Renewal {
     /// The node's current certificate
     #[arg(long, value_name = "FILE")]
     cert: PathBuf,
-    #[command(flatten)]
-    authority: AuthorityArgs,
     /// Output directory. Without this option, the certificate is renewed in place, which requires
     /// --overwrite and a --cert file named node-N.crt
     #[arg(long, value_name = "DIR")]
@@ -34,9 +41,28 @@ pub(crate) struct Renew {
 }
 
 impl Renew {
-    pub(crate) fn run(mut self) -> Result<Report, Failure> {
+    pub(crate) fn run(self) -> Result<Report, Failure> {
         let mut report = Report::done();
-        let mut open = self.authority.open()?;
+        self.renewal.run(&mut self.authority.open()?, &mut report)?;
+        Ok(report)
+    }
+}
+
+impl Renewal {
+    /// Creates the options that replace `cert` with a certificate for the same key.
+    pub(crate) fn in_place(cert: PathBuf) -> Self {
+        Self {
+            cert,
+            overwrite: true,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn run(
+        mut self,
+        open: &mut OpenAuthority,
+        report: &mut Report,
+    ) -> Result<(), Failure> {
         let (der, facts) = first_certificate(&self.cert)?;
         let or = ", or move the node to this one with `quicraft-certs node issue`";
         let identity = open.issued(&der, &self.cert, or)?;
@@ -63,12 +89,12 @@ impl Renew {
         let own = identity.dns_name();
         let others = facts.dns_names.iter().filter(|name| **name != own);
         self.life.dns.extend(others.cloned());
-        open.certify(node, &key, &self.life, folder, self.overwrite, &mut report)?;
+        open.certify(node, &key, &self.life, folder, self.overwrite, report)?;
         report.line(format!(
             "the old certificate {serial} stays valid until it expires or is revoked"
         ));
         report.field("former_serial", serial.to_string());
-        Ok(report)
+        Ok(())
     }
 
     /// Returns the directory to write the renewed certificate to.
