@@ -1,44 +1,55 @@
-# A CA for the cluster and a certificate for each node, issued and renewed by cert-manager. Nodes
-# load renewed files without a restart. Node N runs in the pod kv-(N - 1). Each additional pod needs
-# a certificate here and an entry in the `tls` volume in kv.yaml.
+# The CA, and the node ID and certificate of each of the first three pods. cert-manager renews the
+# certificates, and nodes load them without a restart.
+#
+# Create these objects once. `join-pod` changes them later, and applying this file again would undo
+# its changes.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: notes-members
+data:
+  notes-0: "1"
+  notes-1: "2"
+  notes-2: "3"
+---
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
-  name: kv-root
+  name: notes-root
 spec:
   selfSigned: {}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: kv-ca
+  name: notes-ca
 spec:
   isCA: true
-  commonName: kv.example CA
-  secretName: kv-ca
+  commonName: notes.example CA
+  secretName: notes-ca
   duration: 87600h
   privateKey:
     algorithm: ECDSA
     size: 256
   issuerRef:
-    name: kv-root
+    name: notes-root
 ---
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
-  name: kv-ca
+  name: notes-ca
 spec:
   ca:
-    secretName: kv-ca
+    secretName: notes-ca
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: kv-node-1
+  name: notes-0
 spec:
-  secretName: kv-node-1
+  secretName: notes-0
   # The node's identity: the cluster name and the node ID.
-  uris: ["spiffe://kv.example/node/1"]
+  uris: ["spiffe://notes.example/node/1"]
   usages: [digital signature, server auth, client auth]
   duration: 2160h
   renewBefore: 720h
@@ -47,15 +58,15 @@ spec:
     size: 256
     rotationPolicy: Always
   issuerRef:
-    name: kv-ca
+    name: notes-ca
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: kv-node-2
+  name: notes-1
 spec:
-  secretName: kv-node-2
-  uris: ["spiffe://kv.example/node/2"]
+  secretName: notes-1
+  uris: ["spiffe://notes.example/node/2"]
   usages: [digital signature, server auth, client auth]
   duration: 2160h
   renewBefore: 720h
@@ -64,15 +75,15 @@ spec:
     size: 256
     rotationPolicy: Always
   issuerRef:
-    name: kv-ca
+    name: notes-ca
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: kv-node-3
+  name: notes-2
 spec:
-  secretName: kv-node-3
-  uris: ["spiffe://kv.example/node/3"]
+  secretName: notes-2
+  uris: ["spiffe://notes.example/node/3"]
   usages: [digital signature, server auth, client auth]
   duration: 2160h
   renewBefore: 720h
@@ -81,4 +92,4 @@ spec:
     size: 256
     rotationPolicy: Always
   issuerRef:
-    name: kv-ca
+    name: notes-ca

@@ -1,14 +1,14 @@
-# Three `kv` nodes that bootstrap their cluster automatically. Apply certificates.yaml first.
+# Three nodes of `notes` that bootstrap their cluster automatically. Create bootstrap.yaml first.
 apiVersion: v1
 kind: Service
 metadata:
-  name: kv-nodes
+  name: notes-nodes
 spec:
   clusterIP: None
   # Nodes must be able to resolve each other before any of them is ready.
   publishNotReadyAddresses: true
   selector:
-    app: kv
+    app: notes
   ports:
     - name: raft
       port: 7000
@@ -20,10 +20,10 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: kv
+  name: notes
 spec:
   selector:
-    app: kv
+    app: notes
   ports:
     - name: http
       port: 80
@@ -32,30 +32,30 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: kv
+  name: notes
 spec:
   # Every write needs two of the three nodes.
   maxUnavailable: 1
   selector:
     matchLabels:
-      app: kv
+      app: notes
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: kv
+  name: notes
 spec:
-  serviceName: kv-nodes
+  serviceName: notes-nodes
   replicas: 3
   # Start all pods together, because the first node bootstraps only after the others respond.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
-      app: kv
+      app: notes
   template:
     metadata:
       labels:
-        app: kv
+        app: notes
     spec:
       terminationGracePeriodSeconds: 60
       securityContext:
@@ -72,49 +72,49 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels:
-                  app: kv
+                  app: notes
       containers:
-        - name: kv
-          image: kv:0.1
+        - name: notes
+          image: notes:0.1
           command: ["sh", "-c"]
           args:
             - |
-              number=${HOSTNAME##*-}
-              id=$((number + 1))
-              at() { echo "kv-$1.kv-nodes:$2"; }
+              if [ ! -e "/members/$HOSTNAME" ]; then
+                  echo "this pod has no node ID yet; run join-pod $HOSTNAME" >&2
+                  exit 1
+              fi
               set --
-              for other in 0 1 2; do
-                  [ "$other" = "$number" ] ||
-                      set -- "$@" --peer "$((other + 1))=$(at "$other" 7000)@$(at "$other" 8080)"
+              for file in /members/notes-*; do
+                  set -- "$@" --member "$(cat "$file")=${file##*/}.notes-nodes:7000"
               done
-              exec kv --cluster kv.example --node "$id" --data /data \
-                  --listen 0.0.0.0:7000 --advertise "$(at "$number" 7000)" \
-                  --http 0.0.0.0:8080 --advertise-http "$(at "$number" 8080)" \
-                  --ca "/tls/$id/ca.crt" --cert "/tls/$id/tls.crt" --key "/tls/$id/tls.key" \
-                  --allow-insecure-key-permissions "$@"
+              exec notes --data /data --credentials "/tls/$HOSTNAME" --secret --replicas 3 \
+                  --http 0.0.0.0:8080 --admin-http 0.0.0.0:8081 "$@"
           ports:
             - name: raft
               containerPort: 7000
               protocol: UDP
             - name: http
               containerPort: 8080
+            # The probes have a port of their own, so that clients cannot crowd them out.
+            - name: admin
+              containerPort: 8081
           # Bootstrap waits for all three nodes, and groups open only after replaying their logs.
           startupProbe:
             httpGet:
               path: /healthz
-              port: http
+              port: admin
             periodSeconds: 2
             failureThreshold: 150
           livenessProbe:
             httpGet:
               path: /healthz
-              port: http
+              port: admin
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
             httpGet:
               path: /readyz
-              port: http
+              port: admin
             periodSeconds: 2
             timeoutSeconds: 5
           lifecycle:
@@ -125,7 +125,7 @@ spec:
                   - sh
                   - -c
                   - >-
-                    quicraft --data /data --timeout 10 drain $((${HOSTNAME##*-} + 1));
+                    quicraft --data /data --timeout 10 drain "$(cat "/members/$HOSTNAME")";
                     sleep 3
           resources:
             requests:
@@ -144,31 +144,55 @@ spec:
             - name: tls
               mountPath: /tls
               readOnly: true
+            - name: members
+              mountPath: /members
+              readOnly: true
       volumes:
+        - name: members
+          configMap:
+            name: notes-members
         # A StatefulSet mounts the same volumes in all pods, so each pod can read every node's key.
         # If that is unacceptable, run a separate single-replica StatefulSet for each node.
+        # For more than five pods, add further entries.
         - name: tls
           projected:
             defaultMode: 0440
             sources:
               - secret:
-                  name: kv-node-1
+                  name: notes-0
+                  optional: true
                   items:
-                    - { key: ca.crt, path: 1/ca.crt }
-                    - { key: tls.crt, path: 1/tls.crt }
-                    - { key: tls.key, path: 1/tls.key }
+                    - { key: ca.crt, path: notes-0/ca.crt }
+                    - { key: tls.crt, path: notes-0/tls.crt }
+                    - { key: tls.key, path: notes-0/tls.key }
               - secret:
-                  name: kv-node-2
+                  name: notes-1
+                  optional: true
                   items:
-                    - { key: ca.crt, path: 2/ca.crt }
-                    - { key: tls.crt, path: 2/tls.crt }
-                    - { key: tls.key, path: 2/tls.key }
+                    - { key: ca.crt, path: notes-1/ca.crt }
+                    - { key: tls.crt, path: notes-1/tls.crt }
+                    - { key: tls.key, path: notes-1/tls.key }
               - secret:
-                  name: kv-node-3
+                  name: notes-2
+                  optional: true
                   items:
-                    - { key: ca.crt, path: 3/ca.crt }
-                    - { key: tls.crt, path: 3/tls.crt }
-                    - { key: tls.key, path: 3/tls.key }
+                    - { key: ca.crt, path: notes-2/ca.crt }
+                    - { key: tls.crt, path: notes-2/tls.crt }
+                    - { key: tls.key, path: notes-2/tls.key }
+              - secret:
+                  name: notes-3
+                  optional: true
+                  items:
+                    - { key: ca.crt, path: notes-3/ca.crt }
+                    - { key: tls.crt, path: notes-3/tls.crt }
+                    - { key: tls.key, path: notes-3/tls.key }
+              - secret:
+                  name: notes-4
+                  optional: true
+                  items:
+                    - { key: ca.crt, path: notes-4/ca.crt }
+                    - { key: tls.crt, path: notes-4/tls.crt }
+                    - { key: tls.key, path: notes-4/tls.key }
   volumeClaimTemplates:
     - metadata:
         name: data

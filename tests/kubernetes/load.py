@@ -1,4 +1,4 @@
-"""Clients of the `kv` Service. Each write goes to a ready pod and is retried until acknowledged."""
+"""Clients of the `notes` Service. Each write goes to a ready pod and is retried until acknowledged."""
 
 import random
 import threading
@@ -42,7 +42,7 @@ class Load:
 
     def _put(self, key, number):
         try:
-            random.choice(self._ready).ask("PUT", f"/kv/{key}", str(number).encode())
+            random.choice(self._ready).ask("PUT", f"/notes/{key}", str(number).encode())
         except (OSError, IndexError):
             return False
         return True
@@ -56,7 +56,7 @@ class Load:
         lost = []
         for written in self.acknowledged:
             for key, number in list(written.items()):
-                found = int(pod.ask("GET", f"/kv/{key}"))
+                found = int(pod.ask("GET", f"/notes/{key}"))
                 if found < number:
                     lost.append(f"{key}: {found} instead of {number}")
         return lost

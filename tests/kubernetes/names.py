@@ -7,9 +7,9 @@ import time
 
 
 class Names:
-    """Resolves `POD.kv-nodes.default.svc.cluster.local` and no other names."""
+    """Resolves `POD.notes-nodes.default.svc.cluster.local` and no other names."""
 
-    ZONE = ".kv-nodes.default.svc.cluster.local"
+    ZONE = ".notes-nodes.default.svc.cluster.local"
 
     def __init__(self, address):
         self._records = {}

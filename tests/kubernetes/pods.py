@@ -1,8 +1,10 @@
-"""Simulated pods: `kv` processes with their own network, name and volume, started from kv.yaml."""
+"""Simulated pods: `notes` processes with their own network, name and volume, started from notes.yaml."""
 
 import os
 import pathlib
 import re
+import shlex
+import shutil
 import signal
 import subprocess
 import textwrap
@@ -11,7 +13,7 @@ import urllib.error
 import urllib.request
 
 GATEWAY = "10.244.0.1"
-USER = "10001"  # As in kv.yaml.
+USER = "10001"  # As in notes.yaml.
 
 
 def run(*command, **options):
@@ -33,25 +35,46 @@ class Pod:
     last_address = 1
 
     def __init__(self, ordinal, directory, programs, manifest, names):
-        self.name = f"kv-{ordinal}"
-        self.node = ordinal + 1
+        self.name = f"notes-{ordinal}"
         self._names = names
         self._process = None
         self._log = directory / f"{self.name}.log"
-        volume = directory / self.name
-        volume.mkdir()
-        run("chown", USER, volume)
-        script = block(manifest, "- |")
-        self._start = script.replace(" /data ", f" {volume} ").replace('"/tls/', f'"{directory}/tls/')
-        self._stop = block(manifest, "- >-", joined=True).replace(" /data ", f" {volume} ")
+        self._directory = directory
+        self._volume = directory / self.name
+        self.wipe()
+        self._start = self._mounted(block(manifest, "- |"))
+        self._stop = self._mounted(block(manifest, "- >-", joined=True))
         self._environment = {"PATH": f"{programs}:{os.environ['PATH']}", "HOSTNAME": self.name}
+
+    def _mounted(self, script: str) -> str:
+        """Replaces the mount points in `script` with the directories that simulate them."""
+        script = re.sub(r"/(tls|members)/", lambda it: f"{self._directory}{it[0]}", script)
+        return script.replace(" /data ", f" {self._volume} ")
+
+    def wipe(self) -> None:
+        """Gives the stopped pod an empty volume."""
+        shutil.rmtree(self._volume, ignore_errors=True)
+        self._volume.mkdir()
+        run("chown", USER, self._volume)
+
+    def exists(self) -> bool:
+        """Returns whether the pod has been started, even if its container has exited since."""
+        return self._process is not None
+
+    def execute(self, *command: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command in the pod's container."""
+        script = self._mounted(shlex.join(command))
+        return subprocess.run(self._inside(script), env=self._environment, capture_output=True, text=True)
 
     def _inside(self, script, user=USER):
         command = ["ip", "netns", "exec", self.name, "setpriv", "--reuid", user, "--regid", user]
         return [*command, "--clear-groups", "sh", "-c", script]
 
-    def start(self, lag):
-        """Starts the pod at a new address, which appears in DNS after `lag` seconds."""
+    def start(self, lag: float, is_doomed: bool = False) -> None:
+        """Starts the pod at a new address, which appears in DNS after `lag` seconds.
+
+        The container of a pod that `is_doomed` may exit, because the pod is no member.
+        """
         Pod.last_address += 1
         self.address = f"10.244.{Pod.last_address // 250}.{Pod.last_address % 250 + 1}"
         link = f"pod{Pod.last_address}"
@@ -62,6 +85,7 @@ class Pod:
             run("ip", "-n", self.name, *change)
         run("ip", "-n", self.name, "link", "set", "lo", "up")
         self._names.publish(self.name, self.address, lag)
+        self.is_doomed = is_doomed
         with open(self._log, "ab") as log:
             self._process = subprocess.Popen(
                 self._inside(self._start), env=self._environment, stdout=log, stderr=log
@@ -90,10 +114,10 @@ class Pod:
             raise SystemExit(f"{self.name} exited with code {code}; see {self._log}")
         self._gone()
 
-    def ask(self, method, path, body=None, limit=5):
+    def ask(self, method, path, body=None, limit=5, port=8080):
         """Sends an HTTP request to the pod and returns the response body, or raises `OSError`."""
         headers = {"content-type": "application/json", "x-deadline-ms": str(int(limit * 1000))}
-        url = f"http://{self.address}:8080{path}"
+        url = f"http://{self.address}:{port}{path}"
         request = urllib.request.Request(url, data=body, method=method, headers=headers)
         try:
             with urllib.request.urlopen(request, timeout=limit + 1) as answer:
@@ -102,13 +126,14 @@ class Pod:
             raise OSError(f"{self.name}, {path}: {refused}: {refused.read().decode()}") from None
 
     def is_ready(self):
-        """Runs the readiness probe from kv.yaml."""
-        if self._process is None:
+        """Runs the readiness probe from notes.yaml."""
+        process = self._process
+        if process is None:
             return False
-        if self._process.poll() is not None:
+        if process.poll() not in (None, 0, -signal.SIGKILL) and not self.is_doomed:
             raise SystemExit(f"{self.name} exited unexpectedly; see {self._log}")
         try:
-            self.ask("GET", "/readyz")
+            self.ask("GET", "/readyz", port=8081)
         except OSError:
             return False
         return True
@@ -120,18 +145,3 @@ class Pod:
                 raise SystemExit(f"{self.name} is not ready after {limit} s; see {self._log}")
             time.sleep(0.2)
         return time.monotonic() - since
-
-
-def certificates(directory, programs, count):
-    """Creates the Secrets from certificates.yaml, laid out as in a pod's volume."""
-    issuer = pathlib.Path(programs) / "quicraft-certs"
-    ca, key, tls = directory / "ca", directory / "ca.key", directory / "tls"
-    quiet = {"stdout": subprocess.DEVNULL}
-    run(issuer, "ca", "init", "--cluster", "kv.example", "--out", ca, "--ca-key", key, **quiet)
-    for node in map(str, range(1, count + 1)):
-        issued = directory / f"issued-{node}"
-        names = ["--cluster", "kv.example", "--id", node]
-        run(issuer, "node", "issue", *names, "--ca", ca, "--ca-key", key, "--out", issued, **quiet)
-        (tls / node).mkdir(parents=True)
-        for found, name in (("ca.crt", "ca.crt"), (f"node-{node}.crt", "tls.crt"), (f"node-{node}.key", "tls.key")):
-            run("install", "-m", "0440", "-g", USER, issued / found, tls / node / name)
