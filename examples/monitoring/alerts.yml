@@ -1,9 +1,6 @@
 # Prometheus alert rules for nodes that use the manager. A `critical` alert should page someone, and
 # a `warning` can wait until morning. No alert fires during a rolling restart. `make alerts` runs
 # the tests in alerts_test.yml, and `make alert-faults` causes the faults on real processes.
-#
-# An event counter is created by its first event, so `increase` only detects the second. That is
-# enough here, because all the events that these rules watch for repeat.
 
 groups:
   - name: quicraft

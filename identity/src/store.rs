@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls_pki_types::UnixTime;
 use thiserror::Error;
 
@@ -34,6 +34,7 @@ pub struct CredentialStore {
     followers: Mutex<Vec<Follower>>,
     observer: OnceLock<Observer>,
     log_limit: LogLimit,
+    reload_error: ArcSwapOption<String>,
 }
 
 struct Generation {
@@ -55,6 +56,7 @@ impl CredentialStore {
             followers: Mutex::default(),
             observer: OnceLock::new(),
             log_limit: LogLimit::new(),
+            reload_error: ArcSwapOption::empty(),
         })
     }
 
@@ -98,6 +100,18 @@ impl CredentialStore {
             "credentials replaced"
         );
         Ok(())
+    }
+
+    /// Returns the reason why the credentials could not be loaded again, unless a later attempt has
+    /// succeeded. The node keeps working with its current credentials, but may be unable to restart.
+    pub fn reload_error(&self) -> Option<String> {
+        self.reload_error.load().as_deref().cloned()
+    }
+
+    /// Sets the [`reload_error`](Self::reload_error). The transport does this for the files that it
+    /// watches.
+    pub fn set_reload_error(&self, error: Option<String>) {
+        self.reload_error.store(error.map(Arc::new));
     }
 
     /// Returns this node's identity, which never changes.

@@ -179,6 +179,14 @@ impl Trust {
         ended.count()
     }
 
+    /// Returns the validity period of the trusted CA with the DER-encoded name `subject`. If the CA
+    /// has been renewed, this is the period that ends last.
+    pub(crate) fn period_of(&self, subject: &[u8]) -> Option<(UnixTime, UnixTime)> {
+        let authorities = self.anchors.iter().zip(&self.periods);
+        let named = authorities.filter(|(anchor, _)| *anchor.subject == *subject);
+        named.map(|(_, &period)| period).max_by_key(|it| it.1)
+    }
+
     /// Returns the number of CRLs in use. Zero means that revocation is not checked.
     pub fn crls(&self) -> usize {
         self.lists.len()

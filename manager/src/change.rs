@@ -173,7 +173,7 @@ pub enum GroupRefusal {
         entries: Option<u64>,
     },
     /// The target of a leadership transfer did not become the leader in time.
-    #[error("node {to} did not take leadership within {waited:?}{}", led(leader))]
+    #[error("node {to} did not take leadership within {waited:.1?}{}", led(leader))]
     NotTransferred {
         /// The target's node ID.
         to: u64,

@@ -61,6 +61,8 @@ pub(crate) mod method {
     pub(crate) const HEALTH: u16 = 16;
     /// Like [`HEALTH`], but the response also has the node's [`Condition`](crate::peers::Condition).
     pub(crate) const CONDITION: u16 = 17;
+    /// Protocol rule M19: asks for the node's [`Vitals`](crate::health::Vitals).
+    pub(crate) const VITALS: u16 = 18;
 }
 
 /// The response to an identity request: which cluster the responding node belongs to, and what it

@@ -422,7 +422,32 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
                 "00 00 00 00 01 01 03 01 07 01 01 02 01 61 01 01 05 01 07 03 08 09 02 00",
             ),
         ),
+        row_of_vitals(),
     ]
+}
+
+/// Protocol rule M19: the vitals of a node have a fixed encoding.
+fn row_of_vitals() -> Row {
+    use crate::health::{CredentialExpiry, Symptom, Vitals};
+
+    let vitals = Vitals {
+        is_ready: Some(false),
+        symptoms: vec![Symptom {
+            reason: "a".to_owned(),
+            detail: "b".to_owned(),
+            groups: vec![name("a/1")],
+        }],
+        data_bytes: Some(7),
+        free_bytes: None,
+        expiries: vec![CredentialExpiry {
+            part: "ca".to_owned(),
+            seconds_left: 9,
+            is_near: true,
+        }],
+        credential_error: Some("c".to_owned()),
+    };
+    let bytes = "01 00 01 01 61 01 62 01 03 612f31 01 07 00 01 02 6361 09 01 01 01 63";
+    ("VITALS", 18, (encoded(&()), ""), (encoded(&vitals), bytes))
 }
 
 fn copy_progress() -> crate::health::CopyProgress {

@@ -46,7 +46,8 @@ pub enum ErrorKind {
 
 /// An error from a node or a shard.
 ///
-/// `Display` shows the error itself. `Debug` and the alternate format `{:#}` also show its sources.
+/// `Display` shows the cause and the remedy. `Debug` and the alternate format `{:#}` show the details
+/// and the sources.
 #[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
@@ -97,7 +98,7 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.inner)?;
+        fmt::Display::fmt(&self.inner, f)?;
         let first = self.source().filter(|_| f.alternate());
         let mut sources = iter::successors(first, |&source| source.source());
         sources.try_for_each(|source| write!(f, ": {source}"))
@@ -167,7 +168,7 @@ pub(crate) enum Problem {
         declared: u32,
         actual: u32,
     },
-    #[error("shard {shard} is not available after {waited:?}, because {reason}")]
+    #[error("shard {shard} is not available after {waited:.1?}, because {reason}")]
     NotOpen {
         shard: GroupName,
         waited: Duration,
@@ -218,7 +219,7 @@ pub(crate) enum Problem {
     TooManyIds { shard: GroupName, limit: u64 },
     #[error(
         "shard {shard} cannot use request IDs until the cluster has switched to a release; upgrade \
-         all nodes, and call activate_release"
+         all nodes, and call activate_release or run `quicraft upgrade activate`"
     )]
     NoTime { shard: GroupName },
     #[error("shard {shard} already has {limit} waiters on this node; wait for fewer conditions")]
@@ -234,7 +235,7 @@ pub(crate) enum Problem {
     },
     #[error(
         "the cluster has shards named {name:?}, which this node does not declare; declare them \
-         again, or delete them with retire_shards"
+         again, or delete them with retire_shards or `quicraft shards retire`"
     )]
     Unused { name: String },
     #[error("cannot retire the shards {name:?}, because {reason}")]

@@ -101,6 +101,23 @@ pub use {
     quicraft_identity as certs, quicraft_manager as manager, quicraft_transport as transport,
 };
 
+/// A filter for `tracing-subscriber` that keeps Quicraft's and the application's own events at the
+/// level `info`. It drops the events of openraft and quinn, which report every retry and every step of
+/// an election. Quicraft itself logs the problems that last.
+///
+/// The text suits both `Targets` and `EnvFilter`, and further directives can be appended to it.
+///
+/// ```
+/// use tracing_subscriber::filter::Targets;
+/// use tracing_subscriber::prelude::*;
+///
+/// let filter: Targets = quicraft::LOG_FILTER.parse()?;
+/// assert!(!filter.would_enable("openraft::core", &tracing::Level::WARN));
+/// tracing_subscriber::fmt().finish().with(filter).init();
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub const LOG_FILTER: &str = "info,openraft=off,quinn=off";
+
 /// Compiles the example in the README.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

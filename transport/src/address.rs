@@ -50,6 +50,11 @@ impl FromStr for PeerAddress {
         if text.is_empty() {
             return Err(invalid("it is empty"));
         }
+        if text.contains("://") {
+            return Err(invalid(
+                "it is a URL, but only the host and the port are needed",
+            ));
+        }
         let (host, port) = match text.strip_prefix('[') {
             Some(rest) => {
                 let (host, port) = rest
@@ -199,7 +204,10 @@ mod tests {
             ("[::1]80", "there is no `]:` after the host"),
             ("[host]:80", "the brackets do not contain an IPv6 address"),
             ("ho st:80", "the host name contains an invalid character"),
-            ("http://host:80", "an IPv6 address needs brackets"),
+            (
+                "http://host:80",
+                "it is a URL, but only the host and the port are needed",
+            ),
         ] {
             assert_eq!(
                 text.parse::<PeerAddress>().unwrap_err().reason,

@@ -70,6 +70,7 @@ pub(crate) async fn follow(
             }
             let problem = read(&store, &files, &settings).await.err();
             let problem = problem.map(|error| words(&error));
+            store.set_reload_error(problem.clone());
             let outcome = Some((found, problem.as_deref().map(without_numbers)));
             if reported != outcome {
                 reported = outcome;

@@ -17,7 +17,8 @@ pub enum CallError {
     /// The call was not sent. The peer is down, is unknown or has refused the connection, or the
     /// local send queue for that peer is full. Back off before retrying.
     #[error(
-        "node {peer} is unreachable for group {group}{}: {reason}",
+        "node {peer} is unreachable{}{}: {reason}",
+        for_group(group),
         at(address)
     )]
     Unreachable {
@@ -34,7 +35,8 @@ pub enum CallError {
     /// have run the call. If the call is safe to repeat, check the `end` field to decide whether to
     /// retry immediately or back off.
     #[error(
-        "a call for group {group} to node {peer}{} was interrupted ({end}): {reason}",
+        "a call{} to node {peer}{} was interrupted ({end}): {reason}",
+        for_group(group),
         at(address)
     )]
     Cut {
@@ -51,7 +53,8 @@ pub enum CallError {
     },
     /// The deadline passed. The peer may or may not have run the call.
     #[error(
-        "node {peer} did not respond to a call for group {group}{} within {limit:?}",
+        "node {peer} did not respond to a call{}{} within {limit:.1?}",
+        for_group(group),
         at(address)
     )]
     Timeout {
@@ -66,7 +69,7 @@ pub enum CallError {
     },
     /// The peer refused the call. The [code](crate::RefusalCode) indicates whether the call may
     /// have run.
-    #[error("node {peer} refused a call for group {group}: {refusal}")]
+    #[error("node {peer} refused a call{}: {refusal}", for_group(group))]
     Refused {
         /// The peer that was called.
         peer: NodeId,
@@ -98,6 +101,17 @@ pub enum CallError {
         /// The error from reading the source.
         reason: String,
     },
+}
+
+/// The lowest of the group IDs that address a service of the node itself.
+const SERVICE_IDS_FROM: u64 = u64::MAX - 15;
+
+/// Names the group of a call, unless its ID would mean nothing to an operator.
+pub(crate) fn for_group(group: &GroupId) -> String {
+    match group.get() < SERVICE_IDS_FROM {
+        true => format!(" for group {group}"),
+        false => String::new(),
+    }
 }
 
 /// The way in which a call in flight was interrupted. In every case the peer may have run the call.

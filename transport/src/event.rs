@@ -475,6 +475,16 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn new(node: NodeId) -> Self {
+        // A series that first appears with the value 1 shows no increase, so an alert would miss it.
+        for name in [
+            "dial_failed",
+            "duplicate_node",
+            "entry_undecodable",
+            "parked",
+            "snapshot_failed",
+        ] {
+            metrics::counter!("quicraft_events_total", "event" => name).increment(0);
+        }
         let (sender, _) = broadcast::channel(EVENTS_KEPT_MAX);
         Self {
             node,

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::admission::Lineage;
 use crate::chance;
+use crate::descriptors::with_reserve;
 use crate::folder_lock::{FolderLock, INCARNATION, InUse};
 
 const EPOCH_FILE: &str = "epoch";
@@ -350,7 +351,7 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>, IncarnationError> {
 
 /// Replaces a file atomically, so that after a crash it holds either the old or the new text.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), IncarnationError> {
-    replace_in(path, text, |partial| File::create(partial))
+    replace_in(path, text, |partial| with_reserve(|| File::create(partial)))
 }
 
 /// Replaces a file atomically, using `create` to create the temporary file.
@@ -367,7 +368,7 @@ fn replace_in(
     fs::rename(&partial, path).map_err(io_error("rename", path))?;
     // A directory can be synced only on systems that can open it as a file.
     if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
-        let file = File::open(folder).map_err(io_error("open", folder))?;
+        let file = with_reserve(|| File::open(folder)).map_err(io_error("open", folder))?;
         file.sync_all().map_err(io_error("sync", folder))?;
     }
     Ok(())

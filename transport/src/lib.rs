@@ -127,6 +127,8 @@ mod config;
 #[doc(hidden)]
 pub mod connection_state;
 mod credential_files;
+#[doc(hidden)]
+pub mod descriptors;
 mod endpoint;
 mod error;
 mod event;

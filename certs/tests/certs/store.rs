@@ -31,6 +31,21 @@ impl Fixture {
 }
 
 #[test]
+fn expiries_cover_the_certificate_and_its_ca() {
+    let credentials = Fixture::new(CLUSTER).credentials(7);
+    let [certificate, authority] = credentials.expiries()[..] else {
+        panic!("{:?}", credentials.expiries());
+    };
+    assert_eq!(
+        [certificate, authority].map(|it| it.part.label()),
+        ["certificate", "ca"]
+    );
+    assert_eq!(certificate.at, credentials.not_after());
+    assert!((credentials.renewal_due() + DAY..certificate.at).contains(&certificate.warns_from));
+    assert!(authority.at > NOW + 3_000 * DAY);
+}
+
+#[test]
 fn replacement_must_have_the_same_identity() {
     let fixture = Fixture::new(CLUSTER);
     let store = CredentialStore::new(fixture.credentials(7));

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quicraft_transport::chance;
+use quicraft_transport::close::CloseCode;
+use quicraft_transport::{NodeId, chance};
 
 use super::identity::{Disk, Verdict, decide};
 use super::journal::last_recovery;
@@ -19,6 +20,11 @@ use crate::StartGroupError;
 use crate::control::{Seated, method};
 use crate::directory::Phase;
 use crate::error::ClusterError;
+use crate::forward::reaches;
+
+/// The reason why a node with an empty disk waits for a peer that remembers its earlier data.
+const LOST_DATA: &str = "it remembers that this node had data, which is now lost; replace this node \
+                         under a new ID (docs/runbook/replace-node.md)";
 
 /// The local state of the meta group at startup.
 pub(crate) struct MetaStartup {
@@ -66,7 +72,10 @@ pub(super) async fn join(
                     break false;
                 }
             }
-            Verdict::Wait(why) => {
+            Verdict::Wait(mut why) => {
+                for (_, why) in why.iter_mut().filter(|it| has_seen_more(cluster, *it.0)) {
+                    LOST_DATA.clone_into(why);
+                }
                 cluster.set_phase(Phase::Asking(why));
             }
         }
@@ -86,6 +95,15 @@ pub(super) async fn join(
         initialized.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
     }
     Ok((group, floor))
+}
+
+/// Returns whether `peer` refuses this node because it knows a later incarnation of it.
+fn has_seen_more(cluster: &Cluster, peer: u64) -> bool {
+    let refusal = NodeId::new(peer)
+        .ok()
+        .and_then(|it| cluster.transport().peer(it).status().last_refusal);
+    !reaches(cluster.transport(), peer)
+        && refusal.is_some_and(|it| it.by_peer && it.reason == CloseCode::StaleIncarnation.label())
 }
 
 /// Registers this node with the cluster, trying each peer in `via` until one reaches the leader

@@ -96,7 +96,7 @@ pub enum ClusterError {
         ours: BTreeSet<u64>,
     },
     /// The cluster is not formed yet.
-    #[error("the cluster is not formed after {waited:?}: {}", list(pending))]
+    #[error("the cluster is not formed after {waited:.1?}: {}", list(pending))]
     NotFormed {
         /// How long the call waited.
         waited: Duration,
@@ -122,7 +122,7 @@ pub enum ClusterError {
     },
     /// The node being added did not register with the cluster in time, because it is not running or
     /// cannot reach the cluster. Fix the cause and repeat the call.
-    #[error("node {node} has not registered within {waited:?}; start it, and call it again")]
+    #[error("node {node} has not registered within {waited:.1?}; start it, and call it again")]
     NotSeated {
         /// The ID of the node being added.
         node: u64,
@@ -132,7 +132,7 @@ pub enum ClusterError {
     /// The change was recorded, but this node did not apply it in time and cannot continue. Repeat
     /// the call on this or another node.
     #[error(
-        "node {node} has not applied entry {index} of the meta group within {waited:?}; call it again"
+        "node {node} has not applied entry {index} of the meta group within {waited:.1?}; call it again"
     )]
     NotApplied {
         /// This node's ID.

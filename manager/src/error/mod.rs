@@ -41,15 +41,14 @@ impl fmt::Display for NodeAt {
 }
 
 /// An error from a proposal or a read.
+///
+/// `Display` shows the cause and the remedy. The alternate format `{:#}` shows all that is known.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
     /// No leader served the request before the deadline, and the request had no effect. A read also
     /// fails with this error if the local state machine has not caught up by the deadline.
-    #[error(
-        "group {group}: no leader served within {waited:?}{}; last: {last}",
-        known(leader)
-    )]
+    #[error(fmt = no_leader)]
     NoLeader {
         /// The group's name.
         group: GroupName,
@@ -57,7 +56,8 @@ pub enum RequestError {
         leader: Option<NodeAt>,
         /// The time spent on all attempts to send the request.
         waited: Duration,
-        /// The error of the last attempt.
+        /// The most likely cause. Any details follow after a semicolon, including the error of the
+        /// last attempt.
         last: String,
     },
     /// The group has too many requests in flight, or cannot commit proposals as quickly as they
@@ -99,7 +99,7 @@ pub enum RequestError {
     /// had no effect, and another node can serve it.
     #[error(
         "group {group}: the replica on node {node} differs from the majority; use another node, \
-         and call rebuild_replica (see docs/replicas.md)"
+         and call rebuild_replica or run `quicraft rebuild {group} {node}`"
     )]
     Outvoted {
         /// The group's name.
@@ -112,13 +112,13 @@ pub enum RequestError {
     ///
     /// The response may have been late, lost, too large for a frame, or impossible to encode or
     /// decode. The leader may also have been replaced before it had a result.
-    #[error("group {group}: it is unknown whether {asked} applied the command: {reason}")]
+    #[error(fmt = unknown)]
     Unknown {
         /// The group's name.
         group: GroupName,
         /// The node that the command was sent to.
         asked: NodeAt,
-        /// The reason why there is no response.
+        /// The reason why there is no response. Any details follow after a semicolon.
         reason: String,
     },
     /// The group has failed on the node that received the request. The command may or may not have
@@ -134,8 +134,46 @@ pub enum RequestError {
     },
 }
 
-fn known(leader: &Option<NodeAt>) -> String {
-    leader.map_or_else(String::new, |leader| format!(" (leader: {leader})"))
+/// Returns the first clause of `text`, which names the cause without the details.
+fn cause(text: &str) -> &str {
+    text.split_once("; ").map_or(text, |it| it.0)
+}
+
+fn no_leader(
+    group: &GroupName,
+    leader: &Option<NodeAt>,
+    waited: &Duration,
+    last: &str,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    write!(f, "group {group}: no leader served within {waited:.1?}")?;
+    if let Some(leader) = leader {
+        write!(f, " (leader: {leader})")?;
+    }
+    match f.alternate() {
+        true => write!(f, ": {last}"),
+        false => write!(f, ": {}; try again, or run `quicraft status`", cause(last)),
+    }
+}
+
+fn unknown(
+    group: &GroupName,
+    asked: &NodeAt,
+    reason: &str,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    write!(
+        f,
+        "group {group}: it is unknown whether {asked} applied the command"
+    )?;
+    match f.alternate() {
+        true => write!(f, ": {reason}"),
+        false => write!(
+            f,
+            ": {}; repeat it only if it may be applied twice",
+            cause(reason)
+        ),
+    }
 }
 
 impl RequestError {
@@ -238,7 +276,7 @@ pub enum StartGroupError {
 #[non_exhaustive]
 pub enum OperationError {
     /// The operation did not finish in time. It continues in the background.
-    #[error("group {group}: not done after {limit:?}")]
+    #[error("group {group}: not done after {limit:.1?}")]
     Timeout {
         /// The group's name.
         group: GroupName,
@@ -262,10 +300,7 @@ pub enum OperationError {
     /// No leader served the request before the deadline. The operation may still have taken effect
     /// if an attempt was interrupted, in which case the `last` field reports the interruption.
     /// Operations on groups are safe to repeat, so you can retry either way.
-    #[error(
-        "group {group}: no leader served within {waited:?}{}; last: {last}",
-        known(leader)
-    )]
+    #[error(fmt = no_leader)]
     NoLeader {
         /// The group's name.
         group: GroupName,
@@ -273,7 +308,8 @@ pub enum OperationError {
         leader: Option<NodeAt>,
         /// The time spent on all attempts to send the request.
         waited: Duration,
-        /// The error of the last attempt.
+        /// The most likely cause. Any details follow after a semicolon, including the error of the
+        /// last attempt.
         last: String,
     },
     /// The group has too many requests in flight.
@@ -291,7 +327,9 @@ pub enum OperationError {
         group: GroupName,
     },
     /// A node's membership change did not finish in time. Repeat the call to resume it.
-    #[error("group {group}: the change of node {node} is unfinished after {limit:?}; last: {last}")]
+    #[error(
+        "group {group}: the change of node {node} is unfinished after {limit:.1?}; last: {last}"
+    )]
     Unfinished {
         /// The group's name.
         group: GroupName,
@@ -555,6 +593,22 @@ mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn details_appear_only_in_the_alternate_format() {
+        let error = RequestError::NoLeader {
+            group: group(),
+            leader: None,
+            waited: Duration::new(10, 1_234_567),
+            last: "there is no quorum; node 2: no answer".to_owned(),
+        };
+        let start = "group orders/17: no leader served within 10.0s: there is no quorum";
+        assert_eq!(
+            error.to_string(),
+            format!("{start}; try again, or run `quicraft status`")
+        );
+        assert_eq!(format!("{error:#}"), format!("{start}; node 2: no answer"));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::MemberError;
 use super::meter::CommandMeter;
 use super::window::{NoRoom, Windows};
 use crate::config::RaftManagerConfig;
+use crate::health::{Reason, nodes};
 use crate::lock::lock;
 use crate::{GroupName, NodeAt, OperationError, RequestError};
 
@@ -33,21 +34,28 @@ pub(crate) fn link_problem(transport: &TransportHandle, node: u64) -> String {
 /// The maximum number of unreachable peers that one error names. This covers a group of five.
 const PEERS_NAMED_MAX: usize = 4;
 
-/// The problems in the node's latest health report, as text for the errors of its requests. The text
-/// is empty on a healthy node. Clones share the same text.
+/// The problems in the node's latest health report, for the errors of its requests. Clones share the
+/// same problems.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Concerns(Arc<Mutex<String>>);
+pub(crate) struct Concerns(Arc<Mutex<Vec<Reason>>>);
 
 impl Concerns {
-    pub(crate) fn set(&self, text: String) {
-        *lock(&self.0) = text;
+    pub(crate) fn set(&self, reasons: Vec<Reason>) {
+        *lock(&self.0) = reasons;
     }
 
-    /// Returns `text`, followed by the problems.
-    fn after(&self, text: String) -> String {
-        match lock(&self.0).as_str() {
+    fn text(&self) -> String {
+        Vec::from_iter(lock(&self.0).iter().map(Reason::to_string)).join("; and ")
+    }
+
+    /// Adds the problems to the `text` of an error in `group`. If one of them explains the error, it
+    /// comes first, because the short form of an error shows only the first clause.
+    fn explain(&self, group: &GroupName, text: String) -> String {
+        let cause = lock(&self.0).iter().find_map(|it| it.cause_in(group));
+        let cause = cause.map(|it| it + "; ").unwrap_or_default();
+        match self.text().as_str() {
             "" => text,
-            concerns => format!("{text}; this node reports that {concerns}"),
+            concerns => format!("{cause}{text}; this node reports that {concerns}"),
         }
     }
 }
@@ -227,18 +235,23 @@ impl Origin {
             group: self.name.clone(),
             leader: leader.map(|node| self.node_at(node)),
             waited,
-            last: self.concerns.after(last),
+            last: self.concerns.explain(&self.name, last),
         }
     }
 
-    /// Returns `text`, followed by those of `voters` to which there is no link, each with the cause.
-    /// The health report lists them only after its grace period, and they are not repeated then.
-    pub(super) fn with_unreachable(&self, text: String, voters: Vec<u64>) -> String {
-        let concerns = lock(&self.concerns.0).clone();
-        let down = voters.into_iter().filter(|&it| !reaches(&self.handle, it));
-        let causes = down.map(|it| format!("; node {it}: {}", link_problem(&self.handle, it)));
-        let causes = causes.filter(|cause| !concerns.contains(cause));
-        causes.take(PEERS_NAMED_MAX).fold(text, |all, it| all + &it)
+    /// Adds those of `voters` to which there is no link to `text`, each with the cause. The health
+    /// report lists the causes only after its grace period, and they are not repeated then.
+    pub(super) fn with_unreachable(&self, text: String, mut voters: Vec<u64>) -> String {
+        voters.retain(|&it| !reaches(&self.handle, it));
+        voters.truncate(PEERS_NAMED_MAX);
+        if voters.is_empty() {
+            return text;
+        }
+        let cause = |&it: &u64| format!("; node {it}: {}", link_problem(&self.handle, it));
+        let concerns = self.concerns.text();
+        let causes = voters.iter().map(cause).filter(|it| !concerns.contains(it));
+        let text = format!("this node cannot reach {}; {text}", nodes(&voters));
+        causes.fold(text, |all, it| all + &it)
     }
 
     /// Converts the error from one attempt into the error that the application sees. `asked` is the
@@ -256,7 +269,7 @@ impl Origin {
             other => RequestError::Unknown {
                 group,
                 asked,
-                reason: self.concerns.after(other.to_string()),
+                reason: self.concerns.explain(&self.name, other.to_string()),
             },
         }
     }

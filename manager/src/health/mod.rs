@@ -27,6 +27,7 @@
 
 pub mod limits;
 mod report;
+mod vitals;
 
 use sysinfo::System;
 
@@ -34,7 +35,9 @@ pub use quicraft_storage::{
     CopyProgress, CopyStage, DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim,
 };
 
+pub(crate) use self::report::nodes;
 pub use self::report::{Health, LowDiskSpace, Reason};
+pub use self::vitals::{CredentialExpiry, Symptom, Vitals};
 
 /// Returns how many file descriptors the application's client connections may use, or `None` if the
 /// system reports no limit.

@@ -235,6 +235,39 @@ impl Reason {
         }]
     }
 
+    /// Returns the groups that the reason names.
+    pub(crate) fn groups(&self) -> &[GroupName] {
+        match self {
+            Self::GroupFailed { groups, .. }
+            | Self::NoQuorum { groups, .. }
+            | Self::CatchingUp { groups }
+            | Self::SnapshotFailed { groups, .. }
+            | Self::ReplicasDiffer { groups, .. } => groups,
+            _ => &[],
+        }
+    }
+
+    /// Returns a few words that explain a failed request to `group`, if this reason explains it.
+    pub(crate) fn cause_in(&self, group: &GroupName) -> Option<String> {
+        let cause = match self {
+            Self::DiskStalled { .. } => "this node's disk is stalled",
+            Self::Excluded { .. } => "this node is out of the cluster",
+            Self::OtherCluster { .. } => "the other members belong to another cluster",
+            _ if self.groups().binary_search(group).is_err() => return None,
+            Self::NoQuorum { unavailable, .. } if !unavailable.is_empty() => {
+                return Some(format!(
+                    "there is no quorum without {}",
+                    nodes(unavailable.keys())
+                ));
+            }
+            Self::NoQuorum { .. } => "there is no quorum",
+            Self::CatchingUp { .. } => "this node is catching up",
+            Self::GroupFailed { .. } => "the group has failed on this node",
+            _ => return None,
+        };
+        Some(cause.to_owned())
+    }
+
     /// Returns whether this reason can make [`Health::is_ready`] return `false`.
     pub const fn affects_readiness(&self) -> bool {
         match self {
@@ -334,6 +367,13 @@ impl fmt::Display for Reason {
             ),
         }
     }
+}
+
+/// Formats IDs as `node 1` or `nodes 1, 2`.
+pub(crate) fn nodes<'a>(ids: impl IntoIterator<Item = &'a u64>) -> String {
+    let ids = Vec::from_iter(ids.into_iter().map(u64::to_string));
+    let noun = if ids.len() == 1 { "node" } else { "nodes" };
+    format!("{noun} {}", ids.join(", "))
 }
 
 /// Names the first few of `groups`, and counts the rest.

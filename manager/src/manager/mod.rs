@@ -103,6 +103,8 @@ impl RaftManager {
         config: RaftManagerConfig,
     ) -> Result<Self, InvalidConfig> {
         config.validate()?;
+        crate::watch::reserve_descriptors();
+        crate::watch::describe_metrics();
         let local = Arc::new(LocalGroups::new(transport, config)?);
         let shared = Arc::new_cyclic(|shared: &Weak<Shared>| {
             let (local, slot) = (Arc::clone(&local), Weak::<Shared>::clone(shared));

@@ -11,7 +11,9 @@ use super::RaftManager;
 use crate::backup::{BackupError, BackupProgress, BackupSummary};
 use crate::cluster::backup::write_backup;
 use crate::cluster::{NodeActed, broadcast, drain};
+use crate::control::{self, method};
 use crate::error::ClusterError;
+use crate::health::Vitals;
 use crate::health::{DiskWatch, Health, LowDiskSpace};
 use crate::leaders::{LeaderMove, Leaders};
 use crate::monitor::watch_disk;
@@ -218,6 +220,37 @@ impl RaftManager {
     /// This method is cancel safe.
     pub async fn health_of(&self, node: u64, deadline: Instant) -> Option<Vec<String>> {
         self.monitor().concerns_of(node, deadline).await
+    }
+
+    /// Asks `node`, which may be this node, for its readiness, problems, disk and credentials. A
+    /// node of an earlier version reports only its [problems](Self::health_of). Returns `None` if
+    /// the node does not respond by `deadline`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn vitals_of(&self, node: u64, deadline: Instant) -> Option<Vitals> {
+        let transport = self.transport();
+        if node == transport.node_id().get() {
+            return Some(self.own_vitals(deadline).await);
+        }
+        if control::is_outdated(transport, node) {
+            return self.health_of(node, deadline).await.map(Vitals::from_text);
+        }
+        control::ask(transport, node, method::VITALS, &(), deadline)
+            .await
+            .ok()
+    }
+
+    pub(super) async fn own_vitals(&self, deadline: Instant) -> Vitals {
+        let mut vitals = self.monitor().vitals();
+        if let Ok(runtime) = self.runtime() {
+            // The sizes may have to be read from a disk that is stalled.
+            let limit = deadline.saturating_duration_since(Instant::now()) / 4;
+            let sizes = tokio::time::timeout(limit, runtime.replicas.sizes()).await;
+            vitals.data_bytes = sizes.ok().map(|it| it.into_values().sum());
+        }
+        vitals
     }
 
     /// Includes `disk` in the health report until the manager shuts down. Call this once for each

@@ -91,12 +91,10 @@ impl Service for ControlService {
                     let inspected = repairs.inspect(&decoded(&body)?, deadline).await;
                     encoded(&inspected.map_err(not_now)?)
                 }
-                method::BACKUP_CONTENTS => encoded(
-                    &repairs
-                        .backup_contents(decoded(&body)?)
-                        .await
-                        .map_err(not_now)?,
-                ),
+                method::BACKUP_CONTENTS => {
+                    let contents = repairs.backup_contents(decoded(&body)?).await;
+                    encoded(&contents.map_err(not_now)?)
+                }
                 method::TAKE_OVER => {
                     encoded(&repairs.take_over(decoded(&body)?).await.map_err(not_now)?)
                 }
@@ -104,6 +102,7 @@ impl Service for ControlService {
                     let condition = cluster.peers().own_condition();
                     encoded(&(manager.monitor().peer_report(), condition))
                 }
+                method::VITALS => encoded(&manager.own_vitals(deadline).await),
                 method::HEALTH => encoded(&manager.monitor().peer_report()),
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,

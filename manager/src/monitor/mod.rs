@@ -25,7 +25,7 @@ use self::probe::Response;
 use crate::directory::Directory;
 use crate::forward::{link_problem, reaches};
 use crate::health::limits::{FORMATION_INTERVAL, PROBE_INTERVAL};
-use crate::health::{DiskWatch, Health, LowDiskSpace, Reason};
+use crate::health::{DiskWatch, Health, LowDiskSpace, Reason, Vitals};
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::{Scan, scan_interval};
@@ -109,6 +109,18 @@ impl Monitor {
         }
         let response = probe::send(&self.local().transport, node, deadline).await?;
         Some(response.report?.concerns)
+    }
+
+    /// Returns this node's vitals, apart from the size of its data.
+    pub(crate) fn vitals(&self) -> Vitals {
+        let mut vitals = Vitals::new(&self.assess(), &self.local().transport);
+        let disks = &lock(&self.state).disks;
+        vitals.free_bytes = disks
+            .iter()
+            .filter_map(DiskWatch::level)
+            .map(|it| it.free)
+            .min();
+        vitals
     }
 
     /// Probes `nodes` now, and returns the table afterwards. A node that has just died then counts
@@ -478,8 +490,7 @@ impl State {
     fn publish(&mut self, local: &LocalGroups, groups: Assessment, health: &Health) {
         self.gauges.set(health, groups.asleep);
         // A node that is starting quotes the errors of its own requests, so those must not quote it.
-        let concerns: Vec<_> = health.concerns().map(Reason::to_string).collect();
-        local.concerns.set(concerns.join("; and "));
+        local.concerns.set(health.concerns().cloned().collect());
         let labels = |health: &Health| health.concerns().map(Reason::label).collect::<Vec<_>>();
         let is_stopping = health.reasons.contains(&Reason::Stopping);
         if labels(health) != labels(&self.health) && !is_stopping {

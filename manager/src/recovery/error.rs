@@ -80,6 +80,9 @@ pub enum RecoveryError {
         #[source]
         source: FactoryError,
     },
+    /// The application [cannot run](super::StoppedNode::with_check) the groups in the data.
+    #[error("nothing was changed, because this node is not configured for the groups in the data")]
+    OtherGroups(#[source] FactoryError),
     /// A group's data is damaged or missing, or the application cannot apply it or snapshot it. To
     /// continue without that data, [discard](super::StoppedNode::discard) the group.
     #[error(

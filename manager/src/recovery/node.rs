@@ -22,6 +22,8 @@ use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, Meta, MetaCommand};
 
 type Opening = BoxFuture<'static, Result<StoppedGroup, FactoryError>>;
 
+type GroupCheck = dyn Fn(&BTreeSet<GroupName>) -> Result<(), FactoryError> + Send;
+
 /// The storage of a node that is not running. Dropping it unlocks the incarnation's directory and
 /// drops the storage of all groups.
 pub struct StoppedNode {
@@ -34,6 +36,7 @@ pub struct StoppedNode {
     /// The groups that are open, by ID, with the state that each had when it was opened.
     groups: BTreeMap<u64, (StoppedGroup, GroupHead)>,
     pub(super) storage: Option<Box<dyn RecoveryStorage>>,
+    pub(super) check: Option<Box<GroupCheck>>,
     /// The groups whose data the operator has given up.
     pub(super) discarded: BTreeSet<GroupName>,
     /// The groups that are treated as having no data on this node, by ID. A group has an error if
@@ -100,6 +103,7 @@ impl StoppedNode {
             open: Box::new(move |name, id| open(name, id).boxed()),
             groups: BTreeMap::from([(group.id.get(), (group, loaded))]),
             storage: None,
+            check: None,
             discarded: BTreeSet::new(),
             unusable: BTreeMap::new(),
         })
@@ -110,6 +114,17 @@ impl StoppedNode {
     #[must_use]
     pub fn with_storage(mut self, storage: impl RecoveryStorage + 'static) -> Self {
         self.storage = Some(Box::new(storage));
+        self
+    }
+
+    /// Makes a restore or recovery pass the names of all groups to `check` before it changes
+    /// anything. If the application could not run those groups, `check` returns an error.
+    #[must_use]
+    pub fn with_check(
+        mut self,
+        check: impl Fn(&BTreeSet<GroupName>) -> Result<(), FactoryError> + Send + 'static,
+    ) -> Self {
+        self.check = Some(Box::new(check));
         self
     }
 

@@ -112,6 +112,12 @@ impl Recovery {
         for file in &self.files {
             check_origin(file, journal.former, &node)?;
         }
+        if let Some(check) = &node.check {
+            let in_files = self.files.iter().flat_map(|it| &it.summary.groups);
+            let mut names = BTreeSet::from_iter(in_files.map(|it| it.name.clone()));
+            names.extend(node.meta.state().groups.keys().cloned());
+            check(&names).map_err(RecoveryError::OtherGroups)?;
+        }
         let (mut groups, mut imports, mut kept) = (Vec::new(), BTreeMap::new(), Vec::new());
         for ((name, id), copies) in self.copies(&mut node).await? {
             let copies: Vec<_> = copies.iter().map(|(file, head)| (*file, head)).collect();

@@ -251,13 +251,13 @@ impl Event {
         match self {
             // These need an operator's immediate attention.
             Self::GroupFailed { .. } => (Level::ERROR, true),
-            Self::RemovedFromCluster
-            | Self::FormationProgress {
+            Self::FormationProgress {
                 stage: FormationStage::Failed,
                 ..
             } => (Level::ERROR, false),
             // These need an operator's attention.
             Self::PeerDead { .. } | Self::TimingUnsafe { .. } => (Level::WARN, true),
+            Self::RemovedFromCluster => (Level::WARN, false),
             Self::HealthChanged { reasons } if !reasons.is_empty() => (Level::WARN, false),
             // These are rare, and useful in every log.
             Self::MembershipChanged { .. } | Self::PeerAlive { .. } | Self::TimingSafe { .. } => {

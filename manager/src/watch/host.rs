@@ -69,7 +69,8 @@ impl Host {
         system.refresh_memory();
         let mut facts = self.lasting.clone();
         let (total, used) = (system.total_memory(), system.used_memory());
-        let container = system.cgroup_limits();
+        // sysinfo panics if it has been unable to read the total, as it is without descriptors.
+        let container = (total > 0).then(|| system.cgroup_limits()).flatten();
         let container = container.filter(|limits| limits.total_memory < total);
         (facts.memory_total, facts.memory_used) = container.map_or((total, used), |limits| {
             let used = limits.total_memory.saturating_sub(limits.free_memory);
@@ -80,6 +81,14 @@ impl Host {
         }
         facts
     }
+}
+
+/// Sets file descriptors aside for the node's own files and probes.
+pub(crate) fn reserve_descriptors() {
+    // This keeps sysinfo from holding files open. Its first use also raises the soft limit to the
+    // hard limit, which must not happen afterwards.
+    sysinfo::set_open_files_limit(0);
+    quicraft_transport::descriptors::set_aside();
 }
 
 fn process_memory(system: &mut System, process: Pid) -> u64 {

@@ -8,6 +8,7 @@ mod event;
 mod formation;
 mod gauges;
 mod group_track;
+mod help_texts;
 mod host;
 mod link_watch;
 mod log_ends;
@@ -24,4 +25,6 @@ pub use formation::{FormationReport, FormationStage, FormationState};
 pub use host::HostFacts;
 pub use report::{FollowerReport, GroupReport, LinkReport, LinkStanding, Liveness, NodeReport};
 
+pub(crate) use help_texts::describe_metrics;
+pub(crate) use host::reserve_descriptors;
 pub(crate) use watcher::{Watched, Watcher};

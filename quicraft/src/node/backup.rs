@@ -218,6 +218,8 @@ impl NodeBuilder {
             }
         };
         let node = StoppedNode::open(me, incarnation, meta, group, open).await?;
+        let checker = Arc::clone(&host);
+        let node = node.with_check(move |names| Ok(checker.families.check_names(names)?));
         let node = node.with_storage(Factory(Arc::clone(&host)));
         Ok((node.discard(self.discarded.iter().cloned()), host))
     }

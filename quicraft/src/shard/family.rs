@@ -1,7 +1,7 @@
 //! The named sets of shards that the application has declared.
 
 use std::any::{TypeId, type_name};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quicraft_manager::{GroupName, MetaState, ShardFamily};
@@ -82,12 +82,19 @@ impl Family {
     /// The last shard is always created first, so its number gives the count even while the others
     /// are still being created.
     pub(crate) fn check_count(&self, cluster: &MetaState) -> Result<(), Error> {
+        let beyond = GroupName::parse(&format!("{}/{}", self.keys.name(), u32::MAX));
+        let last = beyond
+            .ok()
+            .and_then(|it| cluster.groups.range(..=it).next_back());
+        self.check_last(last.map(|it| it.0))
+    }
+
+    /// Checks the count, given the last of the groups whose names do not sort after these shards.
+    fn check_last(&self, last: Option<&GroupName>) -> Result<(), Error> {
         let (name, declared) = (self.keys.name(), self.keys.shards());
-        let beyond = GroupName::parse(&format!("{name}/{}", u32::MAX));
-        let last = beyond.ok().and_then(|beyond| {
-            let (last, _) = cluster.groups.range(..=beyond).next_back()?;
-            last.shard().filter(|_| last.family() == name)
-        });
+        let last = last
+            .filter(|it| it.family() == name)
+            .and_then(GroupName::shard);
         match last.map(|last| last.saturating_add(1)) {
             Some(actual) if actual != declared => Err(Error::from(Problem::OtherCount {
                 name: name.to_owned(),
@@ -147,6 +154,14 @@ impl Families {
     /// Checks [the count](Family::check_count) of every set of shards.
     pub(super) fn check_counts(&self, cluster: &MetaState) -> Result<(), Error> {
         self.0.values().try_for_each(|it| it.check_count(cluster))
+    }
+
+    /// Works like [`check_counts`](Self::check_counts) for a cluster that has the groups `names`.
+    pub(crate) fn check_names(&self, names: &BTreeSet<GroupName>) -> Result<(), Error> {
+        let last_of = |set: &str| names.iter().rfind(|it| it.family() == set);
+        self.0
+            .iter()
+            .try_for_each(|(set, it)| it.check_last(last_of(set)))
     }
 
     pub(crate) fn declares(&self, name: &str) -> bool {

@@ -8,6 +8,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quicraft_transport::descriptors::with_reserve;
+
 #[derive(Clone, Debug)]
 pub(super) struct Files {
     /// The directory of a state that is not durable.
@@ -54,7 +56,7 @@ impl Files {
     /// Deletes all files, and creates the empty, incomplete directory of a durable state.
     pub(super) fn reset_durable(&self) -> io::Result<()> {
         fs::create_dir_all(self.parent())?;
-        File::create(self.marker())?;
+        with_reserve(|| File::create(self.marker()))?;
         sync_directory(self.parent())?;
         remove_directory(&self.base)?;
         remove_directory(&self.durable())?;
@@ -99,7 +101,7 @@ fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
 fn sync_directory(directory: &Path) -> io::Result<()> {
     // A directory can be synced only on systems that can open it as a file.
     match cfg!(unix) {
-        true => File::open(directory)?.sync_all(),
+        true => with_reserve(|| File::open(directory))?.sync_all(),
         false => Ok(()),
     }
 }

@@ -138,6 +138,16 @@ async fn backup_is_restored_as_a_new_cluster() {
         new.stop(id).await.unwrap();
         fs::remove_dir_all(new.directory(id)).unwrap();
     }
+    for count in [1, 99] {
+        new.reconfigure(move |node| node.shards::<Counters>("counters", count));
+        let error = new.builder(1).restore(&backup).await.unwrap_err();
+        assert_error(
+            &error,
+            ErrorKind::Rejected,
+            &format!("this node declares {count}"),
+        );
+    }
+    new.reconfigure(counters);
     new.builder(1).restore(&backup).await.unwrap();
     for id in 1..=2 {
         new.restart(id).await.unwrap();

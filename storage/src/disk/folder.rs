@@ -5,6 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quicraft_transport::descriptors::with_reserve;
+
 use super::{Disk, DiskFile, at};
 
 /// Creates a directory and any missing parents durably.
@@ -27,7 +29,7 @@ impl Disk for PathBuf {
 
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(self)? {
+        for entry in with_reserve(|| fs::read_dir(self))? {
             // Skip names that are not valid Unicode. The store never creates any.
             names.extend(entry?.file_name().into_string());
         }
@@ -37,14 +39,14 @@ impl Disk for PathBuf {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
-        Ok(Arc::new(options.open(self.join(name))?))
+        Ok(Arc::new(with_reserve(|| options.open(self.join(name)))?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         let path = self.join(name);
         // Fall back to read-only, because a directory being inspected may be on a read-only disk.
-        let file = options.read(true).write(true).open(&path);
+        let file = with_reserve(|| options.read(true).write(true).open(&path));
         Ok(Arc::new(file.or_else(|_| File::open(&path))?))
     }
 
@@ -59,7 +61,7 @@ impl Disk for PathBuf {
     fn sync(&self) -> io::Result<()> {
         // A directory can be synced only on systems that can open it as a file.
         if cfg!(unix) {
-            File::open(self)?.sync_all()?;
+            with_reserve(|| File::open(self))?.sync_all()?;
         }
         Ok(())
     }

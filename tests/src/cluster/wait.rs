@@ -92,10 +92,10 @@ pub fn drain<E: Clone>(events: &mut Receiver<E>) -> Vec<E> {
     std::iter::from_fn(next).collect()
 }
 
-/// Asserts that the text of `value` contains `part`.
+/// Asserts that the detailed text of `value` contains `part`.
 #[track_caller]
-pub fn assert_says(value: impl ToString, part: &str) {
-    let text = value.to_string();
+pub fn assert_says(value: impl std::fmt::Display, part: &str) {
+    let text = format!("{value:#}");
     assert!(text.contains(part), "{text:?} lacks {part:?}");
 }
 

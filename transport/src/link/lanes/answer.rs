@@ -96,7 +96,10 @@ pub(crate) fn busy(header: &FrameHeader, running: usize) -> Frame {
 }
 
 pub(crate) fn unknown_group(group: GroupId) -> Refusal {
-    let text = format!("no service is registered for group {group}");
+    let text = format!(
+        "no service is registered{}",
+        crate::error::for_group(&group)
+    );
     Refusal::new(RefusalCode::UnknownGroup, text)
 }
 

@@ -1,0 +1,97 @@
+//! Decides when a node's certificate, CA and CRLs stop working, and when to warn about that.
+
+use std::time::Duration;
+
+use rustls_pki_types::UnixTime;
+
+use crate::Credentials;
+
+/// The longest time before an expiry for which a warning is due: 90 days.
+pub const EXPIRY_NOTICE_MAX: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+
+/// A part of a node's credentials that has a validity period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum CredentialPart {
+    /// The node's own certificate.
+    Certificate,
+    /// The trusted CA that the node's certificate is issued under.
+    Authority,
+    /// The CRL whose next update is due first.
+    Crl,
+}
+
+impl CredentialPart {
+    /// Returns a short, stable name: `certificate`, `ca` or `crl`.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Certificate => "certificate",
+            Self::Authority => "ca",
+            Self::Crl => "crl",
+        }
+    }
+}
+
+/// The time at which a part of a node's credentials keeps the node from starting and connecting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Expiry {
+    /// The part that expires.
+    pub part: CredentialPart,
+    /// The time of the expiry, as a Unix timestamp. For a CRL, this includes the grace period.
+    pub at: u64,
+    /// The time from which an operator should be warned, as a Unix timestamp.
+    ///
+    /// Warnings cover the last quarter of the validity period, up to [`EXPIRY_NOTICE_MAX`]. A
+    /// renewal that happens [when it is due](Credentials::renewal_due) therefore causes none.
+    pub warns_from: u64,
+}
+
+impl Expiry {
+    fn new(part: CredentialPart, (first, last): (u64, u64), grace: Duration) -> Self {
+        let notice = EXPIRY_NOTICE_MAX
+            .as_secs()
+            .min(last.saturating_sub(first) / 4);
+        Self {
+            part,
+            at: last.saturating_add(grace.as_secs()),
+            warns_from: last - notice,
+        }
+    }
+}
+
+impl Credentials {
+    /// Returns the expiry of the certificate, of its CA, and of the CRLs if there are any.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        let (trust, own) = (self.trust(), self.certificate());
+        let seconds = |(first, last): (UnixTime, UnixTime)| (first.as_secs(), last.as_secs());
+        let top = self.chain().last().map(webpki::EndEntityCert::try_from);
+        let authority = top.and_then(|it| trust.period_of(it.ok()?.issuer()));
+        let crl = trust.lists.iter().min_by_key(|it| it.next_update);
+        let crl = crl.map(|it| seconds((it.this_update, it.next_update)));
+        let (certificate, none) = ((own.not_before(), own.not_after()), Duration::ZERO);
+        let expiries = [
+            Some(Expiry::new(CredentialPart::Certificate, certificate, none)),
+            authority.map(|it| Expiry::new(CredentialPart::Authority, seconds(it), none)),
+            crl.map(|it| Expiry::new(CredentialPart::Crl, it, trust.limits().crl_grace)),
+        ];
+        expiries.into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_covers_the_last_quarter_but_at_most_ninety_days() {
+        const DAY: u64 = 24 * 60 * 60;
+        let days = |life: u64, grace: u64| {
+            let grace = Duration::from_secs(grace * DAY);
+            let expiry = Expiry::new(CredentialPart::Crl, (DAY, (1 + life) * DAY), grace);
+            (expiry.warns_from / DAY - 1, expiry.at / DAY - 1)
+        };
+        assert_eq!(days(40, 1), (30, 41));
+        assert_eq!(days(3_650, 0), (3_560, 3_650));
+    }
+}

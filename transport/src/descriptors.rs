@@ -1,0 +1,67 @@
+//! Keeps some file descriptors for the node's own files and probes, so that an application that has
+//! used up its descriptors cannot stop them. This module is public only so that Quicraft's other
+//! crates can use it.
+//!
+//! The system gives a process no descriptor whose number reaches its soft limit. The reserve is the
+//! range just above that limit, which is raised only for the duration of one of our own calls.
+
+use std::io;
+
+/// The number of descriptors in the reserve, unless that is more than an eighth of the hard limit.
+#[cfg(unix)]
+const RESERVE: u64 = 128;
+
+/// Serializes the changes to the limit. It guards no data, so poisoning does not matter.
+#[cfg(unix)]
+static LIMIT: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
+/// Returns whether `error` means that the process has no descriptor left.
+pub fn is_exhausted(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    let code = Some(rustix::io::Errno::MFILE.raw_os_error());
+    #[cfg(not(unix))]
+    let code = None;
+    code.is_some() && error.raw_os_error() == code
+}
+
+/// Lowers the process's soft limit, if it leaves no room for the reserve below the hard limit.
+pub fn set_aside() {
+    #[cfg(unix)]
+    {
+        use rustix::process::{Resource, getrlimit, setrlimit};
+
+        let _changing = LIMIT.lock();
+        let mut limit = getrlimit(Resource::Nofile);
+        if let (Some(soft), Some(hard)) = (limit.current, limit.maximum) {
+            limit.current = Some(soft.min(hard - RESERVE.min(hard / 8)));
+            if let Err(error) = setrlimit(Resource::Nofile, limit) {
+                tracing::warn!(target: "quicraft::node", %error, "cannot reserve file descriptors");
+            }
+        }
+    }
+}
+
+/// Calls `open`, which creates a descriptor. If none is left, calls it again with the reserve.
+///
+/// # Errors
+///
+/// Returns the error of the last call.
+pub fn with_reserve<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    match open() {
+        #[cfg(unix)]
+        Err(error) if is_exhausted(&error) => {
+            use rustix::process::{Resource, getrlimit, setrlimit};
+
+            let _changing = LIMIT.lock();
+            let usual = getrlimit(Resource::Nofile);
+            let mut raised = usual;
+            let hard = usual.maximum.unwrap_or(u64::MAX);
+            raised.current = usual.current.map(|it| hard.min(it.saturating_add(RESERVE)));
+            setrlimit(Resource::Nofile, raised).map_err(|_| error)?;
+            let opened = open();
+            setrlimit(Resource::Nofile, usual)?;
+            opened
+        }
+        opened => opened,
+    }
+}
