@@ -92,7 +92,7 @@ impl Admin {
     /// # Errors
     ///
     /// Returns an error if the socket cannot be created or is in use, or if the system has no Unix
-    /// sockets. The socket's path may have about 100 bytes.
+    /// sockets. Except on Linux, the socket's path may have only about 100 bytes.
     ///
     /// # Cancel safety
     ///

@@ -2,10 +2,26 @@
 
 use std::sync::Arc;
 
-use axum::http::HeaderMap;
-use quicraft_manager::ChangeObserver;
+use axum::http::{HeaderMap, StatusCode};
+use futures_util::future::BoxFuture;
+use quicraft_manager::{ChangeObserver, RaftManager};
+use serde::{Deserialize, Serialize};
 
 use crate::Refusal;
+
+/// A change to a set of shards. See [`Application::change_shards`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(
+    clippy::exhaustive_enums,
+    reason = "an application must handle every change"
+)]
+pub enum ShardChange {
+    /// Creates shards that the application declares, but the cluster does not have yet.
+    Create,
+    /// Permanently deletes shards that the application no longer declares.
+    Retire,
+}
 
 /// Adapts the routes to an application. Every method has a default, and none may block.
 pub trait Application: Send + Sync + 'static {
@@ -30,6 +46,23 @@ pub trait Application: Send + Sync + 'static {
     /// Returns the reason, with which the request is refused.
     fn check_all_groups(&self) -> Result<(), String> {
         Ok(())
+    }
+
+    /// Creates or retires the set of shards `name`, for `quicraft shards`. By default, the request is
+    /// refused, because only the application knows which shards it can run.
+    ///
+    /// # Errors
+    ///
+    /// Returns the response to send if the change is refused or has not finished.
+    fn change_shards<'a>(
+        &'a self,
+        manager: &'a RaftManager,
+        name: &'a str,
+        change: ShardChange,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        let _ = (manager, name, change);
+        let error = "this application does not let operators create or retire shards";
+        Box::pin(async move { Err(Refusal::new(StatusCode::CONFLICT, error)) })
     }
 
     /// Returns the observer of a membership change that was requested with `headers`. Defaults to

@@ -189,7 +189,17 @@ impl Client {
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, ClientError> {
+        let again = request.try_clone();
         let mut response = request.send().await.map_err(|it| self.unreachable(it))?;
+        // A node refuses names that it does not know to protect browsers, which cannot do this.
+        if let Some(again) = again.filter(|_| response.status() == StatusCode::MISDIRECTED_REQUEST)
+        {
+            let sent = again
+                .header(reqwest::header::HOST, "localhost")
+                .send()
+                .await;
+            response = sent.map_err(|it| self.unreachable(it))?;
+        }
         let status = response.status();
         if status.is_success() {
             return Ok(response);

@@ -27,6 +27,7 @@ pub mod backup;
 #[cfg(feature = "client")]
 mod client;
 mod deadline;
+pub mod diagnosis;
 pub mod events;
 pub mod links;
 pub mod metrics;
@@ -41,14 +42,14 @@ mod task;
 mod text;
 
 pub use admin::Admin;
-pub use application::Application;
+pub use application::{Application, ShardChange};
 #[cfg(feature = "client")]
 pub use client::{Client, ClientError};
 pub use deadline::deadline_of;
 pub use refusal::Refusal;
 pub use server::{SOCKET, ServeError, Server};
 pub use task::{StoppedApplication, Task, TaskError};
-pub use text::{confirm, millis, one_line};
+pub use text::{approximately, confirm, millis, one_line};
 pub use {axum, clap};
 
 /// Compiles the example in the README.

@@ -1,22 +1,29 @@
 //! The data that the status page and the `quicraft` command display. It summarizes the status reports
-//! of all nodes, and merges identical problems into one entry.
+//! of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use quicraft_manager::health::Vitals;
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{
     ClusterError, ClusterStatus, GroupHealth, GroupName, GroupRole, GroupView, LinkStanding,
     Liveness, MemberView, MetaState, NodeView, RaftManager, Reach,
 };
-use quicraft_transport::TransportHandle;
-use quicraft_transport::certs::CrlStage;
+use quicraft_transport::close::CloseCode;
+use quicraft_transport::{NodeId, TransportHandle};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::diagnosis::Diagnosis;
 use crate::links::{self, LinkStatus, ReleaseStatus};
 use crate::millis;
+
+/// The age up to which a refused handshake explains why a node is unreachable. A node that is
+/// refused tries again sooner than this.
+const REFUSAL_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The summary of a cluster, which is the response to `GET /admin/overview`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,8 +68,26 @@ pub struct Overview {
     /// The snapshots that have been saved, sent, received or loaded for at least a second.
     #[serde(default)]
     pub copies: Vec<CopySeen>,
-    /// The problems that need an operator's attention.
+    /// The operations that are in progress, oldest first.
+    #[serde(default)]
+    pub operations: Vec<OperationSeen>,
+    /// The cause and the groups of each finding in the `diagnosis`.
     pub concerns: Vec<Concern>,
+    /// The explanation of all the above. A node of an earlier version sends none.
+    #[serde(default)]
+    pub diagnosis: Option<Diagnosis>,
+}
+
+/// An operation that is in progress.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OperationSeen {
+    /// The operation's ID.
+    pub id: u64,
+    /// The requested change, such as `remove node 3`.
+    pub operation: String,
+    /// How far the operation has come, and what it waits for.
+    pub progress: String,
 }
 
 /// The progress of one stage of a copy.
@@ -131,6 +156,22 @@ pub struct NodeSeen {
     pub zone: Option<Zone>,
     /// The application release that the node runs, or ran when it was last seen.
     pub release: Option<u64>,
+    /// The version of Quicraft that the node runs, if it responded.
+    #[serde(default)]
+    pub version: Option<String>,
+    /// The node's readiness, problems, disk and credentials, if it responded.
+    #[serde(default)]
+    pub vitals: Option<Vitals>,
+    /// If the node is unreachable because of a refused handshake, the close code or the problem with
+    /// the certificate.
+    #[serde(default)]
+    pub refusal: Option<String>,
+    /// The peers to which the node needs a link, but has none.
+    #[serde(default)]
+    pub unlinked: Vec<u64>,
+    /// The warnings about voters that are too far from the node for Raft's timeouts.
+    #[serde(default)]
+    pub timing: Vec<String>,
 }
 
 /// The summary of a group.
@@ -190,18 +231,11 @@ impl Overview {
         let me = transport.node_id().get();
         let mut asked: BTreeSet<_> = state.admitted().map(|it| it.record.node).collect();
         asked.insert(me);
-        let health = asked.into_iter().map(async |node| {
-            let reasons = manager
-                .health_of(node, deadline)
-                .await
-                .into_iter()
-                .flatten();
-            reasons.map(move |reason| Concern {
-                what: format!("Node {node} reports that {reason}"),
-                groups: Vec::new(),
-            })
-        });
-        let (status, health) = tokio::join!(manager.status(deadline), join_all(health));
+        let vitals = asked
+            .into_iter()
+            .map(async |node| Some((node, manager.vitals_of(node, deadline).await?)));
+        let (status, vitals) = tokio::join!(manager.status(deadline), join_all(vitals));
+        let mut vitals = BTreeMap::from_iter(vitals.into_iter().flatten());
         let (status, links) = (status?, links::all(transport));
         let mut groups: Vec<_> = status.groups.iter().collect();
         // Sort by ID, which is the order in which the groups were created.
@@ -210,11 +244,19 @@ impl Overview {
             true => Some(transport.release()),
             false => links.iter().find(|link| link.peer == node)?.release,
         };
-        let nodes = status.nodes.iter();
-        let nodes = nodes.map(|it| NodeSeen::new(it, &status, &state, release_of(it.node)));
+        let nodes = status.nodes.iter().map(|it| NodeSeen {
+            release: release_of(it.node),
+            vitals: vitals.remove(&it.node),
+            refusal: it
+                .reach
+                .report()
+                .is_none()
+                .then(|| refusal(transport, it.node))
+                .flatten(),
+            ..NodeSeen::new(it, &status, &state)
+        });
         let nodes: Vec<_> = nodes.collect();
-        let health = health.into_iter().flatten().chain(expiries(transport));
-        Ok(Self {
+        let mut overview = Self {
             cluster: transport.credentials().identity().cluster().to_string(),
             node: me,
             formed: manager.formation()?.is_done(),
@@ -222,7 +264,9 @@ impl Overview {
             has_http_addresses: false,
             zones: zones(&nodes, &status, &state),
             nodes,
-            concerns: health.chain(concerns(&status.nodes, &groups)).collect(),
+            concerns: Vec::new(),
+            diagnosis: None,
+            operations: operations(manager)?,
             groups: groups.into_iter().map(GroupSeen::new).collect(),
             links,
             certificate_ends: transport.credentials().current().not_after(),
@@ -240,36 +284,42 @@ impl Overview {
                 .collect(),
             rebalancing: manager.rebalancing()?,
             copies: copies(manager, &state),
-        })
+        };
+        let diagnosis = Diagnosis::of(&overview);
+        let concerns = diagnosis.findings.iter().map(|it| Concern {
+            what: it.cause.clone(),
+            groups: it.groups.clone(),
+        });
+        overview.concerns = concerns.collect();
+        overview.diagnosis = Some(diagnosis);
+        Ok(overview)
     }
 }
 
-/// Returns the problems that will keep this node from restarting or reconnecting.
-fn expiries(transport: &TransportHandle) -> impl Iterator<Item = Concern> {
-    let (node, store) = (transport.node_id(), transport.credentials());
-    let (credentials, now) = (store.current(), store.now());
-    let days = credentials.not_after().saturating_sub(now.as_secs()) / (24 * 60 * 60);
-    let certificate = (now.as_secs() >= credentials.renewal_due()).then(|| {
-        format!(
-            "The certificate of node {node} has {days} full days left; run `quicraft-certs renew`"
-        )
+/// Returns the reason why a handshake with `peer` was refused, if that still explains its silence.
+fn refusal(transport: &TransportHandle, peer: u64) -> Option<String> {
+    let status = transport.peer(NodeId::new(peer).ok()?).status();
+    let (refusal, close) = (status.last_refusal?, status.last_close);
+    let is_stale = refusal.reason == CloseCode::StaleIncarnation.label();
+    // A stale node stops dialling, and a node that is stale itself reports that in its health.
+    let is_current = match is_stale {
+        true => !refusal.by_peer && close.is_none_or(|it| it.at <= refusal.at),
+        false => refusal.at.elapsed() < REFUSAL_AGE_MAX,
+    };
+    is_current.then(|| refusal.reason.to_owned())
+}
+
+fn operations(manager: &RaftManager) -> Result<Vec<OperationSeen>, ClusterError> {
+    let running = manager
+        .list_operations()?
+        .into_iter()
+        .filter(|it| it.outcome.is_none());
+    let seen = running.map(|it| OperationSeen {
+        id: it.id,
+        operation: it.intent.to_string(),
+        progress: it.progress,
     });
-    let crl = credentials
-        .trust()
-        .crl_due(now)
-        .and_then(|due| match due.stage {
-            CrlStage::Fresh => None,
-            CrlStage::Refusing => {
-                Some("has expired, so the node can neither restart nor reconnect")
-            }
-            _ => Some("expires soon, after which the node can neither restart nor reconnect"),
-        });
-    let crl = crl.map(|it| format!("The revocation list of node {node} {it}; run `quicraft-certs crl`, and copy the file to every node"));
-    let groups = Vec::new;
-    crl.into_iter().chain(certificate).map(move |what| Concern {
-        what,
-        groups: groups(),
-    })
+    Ok(seen.collect())
 }
 
 fn copies(manager: &RaftManager, state: &MetaState) -> Vec<CopySeen> {
@@ -308,12 +358,16 @@ fn zones(nodes: &[NodeSeen], status: &ClusterStatus, state: &MetaState) -> Vec<Z
 }
 
 impl NodeSeen {
-    fn new(
-        view: &NodeView,
-        status: &ClusterStatus,
-        state: &MetaState,
-        release: Option<u64>,
-    ) -> Self {
+    /// Returns whether the node's health report has the reason with this label.
+    pub(crate) fn has_symptom(&self, reason: &str) -> bool {
+        self.vitals
+            .iter()
+            .flat_map(|it| &it.symptoms)
+            .any(|it| it.reason == reason)
+    }
+
+    /// Summarizes the node's status report.
+    fn new(view: &NodeView, status: &ClusterStatus, state: &MetaState) -> Self {
         let (nodes, groups) = (&status.nodes, &status.groups);
         let shards = groups
             .iter()
@@ -323,16 +377,18 @@ impl NodeSeen {
             let mut members = group.members.iter();
             members.any(|member| member.node == view.node && member.role.is_some())
         };
-        let links = report.map(|report| {
-            // Removed nodes still have a link record, but no link to them is needed.
-            let is_there = |peer| nodes.iter().any(|node| node.node == peer);
-            let links = report.links.iter();
-            let needed =
-                links.filter(|link| link.standing != LinkStanding::Idle && is_there(link.peer));
-            let up = needed
-                .clone()
-                .filter(|link| link.standing == LinkStanding::Up);
-            (up.count(), needed.count())
+        // Removed nodes still have a link record, but no link to them is needed.
+        let is_there = |peer| nodes.iter().any(|node| node.node == peer);
+        let links = report.iter().flat_map(|it| &it.links);
+        let needed = links.filter(|it| it.standing != LinkStanding::Idle && is_there(it.peer));
+        let (up, unlinked): (Vec<_>, Vec<_>) =
+            needed.partition(|it| it.standing == LinkStanding::Up);
+        let timing = report.iter().flat_map(|it| &it.timing).map(|far| {
+            let (node, peer, millis) = (view.node, far.peer, far.round_trip.as_millis());
+            format!(
+                "nodes {node} and {peer} are {millis} ms apart: {}",
+                far.advice
+            )
         });
         Self {
             node: view.node,
@@ -345,12 +401,17 @@ impl NodeSeen {
             http: view.data.clone(),
             leads: view.leads,
             groups: groups.iter().filter(is_in).count(),
-            links,
+            links: report.map(|_| (up.len(), up.len() + unlinked.len())),
             memory: report.map(|report| report.host.process_memory),
             replicas: shards.clone().filter(is_in).count(),
             leaders: shards.filter(|it| it.leader == Some(view.node)).count(),
             zone: view.zone.clone(),
-            release,
+            release: None,
+            version: report.map(|it| it.host.version.clone()),
+            vitals: None,
+            refusal: None,
+            unlinked: unlinked.iter().map(|it| it.peer).collect(),
+            timing: timing.collect(),
         }
     }
 }
@@ -399,64 +460,5 @@ impl MemberSeen {
             lag: view.lag_entries,
             lag_ms: view.lag.map(millis),
         }
-    }
-}
-
-/// Returns the problems to show on the status page. Problems with nodes come before problems with
-/// groups. A problem that affects several groups is listed only once.
-fn concerns(nodes: &[NodeView], groups: &[&GroupView]) -> Vec<Concern> {
-    let mut concerns = Vec::new();
-    for view in nodes {
-        let mut of_node = |what| {
-            let groups = Vec::new();
-            concerns.push(Concern { what, groups });
-        };
-        match &view.reach {
-            Reach::Unreachable(why) => {
-                of_node(format!("Node {} is not responding: {why}", view.node));
-            }
-            Reach::Reached(report) => {
-                for far in &report.timing {
-                    of_node(format!(
-                        "Nodes {} and {} are {} ms apart, too far for Raft's timeouts: {}",
-                        view.node,
-                        far.peer,
-                        far.round_trip.as_millis(),
-                        far.advice
-                    ));
-                }
-            }
-            _ => {}
-        }
-    }
-    let mut of_groups: BTreeMap<String, Vec<GroupName>> = BTreeMap::new();
-    for view in groups {
-        let failed = view.members.iter().filter_map(|member| {
-            let failure = member.failure.as_ref()?;
-            Some(format!("Failed on node {}: {failure}", member.node))
-        });
-        for what in failed.chain(unhealthy(&view.health)) {
-            of_groups.entry(what).or_default().push(view.name.clone());
-        }
-    }
-    let of_groups = of_groups.into_iter();
-    concerns.extend(of_groups.map(|(what, groups)| Concern { what, groups }));
-    concerns
-}
-
-fn unhealthy(health: &GroupHealth) -> Option<String> {
-    let list = |nodes: &BTreeSet<u64>| {
-        let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
-        nodes.join(", ")
-    };
-    match health {
-        GroupHealth::Healthy => None,
-        GroupHealth::Degraded(dead) => Some(format!("Running without node {}", list(dead))),
-        GroupHealth::Leaderless => Some("No leader".to_owned()),
-        GroupHealth::Lost(dead) => Some(format!(
-            "Unavailable: no majority of voters without node {}",
-            list(dead)
-        )),
-        _ => Some("Not bootstrapped yet".to_owned()),
     }
 }

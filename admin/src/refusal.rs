@@ -56,7 +56,7 @@ impl Refusal {
 
     /// Converts the error of a failed request to `group` into a response.
     pub fn request(group: u64, error: &RequestError) -> Self {
-        let text = error.to_string();
+        let text = format!("{error:#}");
         match error {
             RequestError::NoLeader { leader, .. } => Self {
                 leader: leader.map(|leader| leader.node),
@@ -89,8 +89,8 @@ impl From<ClusterError> for Refusal {
             // The manager's message names a method, where an operator needs the route.
             ClusterError::Refused(MetaRefusal::OtherAddress { node, known }) => {
                 let error = format!(
-                    "node {node} is already a member at {known}; to change its address, POST its \
-                     \"node\" and \"raft\" to /admin/address"
+                    "node {node} is already a member at {known}; to change its address, run \
+                     `quicraft address`, or POST to /admin/address"
                 );
                 return Self::new(StatusCode::CONFLICT, error);
             }

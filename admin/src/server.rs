@@ -4,23 +4,26 @@
 //! that the log needs.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
-use axum::serve::Listener;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use quicraft_transport::descriptors::{is_exhausted, with_reserve};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::Refusal;
 
@@ -31,11 +34,17 @@ pub const SOCKET: &str = "admin.sock";
 /// has not sent a request is closed, so that idle clients cannot delay a probe.
 const CONNECTIONS_MAX: usize = 128;
 
+/// That limit while the server draws on the descriptors that are reserved for the log too.
+const SCARCE_CONNECTIONS_MAX: usize = 8;
+
 /// The time within which a client must send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest life of a connection to the TCP port. No read-only request takes this long.
 const LIFETIME: Duration = Duration::from_secs(60);
+
+/// The pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// An error from starting a [`Server`].
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +146,53 @@ fn bind_socket(_: &Path) -> std::future::Ready<io::Result<TcpListener>> {
     std::future::ready(Err(io::Error::new(io::ErrorKind::Unsupported, reason)))
 }
 
-async fn serve(mut listener: impl Listener, router: Router, lifetime: Duration) -> ! {
+/// A socket that accepts connections.
+trait Listener: Send + Sync {
+    type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
+
+    fn poll_stream(&self, cx: &mut Context<'_>) -> Poll<io::Result<Self::Stream>>;
+}
+
+impl Listener for TcpListener {
+    type Stream = tokio::net::TcpStream;
+
+    fn poll_stream(&self, cx: &mut Context<'_>) -> Poll<io::Result<Self::Stream>> {
+        self.poll_accept(cx).map_ok(|it| it.0)
+    }
+}
+
+#[cfg(unix)]
+impl Listener for tokio::net::UnixListener {
+    type Stream = tokio::net::UnixStream;
+
+    fn poll_stream(&self, cx: &mut Context<'_>) -> Poll<io::Result<Self::Stream>> {
+        self.poll_accept(cx).map_ok(|it| it.0)
+    }
+}
+
+/// Accepts a connection, even if the application has used up its file descriptors. Also returns
+/// whether that is the case.
+async fn accept<L: Listener>(listener: &L) -> (L::Stream, bool) {
+    loop {
+        let mut is_scarce = false;
+        let accepted = poll_fn(|cx| {
+            let polled = with_reserve(|| match listener.poll_stream(cx) {
+                Poll::Ready(Err(error)) => {
+                    is_scarce |= is_exhausted(&error);
+                    Err(error)
+                }
+                polled => Ok(polled),
+            });
+            polled.unwrap_or_else(|error| Poll::Ready(Err(error)))
+        });
+        match accepted.await {
+            Ok(stream) => return (stream, is_scarce),
+            Err(_) => sleep(ACCEPT_PAUSE).await,
+        }
+    }
+}
+
+async fn serve(listener: impl Listener, router: Router, lifetime: Duration) -> ! {
     let unknown = "unknown path; use /, /healthz, /readyz, /metrics or /admin/...";
     let router = router.fallback(async move || Refusal::new(StatusCode::NOT_FOUND, unknown));
     let mut http = http1::Builder::new();
@@ -152,8 +207,8 @@ async fn serve(mut listener: impl Listener, router: Router, lifetime: Duration) 
         let has_room = connections.len() < CONNECTIONS_MAX + usize::from(!silent.is_empty());
         tokio::select! {
             Some(_) = connections.join_next() => {}
-            (stream, _) = listener.accept(), if has_room => {
-                if connections.len() >= CONNECTIONS_MAX {
+            (stream, is_scarce) = accept(&listener), if has_room => {
+                if connections.len() >= if is_scarce { SCARCE_CONNECTIONS_MAX } else { CONNECTIONS_MAX } {
                     // A request that has already arrived is read first.
                     tokio::task::yield_now().await;
                     let oldest = silent.iter().find(|it| !it.1.load(Ordering::Relaxed));

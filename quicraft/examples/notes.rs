@@ -18,6 +18,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use clap::Parser;
 use quicraft::admin::{Task, one_line};
+use quicraft::certs::CredentialFiles;
 use quicraft::manager::zones::Zone;
 use quicraft::{ErrorKind, Node, NodeBuilder, Queryable, Shards, StateMachine};
 use serde::{Deserialize, Serialize};
@@ -69,12 +70,18 @@ struct Arguments {
     /// Directory with the node's certificate
     #[arg(long, value_name = "DIRECTORY")]
     credentials: PathBuf,
+    /// Use the files of a Kubernetes Secret in that directory, although the group can read the key
+    #[arg(long)]
+    secret: bool,
     /// ID and UDP address of a member; repeat for each member, including this node
     #[arg(long, value_name = "ID=HOST:PORT", required = true, value_parser = parse_member)]
     member: Vec<(u64, String)>,
     /// Address for clients, probes, metrics and the status page
     #[arg(long, value_name = "IP:PORT")]
     http: SocketAddr,
+    /// Second address for probes, metrics and the status page, which clients cannot crowd out
+    #[arg(long, value_name = "IP:PORT")]
+    admin_http: Option<SocketAddr>,
     /// Number of shards, which can never change
     #[arg(long, default_value_t = 4)]
     shards: u32,
@@ -106,6 +113,15 @@ fn builder(arguments: &Arguments) -> NodeBuilder {
         .shards::<Notes>("notes", arguments.shards)
         .queries::<Notes>()
         .admin();
+    if arguments.secret {
+        let [ca, cert, key] =
+            ["ca.crt", "tls.crt", "tls.key"].map(|it| arguments.credentials.join(it));
+        let files = CredentialFiles::new(ca, cert, key).allow_insecure_key_permissions(true);
+        builder = builder.credential_files(files);
+    }
+    if let Some(address) = arguments.admin_http {
+        builder = builder.admin_http(address);
+    }
     if let Some(replicas) = arguments.replicas {
         builder = builder.replicas("notes", replicas);
     }
@@ -128,7 +144,7 @@ fn refusal(error: quicraft::Error) -> (StatusCode, String) {
         ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (status, format!("{error:#}\n"))
+    (status, format!("{error}\n"))
 }
 
 async fn read(State(notes): State<Shards<Notes>>, Path(name): Path<String>) -> Reply<String> {
@@ -165,6 +181,12 @@ async fn terminated() -> std::io::Result<()> {
 }
 
 async fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
+    let log = tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_ansi(false);
+    log.finish()
+        .with(quicraft::LOG_FILTER.parse::<Targets>()?)
+        .init();
     let node = builder(&arguments).start_or_run(arguments.task).await?;
     let tools = node.admin().ok_or("the tools are not enabled")?;
     let router = Router::new()
@@ -182,12 +204,6 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    tracing_subscriber::fmt()
-        .with_writer(std::io::stderr)
-        .with_ansi(false)
-        .finish()
-        .with(Targets::new().with_target("quicraft", tracing::Level::INFO))
-        .init();
     match run(Arguments::parse()).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -9,10 +9,14 @@ mod output;
 use std::borrow::Cow;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quicraft_manager::backup::{
     BackupError, BackupKind, BackupProgress, BackupSummary, FORMAT_VERSION,
 };
+use quicraft_transport::certs::WallClock;
+
+use crate::approximately;
 
 #[cfg(feature = "client")]
 pub use self::download::download;
@@ -67,7 +71,9 @@ pub enum FileError {
 
 /// Returns whether `path` stands for standard input or standard output.
 pub fn is_standard_stream(path: &Path) -> bool {
-    path.as_os_str() == "-"
+    ["-", "/dev/stdin", "/dev/stdout"]
+        .iter()
+        .any(|it| path.as_os_str() == *it)
 }
 
 /// Returns `stream` if `path` stands for it, and otherwise the path.
@@ -85,9 +91,10 @@ pub fn describe(summary: &BackupSummary) -> String {
         BackupKind::Export => format!("export of node {}", header.node),
         _ => format!("backup {:016x}", header.id),
     };
-    let began = header
+    let age = header
         .began
-        .map(|time| format!(", begun at Unix time {time}"));
+        .and_then(|it| WallClock::system().now().as_secs().checked_sub(it));
+    let began = age.map(|it| format!(", begun {} ago", approximately(Duration::from_secs(it))));
     let missing = match summary.missing().count() {
         missing @ 1.. if header.kind == BackupKind::Online => {
             format!(" ({missing} of them missing)")

@@ -20,6 +20,7 @@ mod operations;
 mod probes;
 mod repair;
 mod replicas;
+mod shards;
 mod status;
 
 use axum::extract::{Request, State};
@@ -53,6 +54,7 @@ pub(crate) fn router<S: Clone + Send + Sync + 'static>(
         .route("/admin/balance", post(leaders::balance))
         .route("/admin/drain", post(leaders::drain))
         .route("/admin/replicas", post(replicas::set_factor))
+        .route("/admin/shards", post(shards::change))
         .route("/admin/rebalancing", post(replicas::pause))
         .route("/admin/release", post(replicas::release))
         .route("/admin/compare", post(replicas::compare))

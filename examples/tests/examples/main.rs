@@ -13,6 +13,8 @@ mod browser;
 mod by_hand;
 mod drills;
 mod guide;
+#[cfg(target_os = "linux")]
+mod notes;
 mod process;
 mod programs;
 mod store;

@@ -111,6 +111,99 @@ async fn command_shows_and_changes_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_fits_one_screen_and_has_exit_codes_for_monitoring() {
+    let cluster = TestCluster::start(5, |node| {
+        node.shards::<Names>("names", 10)
+            .replicas("names", 3)
+            .admin()
+    });
+    let mut cluster = cluster.await.unwrap();
+    let shows = async |cluster: &TestCluster, code, start: &str| {
+        let text = wait_for("a status", async || {
+            let output = quicraft(cluster, "status --check").output().await.unwrap();
+            let text = String::from_utf8(output.stdout).unwrap();
+            match output.status.code() == Some(code) && text.starts_with(start) {
+                true => Ok(text),
+                false => Err(text),
+            }
+        });
+        let text = text.await;
+        assert!(
+            text.lines().count() <= 25 && text.lines().all(|it| it.len() <= 100),
+            "{text}"
+        );
+        text
+    };
+    shows(
+        &cluster,
+        0,
+        "OK: All 11 groups are served by 5 nodes.\nAny 1 node can fail",
+    )
+    .await;
+    let shard = cluster
+        .node(1)
+        .shards::<Names>("names")
+        .unwrap()
+        .for_key("");
+    let doomed = Vec::from_iter(shard.replicas().into_iter().filter(|&it| it != 1));
+    cluster.kill(doomed[0]).await.unwrap();
+    let text = shows(&cluster, 1, "WARNING: All 11 groups are served, but").await;
+    assert!(
+        text.contains(&format!("quicraft replace {}", doomed[0])),
+        "{text}"
+    );
+    cluster.kill(doomed[1]).await.unwrap();
+    let text = shows(&cluster, 2, "CRITICAL").await;
+    assert_eq!(text.matches("not responding").count(), 1, "{text}");
+    cluster.kill(1).await.unwrap();
+    shows(&cluster, 3, "").await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_checks_names_and_changes_shards_leaders_and_addresses() {
+    let mut cluster = TestCluster::start(2, names).await.unwrap();
+    for (arguments, reason) in [
+        ("transfer nmaes/0 2", "has no group nmaes/0"),
+        ("rebuild names/0 3 --yes", "node 3 has no replica"),
+        ("zones prefer wset", "No node is in the zone wset"),
+        ("replicas nmaes 3", "no shards named \"nmaes\""),
+        ("shards retire nmaes --yes", "it has meta, names"),
+        ("shards retire names --yes", "this node uses them"),
+        ("shards create more", "no shards named \"more\""),
+        ("address 2 https://127.0.0.1:1", "it is a URL"),
+    ] {
+        assert_fails(
+            &quicraft(&cluster, arguments).output().await.unwrap(),
+            reason,
+        );
+    }
+    prints(&cluster, "rebalance pause").await;
+    assert_eq!(
+        prints(&cluster, "transfer names/0 2").await,
+        "Node 2 now leads names/0.\n"
+    );
+    let address = prints_json(&cluster, "members").await[1]["raft"].take();
+    let address = address.as_str().unwrap().replace("127.0.0.1", "localhost");
+    prints(&cluster, &format!("address 2 {address}")).await;
+    assert_eq!(prints_json(&cluster, "members").await[1]["raft"], address);
+
+    let upgrade = cluster.upgrade(|node| node.shards::<Names>("more", 2).release(1).admin());
+    upgrade.await.unwrap();
+    for arguments in [
+        "upgrade activate --yes",
+        "shards create more",
+        "shards retire names --yes",
+    ] {
+        prints(&cluster, arguments).await;
+    }
+    let state = cluster.node(1).manager().cluster_state().unwrap();
+    let groups = Vec::from_iter(state.groups.keys().map(ToString::to_string));
+    assert_eq!(groups, ["meta", "more/0", "more/1"]);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unauthorised_or_unconfirmed_caller_changes_nothing() {
     let cluster = TestCluster::start(2, names).await.unwrap();
     let server = serve(cluster.node(1)).await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use quicraft_manager::GroupName;
+use quicraft_manager::{GroupName, RaftManager};
 
 use super::{Node, options};
 use crate::Error;
@@ -19,13 +19,7 @@ impl Node {
     /// Returns an error if this node does not declare the shards, if so many nodes are down that a
     /// new shard would have no majority, or if the change does not finish. See [changing the cluster](Node#changing-the-cluster).
     pub async fn create_shards(&self, name: &str) -> Result<(), Error> {
-        let (family, deadline) = (self.host().families.get(name)?, options().deadline);
-        let manager = self.manager();
-        family.check_count(&*manager.current_cluster_state(deadline).await?)?;
-        Ok(manager
-            .create_family(&family.keys, deadline)
-            .boxed()
-            .await?)
+        create(self.host(), self.manager(), name).boxed().await
     }
 
     /// **Permanently deletes** the shards named `name` and their data from all nodes, and returns
@@ -41,20 +35,7 @@ impl Node {
     /// [active](Node::active_release) yet, or if the change does not finish. See [changing the
     /// cluster](Node#changing-the-cluster).
     pub async fn retire_shards(&self, name: &str) -> Result<usize, Error> {
-        let refused = |reason| {
-            let name = name.to_owned();
-            Err(Problem::NotRetired { name, reason }.into())
-        };
-        if self.host().families.declares(name) || name == GroupName::meta().family() {
-            return refused("this node uses them; first run a release that does not declare them");
-        }
-        let (manager, deadline) = (self.manager(), options().deadline);
-        // Do not wait for formation, because no node can finish joining until the shards are gone.
-        manager.current_cluster_state(deadline).await?;
-        if self.active_release() < self.transport().release() {
-            return refused("an earlier release may still need them; call activate_release first");
-        }
-        Ok(manager.delete_family(name, deadline).await?)
+        retire(self.host(), self.manager(), name).await
     }
 
     /// Checks that this node runs all of the cluster's shards. An operation that involves every
@@ -62,6 +43,32 @@ impl Node {
     pub(super) fn check_all_declared(&self) -> Result<(), Error> {
         check_all_declared(self.host())
     }
+}
+
+pub(super) async fn create(host: &Host, manager: &RaftManager, name: &str) -> Result<(), Error> {
+    let (family, deadline) = (host.families.get(name)?, options().deadline);
+    family.check_count(&*manager.current_cluster_state(deadline).await?)?;
+    Ok(manager.create_family(&family.keys, deadline).await?)
+}
+
+pub(super) async fn retire(host: &Host, manager: &RaftManager, name: &str) -> Result<usize, Error> {
+    let refused = |reason| {
+        let name = name.to_owned();
+        Err(Problem::NotRetired { name, reason }.into())
+    };
+    if host.families.declares(name) || name == GroupName::meta().family() {
+        return refused("this node uses them; first run a release that does not declare them");
+    }
+    let deadline = options().deadline;
+    // Do not wait for formation, because no node can finish joining until the shards are gone.
+    manager.current_cluster_state(deadline).await?;
+    if manager.active_release() < manager.transport().release() {
+        return refused(
+            "an earlier release may still need them; first call activate_release, or run `quicraft \
+             upgrade activate`",
+        );
+    }
+    Ok(manager.delete_family(name, deadline).await?)
 }
 
 pub(super) fn check_all_declared(host: &Host) -> Result<(), Error> {

@@ -3,11 +3,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quicraft_admin::{Admin, Application, Server, StoppedApplication, Task, one_line};
+use futures_util::future::BoxFuture;
+use quicraft_admin::axum::http::StatusCode;
+use quicraft_admin::{
+    Admin, Application, Refusal, Server, ShardChange, StoppedApplication, Task, one_line,
+};
 use quicraft_manager::recovery::StoppedNode;
 use quicraft_manager::{ClusterSpec, FactoryError, RaftManager};
 
-use super::shard_sets::check_all_declared;
+use super::shard_sets::{check_all_declared, create, retire};
 use super::{Node, NodeBuilder};
 use crate::shard::Host;
 use crate::{Error, ErrorKind};
@@ -137,6 +141,27 @@ struct Running(Arc<Host>);
 impl Application for Running {
     fn check_all_groups(&self) -> Result<(), String> {
         check_all_declared(&self.0).map_err(|error| error.to_string())
+    }
+
+    fn change_shards<'a>(
+        &'a self,
+        manager: &'a RaftManager,
+        name: &'a str,
+        change: ShardChange,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let changed = match change {
+                ShardChange::Create => create(&self.0, manager, name).await,
+                ShardChange::Retire => retire(&self.0, manager, name).await.map(drop),
+            };
+            changed.map_err(|error| {
+                let status = match error.is_retryable() {
+                    true => StatusCode::SERVICE_UNAVAILABLE,
+                    false => StatusCode::CONFLICT,
+                };
+                Refusal::new(status, one_line(&error))
+            })
+        })
     }
 }
 

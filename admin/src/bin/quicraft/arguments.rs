@@ -44,8 +44,15 @@ pub(crate) struct Options {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show the nodes and any problems. Fails if a group has no leader
-    Status,
+    /// Show what is served, what can fail next, and what to do. Fails if a group has no leader
+    Status {
+        /// Show all problems and nodes, and the errors behind the problems
+        #[arg(long, short)]
+        verbose: bool,
+        /// Exit with 0 if all is well, 1 for a warning, 2 if critical, and 3 without a response
+        #[arg(long)]
+        check: bool,
+    },
     /// List the nodes
     Members,
     /// List the groups, with their leaders and replicas
@@ -84,6 +91,26 @@ pub(crate) enum Command {
     },
     /// Spread the leaders evenly now
     Balance,
+    /// Make a node the leader of one group
+    Transfer {
+        /// Name of the group, such as `orders/7`
+        group: GroupName,
+        /// ID of the new leader
+        node: u64,
+    },
+    /// Record the new address of a node that has moved
+    Address {
+        /// ID of the node
+        node: u64,
+        /// Address at which the other nodes now reach the node
+        #[arg(value_name = "HOST:PORT")]
+        address: String,
+    },
+    /// Create or retire a set of shards, after an upgrade that has changed the declared sets
+    Shards {
+        #[command(subcommand)]
+        action: Shards,
+    },
     /// Show or change the zones
     Zones {
         #[command(subcommand)]
@@ -164,6 +191,20 @@ pub(crate) struct NewNode {
     /// HTTP address of the new node, if the application records one
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Shards {
+    /// Create shards that every node declares
+    Create {
+        /// Name of the set of shards
+        name: String,
+    },
+    /// Permanently delete shards that no node declares any more
+    Retire {
+        /// Name of the set of shards
+        name: String,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::arguments::NewNode;
+use crate::names::{check_replica, count_shards};
 use crate::session::{Failure, Session, list, table};
 
 /// The longest time for which a drain keeps trying.
@@ -166,12 +167,70 @@ pub(crate) async fn move_leaders(
     })
 }
 
+pub(crate) async fn transfer(
+    session: &Session,
+    group: &GroupName,
+    node: u64,
+) -> Result<(), Failure> {
+    check_replica(&session.overview().await?, group, node)?;
+    let moved = post(session, "transfer", json!({ "group": group, "to": node })).await?;
+    session.print(&moved, &format!("Node {node} now leads {group}."))
+}
+
+pub(crate) async fn set_address(
+    session: &Session,
+    node: u64,
+    address: &str,
+) -> Result<(), Failure> {
+    let set = post(session, "address", json!({ "node": node, "raft": address })).await?;
+    session.print(&set, &format!("Node {node} now has the address {address}."))
+}
+
+pub(crate) async fn create_shards(session: &Session, name: &str) -> Result<(), Failure> {
+    let created = post(
+        session,
+        "shards",
+        json!({ "name": name, "action": "create" }),
+    )
+    .await?;
+    session.print(&created, &format!("The shards {name} exist."))
+}
+
+pub(crate) async fn retire_shards(session: &Session, name: &str) -> Result<(), Failure> {
+    let count = count_shards(&session.overview().await?, name)?;
+    session.confirm(&format!(
+        "This permanently deletes the {count} shards of {name}, and all their data."
+    ))?;
+    let retired = post(
+        session,
+        "shards",
+        json!({ "name": name, "action": "retire" }),
+    )
+    .await?;
+    session.print(&retired, &format!("The shards {name} have been deleted."))
+}
+
 pub(crate) async fn set_zone(session: &Session, node: u64, zone: &Zone) -> Result<(), Failure> {
     let set = post(session, "zone", json!({ "node": node, "zone": zone })).await?;
     session.print(&set, &format!("Node {node} is now in the zone {zone}."))
 }
 
 pub(crate) async fn prefer_zones(session: &Session, zones: &[Zone]) -> Result<(), Failure> {
+    let known = Vec::from_iter(
+        session
+            .overview()
+            .await?
+            .zones
+            .into_iter()
+            .map(|it| it.name),
+    );
+    if let Some(unknown) = zones.iter().find(|it| !known.contains(it)) {
+        session.confirm(&format!(
+            "No node is in the zone {unknown}, so this has no effect until one is. The nodes' zones \
+             are: {}",
+            list(known)
+        ))?;
+    }
     let set = post(session, "zone-policy", json!({ "leader_zones": zones })).await?;
     session.print(
         &set,
@@ -205,7 +264,13 @@ pub(crate) async fn set_factor(
     name: &str,
     replicas: usize,
 ) -> Result<(), Failure> {
-    match session.overview().await?.factors.get(name) {
+    let overview = session.overview().await?;
+    if let Err(unknown) = count_shards(&overview, name) {
+        session.confirm(&format!(
+            "The factor would only apply to future shards, because {unknown}."
+        ))?;
+    }
+    match overview.factors.get(name) {
         Some(&current) if current <= replicas => {}
         _ => session.confirm(&format!(
             "This keeps each shard of {name} on only {replicas} nodes, and deletes any other \
@@ -283,6 +348,11 @@ pub(crate) async fn rebuild(
     node: u64,
     source: Option<u64>,
 ) -> Result<(), Failure> {
+    let overview = session.overview().await?;
+    source
+        .into_iter()
+        .chain([node])
+        .try_for_each(|it| check_replica(&overview, group, it))?;
     let from = source.map_or_else(|| "the leader".to_owned(), |it| format!("node {it}"));
     session.confirm(&format!(
         "This deletes the replica of {group} on node {node}, and copies it again from {from}."

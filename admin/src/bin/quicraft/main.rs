@@ -7,34 +7,39 @@
 mod arguments;
 mod changes;
 mod files;
+mod names;
 mod operations;
 mod repair;
 mod reports;
 mod session;
+mod status;
 
 use std::process::ExitCode;
 
 use clap::Parser as _;
 use quicraft_admin::one_line;
 
-use self::arguments::{Arguments, Command, Rebalance, Upgrade, Zones};
+use self::arguments::{Arguments, Command, Rebalance, Shards, Upgrade, Zones};
 use self::session::{Failure, Session, printable};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let Arguments { options, command } = Arguments::parse();
-    match Box::pin(run(&Session(options), command)).await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
+    let failure = match command {
+        Command::Status { check: true, .. } => ExitCode::from(status::UNKNOWN),
+        _ => ExitCode::FAILURE,
+    };
+    Box::pin(run(&Session(options), command))
+        .await
+        .unwrap_or_else(|error| {
             eprintln!("{}", printable(&one_line(&error)));
-            ExitCode::FAILURE
-        }
-    }
+            failure
+        })
 }
 
-async fn run(session: &Session, command: Command) -> Result<(), Failure> {
-    match command {
-        Command::Status => reports::status(session).await,
+async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {
+    let result = match command {
+        Command::Status { verbose, check } => return status::run(session, verbose, check).await,
         Command::Members => reports::members(session).await,
         Command::Groups => reports::groups(session).await,
         Command::Events => reports::events(session).await,
@@ -45,6 +50,14 @@ async fn run(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Operations => operations::show(session).await,
         Command::Cancel { id } => operations::cancel(session, id).await,
         Command::Balance => changes::move_leaders(session, None).await,
+        Command::Transfer { group, node } => changes::transfer(session, &group, node).await,
+        Command::Address { node, address } => changes::set_address(session, node, &address).await,
+        Command::Shards {
+            action: Shards::Create { name },
+        } => changes::create_shards(session, &name).await,
+        Command::Shards {
+            action: Shards::Retire { name },
+        } => changes::retire_shards(session, &name).await,
         Command::Zones { action: None } => reports::zones(session).await,
         Command::Zones {
             action: Some(Zones::Set { node, zone }),
@@ -77,5 +90,6 @@ async fn run(session: &Session, command: Command) -> Result<(), Failure> {
         Command::FinishRestore => changes::finish_restore(session).await,
         Command::Backup { out, partial } => files::backup(session, &out, partial).await,
         Command::Verify { file } => files::verify(session, &file).await,
-    }
+    };
+    result.map(|()| ExitCode::SUCCESS)
 }

@@ -1,103 +1,32 @@
 //! The commands that only show the state of the cluster.
 
-use quicraft_admin::overview::{CopySeen, Overview};
+use quicraft_admin::overview::{NodeSeen, Overview};
 use quicraft_manager::replication::{MoveStage, Rebalancing};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::session::{Failure, PAUSE, Session, list, table};
 
-/// The number of groups that are named after a problem.
+/// The number of groups that an event names.
 const GROUPS_NAMED_MAX: usize = 3;
-
-/// The number of copies whose progress the status shows.
-const COPIES_SHOWN_MAX: usize = 5;
-
-pub(crate) async fn status(session: &Session) -> Result<(), Failure> {
-    let overview = session.overview().await?;
-    let (groups, nodes) = (overview.groups.len(), overview.nodes.len());
-    let unserved = overview
-        .groups
-        .iter()
-        .filter(|it| it.leader.is_none())
-        .count();
-    let mut text = format!(
-        "Cluster {}, as seen by node {}: {nodes} nodes, and {} of {groups} groups have a leader.\n\n{}",
-        overview.cluster,
-        overview.node,
-        groups - unserved,
-        members_table(&overview),
-    );
-    if !overview.rebalancing.is_done() || overview.rebalancing.is_paused {
-        text += &format!("\n\n{}", describe_rebalancing(&overview.rebalancing));
-    }
-    text += &describe_copies(&overview.copies);
-    text += if overview.concerns.is_empty() {
-        ""
-    } else {
-        "\n\nProblems:"
-    };
-    for concern in &overview.concerns {
-        let named = list(concern.groups.iter().take(GROUPS_NAMED_MAX));
-        text += &match concern.groups.len() {
-            0 => format!("\n- {}", concern.what),
-            1..=GROUPS_NAMED_MAX => format!("\n- {}: {named}", concern.what),
-            all => format!(
-                "\n- {}: {named} and {} more",
-                concern.what,
-                all - GROUPS_NAMED_MAX
-            ),
-        };
-    }
-    session.print(&overview, &text)?;
-    match (groups, unserved) {
-        (0, _) => Err(Failure::Problem(
-            "the node has not joined a cluster yet".to_owned(),
-        )),
-        (_, 0) => Ok(()),
-        _ => Err(Failure::Problem(format!(
-            "{unserved} groups have no leader; see docs/runbook/not-ready.md"
-        ))),
-    }
-}
-
-fn describe_copies(copies: &[CopySeen]) -> String {
-    let mut text = if copies.is_empty() { "" } else { "\n" }.to_owned();
-    for copy in copies.iter().take(COPIES_SHOWN_MAX) {
-        let estimate = match copy.remaining_ms.map(|it| it.div_ceil(1_000)) {
-            None => String::new(),
-            Some(seconds @ ..120) => format!(", about {seconds} s left"),
-            Some(seconds) => format!(", about {} min left", seconds / 60),
-        };
-        let [done, total] = [copy.bytes, copy.total].map(|it| it.div_ceil(1 << 20));
-        text += &format!(
-            "\nNode {} is {} {}: {done} of {total} MiB{estimate}.",
-            copy.node, copy.stage, copy.group
-        );
-    }
-    if copies.len() > COPIES_SHOWN_MAX {
-        text += &format!("\nUse --json to see all {} copies.", copies.len());
-    }
-    text
-}
 
 pub(crate) async fn members(session: &Session) -> Result<(), Failure> {
     let overview = session.overview().await?;
     session.print(&overview.nodes, &members_table(&overview))
 }
 
+pub(crate) fn state_of(node: &NodeSeen) -> String {
+    let standing = node.standing.as_deref().unwrap_or("unknown");
+    let reach = node.silent.as_ref().map_or("", |_| ", unreachable");
+    format!("{standing}{reach}")
+}
+
 fn members_table(overview: &Overview) -> String {
     let rows = overview.nodes.iter().map(|node| {
-        let standing = node.standing.as_deref().unwrap_or("unknown");
-        let reach = if node.silent.is_some() {
-            ", unreachable"
-        } else {
-            ""
-        };
         [
             node.node.to_string(),
             node.raft.clone(),
-            format!("{standing}{reach}"),
+            state_of(node),
             list(&node.zone),
             node.replicas.to_string(),
             node.leaders.to_string(),
@@ -227,7 +156,7 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
     session.print(&report, &text)
 }
 
-fn describe_rebalancing(progress: &Rebalancing) -> String {
+pub(crate) fn describe_rebalancing(progress: &Rebalancing) -> String {
     let (moving, planned) = (progress.moves.len(), progress.planned);
     let mut text = match progress.is_done() {
         true => "No replica has to move.".to_owned(),

@@ -3,4 +3,4 @@
 mod files;
 mod majority;
 mod restore;
-mod runbook;
+pub(crate) mod runbook;

@@ -52,6 +52,14 @@ fn reserve_ports() -> (u16, TcpListener) {
     reserved.next().unwrap()
 }
 
+/// Runs `commands` on the runbook's cluster of three nodes.
+pub(crate) async fn run_on_practice_cluster(commands: &str) {
+    let index = fs::read_to_string(top("docs/runbook").join(INDEX)).unwrap();
+    if let Err(error) = run(&(script(&index) + commands)).await {
+        panic!("{error}");
+    }
+}
+
 /// Runs a script. If it fails, returns the end of its output and of each node's log.
 async fn run(script: &str) -> Result<(), String> {
     let directory = tempfile::tempdir().unwrap();

@@ -1,0 +1,142 @@
+//! The effects that a problem can have, in the order of their severity.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quicraft_manager::GroupName;
+
+use super::Severity;
+use super::words::{join, nodes_do, sentence};
+
+/// The number of groups that an effect names. Further groups are only counted.
+const GROUPS_NAMED_MAX: usize = 3;
+
+/// An effect on some groups or nodes, from worst to mildest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Effect {
+    Unavailable,
+    RefusingData,
+    Differing,
+    LockedOut,
+    Degraded,
+    Unready,
+    MayNotRestart,
+    Expiring,
+    Filling,
+    Growing,
+    Lagging,
+    Unsettled,
+    Unstable,
+    Unwell,
+}
+
+impl Effect {
+    pub(super) fn severity(self) -> Severity {
+        match self <= Self::LockedOut {
+            true => Severity::Critical,
+            false => Severity::Warning,
+        }
+    }
+
+    /// Returns the predicate for one subject and for several.
+    const fn predicates(self) -> [&'static str; 2] {
+        match self {
+            Self::Unavailable => ["is unavailable", "are unavailable"],
+            Self::RefusingData => ["refuses new data", "refuse new data"],
+            Self::Differing => ["has replicas that differ", "have replicas that differ"],
+            Self::LockedOut => ["can neither restart nor reconnect"; 2],
+            Self::Degraded => ["runs with fewer replicas", "run with fewer replicas"],
+            Self::Unready => ["is not ready", "are not ready"],
+            Self::MayNotRestart => ["may be unable to restart"; 2],
+            Self::Expiring => ["will soon be unable to restart or reconnect"; 2],
+            Self::Filling => ["may run out of disk space"; 2],
+            Self::Growing => [
+                "has a log that keeps growing",
+                "have logs that keep growing",
+            ],
+            Self::Lagging => ["has a replica that lags", "have a replica that lags"],
+            Self::Unsettled => ["has the wrong members", "have the wrong members"],
+            Self::Unstable => ["may hold needless elections"; 2],
+            Self::Unwell => ["needs attention", "need attention"],
+        }
+    }
+}
+
+/// The groups or the nodes that suffer one effect.
+#[derive(Clone, Debug, Default)]
+struct Subjects {
+    groups: BTreeSet<GroupName>,
+    nodes: BTreeSet<u64>,
+}
+
+/// The effects of one or more causes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Effects(BTreeMap<Effect, Subjects>);
+
+impl Effects {
+    pub(super) fn add_group(&mut self, effect: Effect, group: &GroupName) {
+        self.0
+            .entry(effect)
+            .or_default()
+            .groups
+            .insert(group.clone());
+    }
+
+    pub(super) fn add_node(&mut self, effect: Effect, node: u64) {
+        self.0.entry(effect).or_default().nodes.insert(node);
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (&effect, theirs) in &other.0 {
+            let own = self.0.entry(effect).or_default();
+            own.groups.extend(theirs.groups.iter().cloned());
+            own.nodes.extend(&theirs.nodes);
+        }
+    }
+
+    pub(super) fn worst(&self) -> Option<Effect> {
+        self.0.keys().next().copied()
+    }
+
+    pub(super) fn has(&self, effect: Effect, group: &GroupName) -> bool {
+        self.0
+            .get(&effect)
+            .is_some_and(|it| it.groups.contains(group))
+    }
+
+    pub(super) fn groups(&self) -> Vec<GroupName> {
+        let groups = self.0.values().flat_map(|it| it.groups.iter().cloned());
+        BTreeSet::from_iter(groups).into_iter().collect()
+    }
+
+    /// Describes one effect without naming its groups, which are counted out of `total` if that is
+    /// given.
+    pub(super) fn describe(&self, effect: Effect, total: Option<usize>) -> String {
+        let Subjects { groups, nodes } = &self.0.get(&effect).cloned().unwrap_or_default();
+        let [one, many] = effect.predicates();
+        match (groups.len(), total) {
+            (0, _) => nodes_do(nodes, one, many),
+            (1, None | Some(1)) => format!("1 group {one}"),
+            (1, Some(total)) => format!("1 of {total} groups {one}"),
+            (count, None) => format!("{count} groups {many}"),
+            (count, Some(total)) => format!("{count} of {total} groups {many}"),
+        }
+    }
+
+    /// Describes each effect, and names the first few of its groups.
+    pub(super) fn sentences(&self) -> Vec<String> {
+        let describe = |(&effect, Subjects { groups, .. }): (&Effect, &Subjects)| {
+            let named = groups
+                .iter()
+                .take(GROUPS_NAMED_MAX)
+                .map(ToString::to_string);
+            let more = groups.len().saturating_sub(GROUPS_NAMED_MAX);
+            let named = join(
+                named.chain((more > 0).then(|| format!("{more} more"))),
+                "and",
+            );
+            let colon = if groups.is_empty() { "" } else { ": " };
+            sentence(&format!("{}{colon}{named}", self.describe(effect, None)))
+        };
+        self.0.iter().map(describe).collect()
+    }
+}

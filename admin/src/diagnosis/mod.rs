@@ -1,0 +1,125 @@
+//! Explains an [`Overview`] to an operator: whether everything is served, what can fail next, and
+//! what to do. This module does no I/O.
+
+mod causes;
+mod effects;
+#[cfg(test)]
+mod tests;
+mod tolerance;
+mod words;
+
+use quicraft_manager::GroupName;
+use serde::{Deserialize, Serialize};
+
+use self::causes::Cause;
+use self::effects::{Effect, Effects};
+use self::words::{count, sentence};
+use crate::overview::Overview;
+
+/// How urgently a cluster or one of its problems needs an operator.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(
+    clippy::exhaustive_enums,
+    reason = "these are the levels of monitoring plugins"
+)]
+pub enum Severity {
+    /// Nothing is wrong.
+    #[default]
+    Ok,
+    /// Everything is served, but something is wrong or soon will be.
+    Warning,
+    /// Requests fail, replicas differ, or a node can no longer restart.
+    Critical,
+}
+
+/// The state of a cluster in sentences. The wording may change in any version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// The severity of the worst finding.
+    pub severity: Severity,
+    /// The worst effect, or the statement that everything is served.
+    pub headline: String,
+    /// The failures that the cluster can still take. It is empty if no group is served.
+    pub tolerance: String,
+    /// The causes of all problems, the one with the worst effect first.
+    pub findings: Vec<Finding>,
+}
+
+/// One cause of problems.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The severity of the worst effect.
+    pub severity: Severity,
+    /// The cause.
+    pub cause: String,
+    /// The effects, the worst first.
+    pub effects: Vec<String>,
+    /// The action that an operator should take.
+    pub remedy: String,
+    /// The errors behind the cause, which may be long.
+    pub details: Vec<String>,
+    /// All groups that the cause affects, sorted by name.
+    pub groups: Vec<GroupName>,
+}
+
+impl Diagnosis {
+    /// Diagnoses the cluster that `overview` describes.
+    pub fn of(overview: &Overview) -> Self {
+        let mut causes = causes::find(overview);
+        causes.sort_by_key(|it| it.effects.worst());
+        let mut all = Effects::default();
+        causes.iter().for_each(|it| all.merge(&it.effects));
+        let (groups, nodes) = (overview.groups.len(), overview.nodes.len());
+        let served = format!("{} served", count(groups, "group is", "groups are"));
+        let served = if groups > 1 {
+            format!("all {served}")
+        } else {
+            served
+        };
+        let (severity, headline) = match all.worst() {
+            _ if groups == 0 => {
+                let node = overview.node;
+                (
+                    Severity::Critical,
+                    format!("node {node} has not joined a cluster"),
+                )
+            }
+            None => (
+                Severity::Ok,
+                format!("{served} by {}", count(nodes, "node", "nodes")),
+            ),
+            Some(worst @ (Effect::Unavailable | Effect::RefusingData)) => {
+                (worst.severity(), all.describe(worst, Some(groups)))
+            }
+            Some(worst) => (
+                worst.severity(),
+                format!("{served}, but {}", all.describe(worst, None)),
+            ),
+        };
+        Self {
+            severity,
+            headline: sentence(&headline),
+            tolerance: tolerance::describe(overview),
+            findings: causes.into_iter().map(Finding::new).collect(),
+        }
+    }
+}
+
+impl Finding {
+    fn new(cause: Cause) -> Self {
+        Self {
+            severity: cause
+                .effects
+                .worst()
+                .map_or(Severity::Warning, Effect::severity),
+            cause: sentence(&cause.text),
+            effects: cause.effects.sentences(),
+            remedy: sentence(&cause.remedy),
+            details: cause.details,
+            groups: cause.effects.groups(),
+        }
+    }
+}

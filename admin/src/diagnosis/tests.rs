@@ -1,0 +1,163 @@
+//! Diagnoses of clusters with one or more faults.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+/// Returns the overview of five nodes with `meta` and `shards` shards of three replicas, in which
+/// the nodes `down` do not respond. `change` may alter the other nodes.
+fn diagnose(shards: u64, down: &[u64], change: impl Fn(u64, &mut Value)) -> Diagnosis {
+    let group = |name: String, voters: Vec<u64>| {
+        let up = Vec::from_iter(voters.iter().filter(|it| !down.contains(it)));
+        let members = voters.iter().map(|it| {
+            let life = if down.contains(it) { "dead" } else { "alive" };
+            json!({ "node": it, "role": "voter", "life": life })
+        });
+        json!({
+            "name": name, "leader": up.first().filter(|_| up.len() * 2 > voters.len()), "term": "1",
+            "health": "healthy", "settled": true, "members": Vec::from_iter(members),
+        })
+    };
+    let shard = |it| {
+        group(
+            format!("notes/{it}"),
+            (it..it + 3).map(|it| it % 5 + 1).collect(),
+        )
+    };
+    let groups = [group("meta".to_owned(), (1..=5).collect())].into_iter();
+    let nodes = (1..=5).map(|id| {
+        let mut node = json!({
+            "node": id, "raft": "", "http": "", "leads": 0, "groups": 0, "replicas": 0, "leaders": 0,
+            "vitals": { "is_ready": true, "symptoms": [], "expiries": [] },
+        });
+        if down.contains(&id) {
+            (node["silent"], node["vitals"]) = (json!("no answer"), Value::Null);
+        }
+        change(id, &mut node);
+        node
+    });
+    let overview = json!({
+        "cluster": "test", "node": 1, "formed": true, "can_change": false, "has_http_addresses": false,
+        "nodes": Vec::from_iter(nodes), "groups": Vec::from_iter(groups.chain((0..shards).map(shard))),
+        "zones": [], "certificate_ends": 0, "release": { "own": 1 }, "active_release": 1,
+        "is_release_held": false, "factors": {}, "concerns": [],
+        "rebalancing": quicraft_manager::replication::Rebalancing::default(),
+    });
+    Diagnosis::of(&serde_json::from_value(overview).unwrap())
+}
+
+fn with_symptom(nodes: &[u64], reason: &str) -> impl Fn(u64, &mut Value) {
+    move |id, node| {
+        if nodes.contains(&id) {
+            node["vitals"]["symptoms"] = json!([{ "reason": reason, "detail": "", "groups": [] }]);
+        }
+    }
+}
+
+#[test]
+fn healthy_cluster_states_its_tolerance() {
+    let diagnosis = diagnose(5, &[], |_, _| {});
+    assert_eq!(
+        (diagnosis.severity, diagnosis.findings.len()),
+        (Severity::Ok, 0)
+    );
+    assert_eq!(diagnosis.headline, "All 6 groups are served by 5 nodes.");
+    assert_eq!(
+        diagnosis.tolerance,
+        "Any 1 node can fail without stopping a group."
+    );
+}
+
+#[test]
+fn dead_nodes_are_one_cause_for_a_thousand_shards() {
+    let diagnosis = diagnose(1_000, &[4, 5], with_symptom(&[1, 2, 3], "no_quorum"));
+    assert_eq!(diagnosis.headline, "400 of 1001 groups are unavailable.");
+    assert_eq!(
+        diagnosis.tolerance,
+        "Losing any of nodes 1, 2 and 3 would stop up to 401 groups."
+    );
+    let [finding] = &diagnosis.findings[..] else {
+        panic!("{diagnosis:?}");
+    };
+    assert_eq!(finding.cause, "Nodes 4 and 5 are not responding.");
+    let worst = "400 groups are unavailable: notes/2, notes/3, notes/7 and 397 more.";
+    assert_eq!(
+        (finding.severity, &*finding.effects[0]),
+        (Severity::Critical, worst)
+    );
+    assert!(finding.remedy.ends_with("run `quicraft repair 4 5`."));
+}
+
+#[test]
+fn remedy_for_lost_nodes_depends_on_what_has_lost_its_majority() {
+    let remedy = |down| diagnose(5, down, |_, _| {}).findings.remove(0).remedy;
+    assert!(remedy(&[5]).contains("quicraft replace 5"));
+    assert!(remedy(&[3, 4, 5]).contains("lost-majority.md"));
+    let stale = diagnose(5, &[5], |_, node| {
+        node["refusal"] = json!("STALE_INCARNATION")
+    });
+    assert!(
+        stale.findings[0]
+            .cause
+            .starts_with("Node 5 has come back with an empty")
+    );
+}
+
+#[test]
+fn low_disk_is_critical_only_if_a_group_cannot_commit_without_it() {
+    let diagnose = |down| diagnose(5, down, with_symptom(&[1], "low_disk_space"));
+    let alone = diagnose(&[]);
+    assert_eq!(alone.severity, Severity::Warning);
+    assert_eq!(
+        alone.headline,
+        "All 6 groups are served, but node 1 may run out of disk space."
+    );
+    let both = diagnose(&[2]);
+    assert_eq!(both.headline, "2 of 6 groups refuse new data.");
+    let causes = Vec::from_iter(both.findings.iter().map(|it| &*it.cause));
+    assert_eq!(
+        causes,
+        ["Node 1 is low on disk space.", "Node 2 is not responding."]
+    );
+}
+
+#[test]
+fn credentials_warn_before_they_lock_nodes_out() {
+    let diagnose = |seconds_left: u64, is_near: bool, error: Option<&str>| {
+        diagnose(5, &[], |_, node| {
+            let expiry = json!({ "part": "crl", "seconds_left": seconds_left, "is_near": is_near });
+            node["vitals"]["expiries"] = json!([expiry]);
+            node["vitals"]["credential_error"] = json!(error);
+        })
+    };
+    assert_eq!(diagnose(900_000, false, None).severity, Severity::Ok);
+    let near = diagnose(500_000, true, None);
+    assert_eq!(near.severity, Severity::Warning);
+    assert!(
+        near.findings[0]
+            .cause
+            .ends_with("4 and 5 expires in 5 days.")
+    );
+    let expired = diagnose(0, true, Some("the CRL has expired"));
+    assert_eq!(
+        (expired.severity, expired.findings.len()),
+        (Severity::Critical, 1)
+    );
+    let unreadable = diagnose(900_000, false, Some(&"é".repeat(999)));
+    assert!(unreadable.headline.ends_with("may be unable to restart."));
+    assert!(unreadable.findings[0].cause.chars().count() < 200);
+}
+
+#[test]
+fn broken_link_is_reported_once_and_not_for_a_dead_node() {
+    let diagnosis = diagnose(5, &[5], |id, node| match id {
+        2 => node["unlinked"] = json!([3, 5]),
+        3 => node["unlinked"] = json!([2, 5]),
+        _ => {}
+    });
+    assert_eq!(diagnosis.findings.len(), 2);
+    assert_eq!(
+        diagnosis.findings[1].cause,
+        "There is no link from node 2 to node 3."
+    );
+}

@@ -1,0 +1,56 @@
+//! Mishaps of the `notes` example that only real processes can show.
+
+use crate::backup::runbook::run_on_practice_cluster;
+
+#[tokio::test]
+async fn node_keeps_its_files_and_probes_when_clients_use_up_its_descriptors() {
+    let commands = r#"
+        stop_node 1
+        (ulimit -n 256; exec notes $(cat node-1/arguments) --admin-http 127.0.0.1:8051) 2>> node-1/log &
+        node=$! clients=127.0.0.1:8001
+        wait_ready 1
+        set +x
+        for _ in $(seq 280); do exec {idle}<> /dev/tcp/${clients/://}; done
+        set -x
+        is_exhausted() { ! curl -s --max-time 1 http://$clients/readyz; }
+        retry is_exhausted
+        curl -sS --fail --max-time 10 http://127.0.0.1:8051/readyz
+        export QUICRAFT_DATA=node-1/data
+        retry quicraft transfer notes/0 1
+        curl -sS --fail -X PUT --data hello 'http://127.0.0.1:8002/notes/n[1-20]'
+        quicraft backup --out backup
+        retry quicraft status --check
+        kill -0 $node
+        if grep 'ERROR quicraft\|panicked' node-1/log; then exit 1; fi
+    "#;
+    run_on_practice_cluster(commands).await;
+}
+
+#[tokio::test]
+async fn node_that_has_lost_its_data_is_told_to_be_replaced() {
+    let commands = "
+        stop_node 2; start_node 2; wait_ready 2
+        kill_node 2; rm -r node-2/data; start_node 2
+        explains() { curl -s http://127.0.0.1:8002/readyz | grep 'replace this node'; }
+        retry explains
+        advises() { quicraft --data node-1/data status | grep 'come back with an empty'; }
+        retry advises
+    ";
+    run_on_practice_cluster(commands).await;
+}
+
+#[tokio::test]
+async fn planned_changes_and_interrupted_backups_leave_no_errors_or_files() {
+    let commands = "
+        export QUICRAFT_DATA=node-1/data
+        quicraft remove 3 --yes
+        stop_node 2; start_node 2; wait_ready 1 2
+        if grep ' ERROR ' node-*/log; then exit 1; fi
+        kill -STOP $(cat node-1/pid)
+        quicraft backup --out night & backup=$!
+        retry test -e night.part
+        kill $backup
+        if wait $backup || ls night*; then exit 1; fi
+    ";
+    run_on_practice_cluster(commands).await;
+}
