@@ -80,10 +80,16 @@ release: ## Package the crates, run the failover demo from them, and list the re
 	tests/packages/run
 
 ROUNDS ?= 20
+BUILD_NOTES := cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes \
+	&& cp target/release/examples/notes target/release/
 
 pods: ## Test examples/kubernetes with simulated pods (needs Linux namespaces and root).
-	cargo build --release --locked --bin quicraft-certs --bin quicraft --bin kv
+	$(BUILD_NOTES)
 	tests/kubernetes/run target/release $(ROUNDS)
+
+year: ## Operate a cluster for a year on an accelerated clock (needs Linux and libfaketime).
+	$(BUILD_NOTES)
+	tests/year/run target/release
 
 fire: ## Kill and stop a node, fill and break its disk, and drop its packets, under load.
 	$(CLUSTER) fire --seed $(SEED) --json
@@ -155,7 +161,7 @@ manifests: ## Validate the manifests in examples/kubernetes (needs kubernetes-va
 		echo "skipped: the manifests, because kubernetes-validate is not installed"; \
 		echo "         (pip install kubernetes-validate)"; \
 	else \
-		kubernetes-validate --strict examples/kubernetes/kv.yaml; \
+		kubernetes-validate --strict examples/kubernetes/notes.yaml; \
 	fi
 
 fmt: ## Check the formatting (part of verify).
