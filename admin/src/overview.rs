@@ -13,7 +13,7 @@ use quicraft_manager::{
     Liveness, MemberView, MetaState, NodeView, RaftManager, Reach,
 };
 use quicraft_transport::close::CloseCode;
-use quicraft_transport::{NodeId, TransportHandle};
+use quicraft_transport::{LinkState, NodeId, TransportHandle};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -302,11 +302,13 @@ fn refusal(transport: &TransportHandle, peer: u64) -> Option<String> {
     let (refusal, close) = (status.last_refusal?, status.last_close);
     let is_stale = refusal.reason == CloseCode::StaleIncarnation.label();
     // A stale node stops dialling, and a node that is stale itself reports that in its health.
-    let is_current = match is_stale {
-        true => !refusal.by_peer && close.is_none_or(|it| it.at <= refusal.at),
+    let is_recent = match is_stale {
+        true => !refusal.by_peer,
         false => refusal.at.elapsed() < REFUSAL_AGE_MAX,
     };
-    is_current.then(|| refusal.reason.to_owned())
+    let has_linked_since =
+        status.state == LinkState::Up || close.is_some_and(|it| it.at > refusal.at);
+    (is_recent && !has_linked_since).then(|| refusal.reason.to_owned())
 }
 
 fn operations(manager: &RaftManager) -> Result<Vec<OperationSeen>, ClusterError> {
@@ -419,6 +421,10 @@ impl NodeSeen {
 impl GroupSeen {
     fn new(view: &GroupView) -> Self {
         let members = view.members.iter();
+        // If no replica has responded, only the cluster state knows the members' roles.
+        let is_unseen =
+            view.health != GroupHealth::NotFounded && members.clone().all(|it| it.role.is_none());
+        let role = |it: &MemberView| if is_unseen { it.goal } else { it.role };
         Self {
             name: view.name.clone(),
             leader: view.leader,
@@ -433,17 +439,17 @@ impl GroupSeen {
             .to_owned(),
             settled: view.settled,
             members: members
-                .map(|member| MemberSeen::new(member, view.leader))
+                .map(|member| MemberSeen::new(member, role(member), view.leader))
                 .collect(),
         }
     }
 }
 
 impl MemberSeen {
-    fn new(view: &MemberView, leader: Option<u64>) -> Self {
+    fn new(view: &MemberView, role: Option<GroupRole>, leader: Option<u64>) -> Self {
         Self {
             node: view.node,
-            role: match view.role {
+            role: match role {
                 _ if leader == Some(view.node) => "leader",
                 Some(GroupRole::Voter) => "voter",
                 Some(_) => "learner",

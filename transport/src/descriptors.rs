@@ -33,12 +33,31 @@ pub fn set_aside() {
         let _changing = LIMIT.lock();
         let mut limit = getrlimit(Resource::Nofile);
         if let (Some(soft), Some(hard)) = (limit.current, limit.maximum) {
-            limit.current = Some(soft.min(hard - RESERVE.min(hard / 8)));
+            limit.current = Some(soft.min(below_reserve(hard)));
             if let Err(error) = setrlimit(Resource::Nofile, limit) {
                 tracing::warn!(target: "quicraft::node", %error, "cannot reserve file descriptors");
             }
         }
     }
+}
+
+#[cfg(unix)]
+fn below_reserve(hard: u64) -> u64 {
+    hard - RESERVE.min(hard / 8)
+}
+
+/// Returns the number of descriptors by which [`set_aside`] has lowered the soft limit.
+pub fn reserved() -> usize {
+    #[cfg(unix)]
+    {
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+        if let (Some(soft), Some(hard)) = (limit.current, limit.maximum)
+            && soft == below_reserve(hard)
+        {
+            return usize::try_from(hard - soft).unwrap_or(0);
+        }
+    }
+    0
 }
 
 /// Calls `open`, which creates a descriptor. If none is left, calls it again with the reserve.

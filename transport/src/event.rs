@@ -444,6 +444,12 @@ impl Event {
 
     /// Returns whether the event needs an operator's immediate attention.
     const fn is_alarm(&self) -> bool {
+        // An operator has asked for the removal.
+        if let Self::Evicted { code, .. } | Self::Parked { code, .. } = self
+            && matches!(code, CloseCode::Removed)
+        {
+            return false;
+        }
         matches!(
             self,
             Self::DuplicateNode { .. }
@@ -560,7 +566,7 @@ impl fmt::Display for EventText<'_> {
         match self.0 {
             Event::LinkUp { peer, address, dialled, boot, took } => {
                 let side = if *dialled { "outgoing" } else { "incoming" };
-                write!(f, "connected to node {peer} at {address} in {took:?} ({side}, boot {boot})")
+                write!(f, "connected to node {peer} at {address} in {took:.1?} ({side}, boot {boot})")
             }
             Event::LinkDown { peer, address, reason, code: _ } => {
                 write!(f, "the link to node {peer} at {address} is down: {reason}")

@@ -19,6 +19,7 @@ pub(super) enum Effect {
     LockedOut,
     Degraded,
     Unready,
+    Unlinked,
     MayNotRestart,
     Expiring,
     Filling,
@@ -46,6 +47,7 @@ impl Effect {
             Self::LockedOut => ["can neither restart nor reconnect"; 2],
             Self::Degraded => ["runs with fewer replicas", "run with fewer replicas"],
             Self::Unready => ["is not ready", "are not ready"],
+            Self::Unlinked => ["cannot reach every node"; 2],
             Self::MayNotRestart => ["may be unable to restart"; 2],
             Self::Expiring => ["will soon be unable to restart or reconnect"; 2],
             Self::Filling => ["may run out of disk space"; 2],
@@ -137,6 +139,12 @@ impl Effects {
             let colon = if groups.is_empty() { "" } else { ": " };
             sentence(&format!("{}{colon}{named}", self.describe(effect, None)))
         };
-        self.0.iter().map(describe).collect()
+        // The causes that make a node unready say so themselves.
+        let is_obvious = |effect| effect == Effect::Unready && self.0.len() > 1;
+        self.0
+            .iter()
+            .filter(|it| !is_obvious(*it.0))
+            .map(describe)
+            .collect()
     }
 }

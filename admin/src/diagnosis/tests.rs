@@ -74,7 +74,7 @@ fn dead_nodes_are_one_cause_for_a_thousand_shards() {
     assert_eq!(diagnosis.headline, "400 of 1001 groups are unavailable.");
     assert_eq!(
         diagnosis.tolerance,
-        "Losing any of nodes 1, 2 and 3 would stop up to 401 groups."
+        "Losing node 1, 2 or 3 would stop up to 401 groups."
     );
     let [finding] = &diagnosis.findings[..] else {
         panic!("{diagnosis:?}");

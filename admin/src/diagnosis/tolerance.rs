@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::words::{count, join, nodes};
+use super::words::{any_node, count, join};
 use crate::overview::{GroupSeen, Overview};
 
 /// The voters of a group.
@@ -51,17 +51,16 @@ pub(super) fn describe(overview: &Overview) -> String {
     match (least, needed.values().max()) {
         (None, _) => String::new(),
         (_, Some(&most)) => {
-            let any = if needed.len() > 1 { "any of " } else { "" };
             let limit = if needed.values().all(|&it| it == most) {
                 ""
             } else {
                 "up to "
             };
             let (needed, most) = (
-                nodes(&needed.into_keys().collect()),
+                any_node(&needed.into_keys().collect()),
                 count(most, "group", "groups"),
             );
-            format!("Losing {any}{needed} would stop {limit}{most}.")
+            format!("Losing {needed} would stop {limit}{most}.")
         }
         (Some(spare), None) => {
             let vital = overview.zones.iter().filter(|it| it.needed_by > 0);

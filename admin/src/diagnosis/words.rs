@@ -29,23 +29,32 @@ pub(super) fn nodes(ids: &BTreeSet<u64>) -> String {
     }
 }
 
+/// Names some nodes as alternatives.
+pub(super) fn any_node(ids: &BTreeSet<u64>) -> String {
+    match ids.len() {
+        ..=NODES_NAMED_MAX => format!("node {}", join(ids, "or")),
+        all => format!("one of {all} nodes"),
+    }
+}
+
 /// Names some nodes, followed by the form of a verb that agrees with them.
 pub(super) fn nodes_do(ids: &BTreeSet<u64>, one: &str, many: &str) -> String {
     format!("{} {}", nodes(ids), if ids.len() == 1 { one } else { many })
 }
 
-/// Shortens an error from a node, so that it fits into a sentence.
+/// Shortens an error from a node to the start of its first clause, so that it fits into a sentence.
 pub(super) fn quote(text: &str) -> String {
-    let text = Vec::from_iter(text.split_whitespace()).join(" ");
-    match text.char_indices().nth(QUOTE_MAX) {
-        Some((end, _)) => format!("{} ...", text.split_at(end).0),
-        None => text,
+    let clause = text.split_once("; ").map_or(text, |it| it.0);
+    let clause = Vec::from_iter(clause.split_whitespace()).join(" ");
+    match clause.char_indices().nth(QUOTE_MAX) {
+        Some((end, _)) => format!("{}...", clause.split_at(end).0),
+        None => clause,
     }
 }
 
 /// Gives `text` a capital letter and a full stop.
 pub(super) fn sentence(text: &str) -> String {
-    let mut letters = text.trim_end_matches('.').chars();
+    let mut letters = text.strip_suffix('.').unwrap_or(text).chars();
     let first = letters.next().map(|it| it.to_ascii_uppercase());
     first.into_iter().chain(letters).chain(['.']).collect()
 }

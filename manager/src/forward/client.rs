@@ -547,7 +547,7 @@ fn reported(method: u16, mut error: RequestError, lost: Option<RequestError>) ->
             method::CHANGE | method::TRANSFER,
             RequestError::NoLeader { last, .. },
             Some(RequestError::Unknown { asked, .. }),
-        ) => *last = format!("{last}; the attempt on {asked} may have taken effect"),
+        ) => *last = format!("the attempt on {asked} may have taken effect; {last}"),
         _ => {}
     }
     error

@@ -46,7 +46,8 @@ pub use self::vitals::{CredentialExpiry, Symptom, Vitals};
 /// [`DESCRIPTORS_KEPT_MIN`](limits::DESCRIPTORS_KEPT_MIN) descriptors, are therefore kept for
 /// storage and peers. The result is at least 1, and follows changes to the limit.
 pub fn client_descriptors_max() -> Option<usize> {
-    System::open_files_limit().map(client_share)
+    System::open_files_limit()
+        .map(|it| client_share(it + quicraft_transport::descriptors::reserved()))
 }
 
 fn client_share(limit: usize) -> usize {

@@ -79,7 +79,7 @@ pub enum InvalidNode {
         count: usize,
     },
     /// An address cannot be parsed.
-    #[error("node {node} has an invalid address")]
+    #[error("node {node} has an invalid address: {source}")]
     Address {
         /// The node's ID.
         node: u64,

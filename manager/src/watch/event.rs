@@ -375,7 +375,7 @@ impl fmt::Display for EventMessage<'_> {
                 silent,
             } => write!(
                 f,
-                "node {peer} has not responded for {silent:?} in groups {}",
+                "node {peer} has not responded for {silent:.1?} in groups {}",
                 list(groups)
             ),
             Event::PeerAlive { peer, groups } => {
@@ -389,15 +389,15 @@ impl fmt::Display for EventMessage<'_> {
                 let from = or_unknown(*from);
                 write!(f, "state of node {node} changed from {from} to {to}")
             }
-            Event::NodeAdded { node, took } => write!(f, "added node {node} in {took:?}"),
-            Event::NodeRemoved { node, took } => write!(f, "removed node {node} in {took:?}"),
+            Event::NodeAdded { node, took } => write!(f, "added node {node} in {took:.1?}"),
+            Event::NodeRemoved { node, took } => write!(f, "removed node {node} in {took:.1?}"),
             Event::StepTaken { node, step, .. } => {
                 write!(f, "completed step {step:?} for node {node}")
             }
             Event::TimingUnsafe { warning } => write!(f, "Raft timeouts are too short: {warning}"),
             Event::TimingSafe { peer, round_trip } => write!(
                 f,
-                "Raft timeouts are long enough again for node {peer}, which is {round_trip:?} away"
+                "Raft timeouts are long enough again for node {peer}, which is {round_trip:.1?} away"
             ),
             Event::FormationProgress { stage, done, total } => write!(
                 f,

@@ -64,7 +64,7 @@ pub(super) async fn retire(host: &Host, manager: &RaftManager, name: &str) -> Re
     manager.current_cluster_state(deadline).await?;
     if manager.active_release() < manager.transport().release() {
         return refused(
-            "an earlier release may still need them; first call activate_release, or run `quicraft \
+            "an earlier release may still need them; call activate_release first, or run `quicraft \
              upgrade activate`",
         );
     }

@@ -28,8 +28,8 @@ use super::snapshots::CONCURRENT_SNAPSHOTS_MAX;
 use super::state::{Published, Settings, ShardState};
 use super::supervisor::Supervisor;
 use super::time::{ShardClock, ShardStamper};
-use crate::Error;
 use crate::error::Problem;
+use crate::{Error, ErrorKind};
 
 /// The name of the directory of a streaming state that a recovery only tries out.
 const SCRATCH: &str = "scratch";
@@ -137,7 +137,11 @@ impl Host {
 
     /// Records that this node cannot continue as it should.
     pub(crate) fn report(&self, error: &Error) {
-        tracing::error!(target: "quicraft::node", "{error:#}");
+        match error.kind() {
+            // An operator has removed the node.
+            ErrorKind::Stopped => tracing::warn!(target: "quicraft::node", "{error:#}"),
+            _ => tracing::error!(target: "quicraft::node", "{error:#}"),
+        }
         self.set_failure(error);
     }
 

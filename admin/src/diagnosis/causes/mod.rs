@@ -1,0 +1,160 @@
+//! Finds the causes of a cluster's problems, and assigns the trouble of each group to them.
+
+mod credentials;
+mod nodes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quicraft_manager::GroupName;
+
+use self::nodes::{broken_links, distant_nodes, silent_nodes, symptoms};
+use super::effects::{Effect, Effects};
+use super::tolerance::Voters;
+use super::words::quote;
+use crate::overview::{GroupSeen, NodeSeen, Overview};
+
+#[derive(Debug, Default)]
+pub(super) struct Cause {
+    pub(super) text: String,
+    pub(super) remedy: String,
+    pub(super) details: Vec<String>,
+    pub(super) effects: Effects,
+    /// The nodes whose replicas may be down for this reason.
+    nodes: BTreeSet<u64>,
+    /// The only groups that the cause concerns, unless the set is empty.
+    groups: BTreeSet<GroupName>,
+    /// Whether the nodes may be lost for good, so that the remedy depends on the effects.
+    may_be_lost: bool,
+}
+
+impl Cause {
+    fn new(text: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            remedy: remedy.into(),
+            ..Self::default()
+        }
+    }
+
+    fn affecting(mut self, effect: Effect, nodes: &BTreeSet<u64>) -> Self {
+        nodes
+            .iter()
+            .for_each(|&it| self.effects.add_node(effect, it));
+        self
+    }
+
+    fn explains(&self, group: &GroupName, voters: &Voters) -> bool {
+        !self.nodes.is_disjoint(&voters.down)
+            && (self.groups.is_empty() || self.groups.contains(group))
+    }
+}
+
+/// Returns every cause that has an effect.
+pub(super) fn find(overview: &Overview) -> Vec<Cause> {
+    let mut causes = silent_nodes(overview);
+    causes.extend(symptoms(overview));
+    causes.extend(broken_links(overview));
+    let mut unexplained = BTreeMap::new();
+    for group in &overview.groups {
+        let voters = Voters::of(overview, group);
+        let Some(effect) = effect_on(overview, group, &voters) else {
+            continue;
+        };
+        let mut is_explained = false;
+        for cause in causes
+            .iter_mut()
+            .filter(|it| it.explains(&group.name, &voters))
+        {
+            cause.effects.add_group(effect, &group.name);
+            is_explained = true;
+        }
+        if !is_explained {
+            let (text, remedy) = default_cause(group, effect);
+            let cause = unexplained
+                .entry(text)
+                .or_insert_with(|| Cause::new(text, remedy));
+            cause.effects.add_group(effect, &group.name);
+        }
+    }
+    for cause in causes.iter_mut().filter(|it| it.may_be_lost) {
+        cause.remedy += &remedy_for_loss(cause);
+    }
+    causes.extend(unexplained.into_values().chain(credentials::find(overview)));
+    causes.extend(distant_nodes(overview));
+    // Only an overview from an earlier version has concerns before it is diagnosed.
+    for concern in overview
+        .concerns
+        .iter()
+        .filter(|it| it.what.contains(" reports that "))
+    {
+        let cause = Cause::new(
+            quote(&concern.what),
+            "run `quicraft status --verbose` for the advice",
+        );
+        let cause = cause.affecting(Effect::Unwell, &[overview.node].into());
+        causes.push(Cause {
+            details: vec![concern.what.clone()],
+            ..cause
+        });
+    }
+    causes
+}
+
+fn effect_on(overview: &Overview, group: &GroupSeen, voters: &Voters) -> Option<Effect> {
+    let is_changing =
+        !overview.operations.is_empty() || overview.rebalancing.moves.contains_key(&group.name);
+    match group.leader {
+        None => Some(Effect::Unavailable),
+        _ if !voters.down.is_empty() => Some(Effect::Degraded),
+        _ => (!group.settled && !is_changing).then_some(Effect::Unsettled),
+    }
+}
+
+/// Returns the cause and the remedy for trouble in a group that no problem of a node explains.
+fn default_cause(group: &GroupSeen, effect: Effect) -> (&'static str, &'static str) {
+    match effect {
+        _ if group.health == "unfounded" => (
+            "some groups have not been bootstrapped yet",
+            "wait a moment; if this lasts, start their nodes, which `quicraft groups` lists",
+        ),
+        Effect::Unavailable => (
+            "some groups have not elected a leader, although their nodes respond",
+            "wait a few seconds; if this lasts, see docs/runbook/not-ready.md",
+        ),
+        Effect::Degraded => (
+            "some replicas do not respond to their leaders",
+            "wait a few seconds; if this lasts, find them with `quicraft groups` and read their nodes' logs",
+        ),
+        _ => (
+            "a change of members has not finished",
+            "wait for the cluster to finish it; `quicraft groups` shows the current members",
+        ),
+    }
+}
+
+/// Returns the advice for nodes that will not come back.
+fn remedy_for_loss(cause: &Cause) -> String {
+    let ids = Vec::from_iter(cause.nodes.iter().map(u64::to_string));
+    match (cause.effects.worst(), &ids[..]) {
+        _ if cause.effects.has(Effect::Unavailable, &GroupName::meta()) => {
+            "follow docs/runbook/lost-majority.md".to_owned()
+        }
+        (Some(Effect::Unavailable), _) => format!("run `quicraft repair {}`", ids.join(" ")),
+        (_, [id]) => format!("run `quicraft replace {id} NEW-ID HOST:PORT`"),
+        _ => "run `quicraft replace` for each".to_owned(),
+    }
+}
+
+/// Groups the nodes by a key, and leaves out those for which `key` returns none.
+fn nodes_by<'a, K: Ord, I: IntoIterator<Item = K>>(
+    overview: &'a Overview,
+    keys: impl Fn(&'a NodeSeen) -> I,
+) -> BTreeMap<K, BTreeSet<u64>> {
+    let mut grouped = BTreeMap::<_, BTreeSet<_>>::new();
+    for node in &overview.nodes {
+        for key in keys(node) {
+            grouped.entry(key).or_default().insert(node.node);
+        }
+    }
+    grouped
+}

@@ -1,0 +1,223 @@
+//! The causes that lie in the nodes and in the links between them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quicraft_manager::health::Symptom;
+use quicraft_transport::close::CloseCode;
+
+use super::{Cause, nodes_by};
+use crate::diagnosis::effects::Effect;
+use crate::diagnosis::tolerance::Voters;
+use crate::diagnosis::words::{join, nodes, nodes_do, quote};
+use crate::overview::{NodeSeen, Overview};
+
+/// The number of broken links that a cause names.
+const LINKS_NAMED_MAX: usize = 3;
+
+pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
+    let me = overview.node;
+    let kinds = nodes_by(overview, |it| {
+        let is_joining = it.standing.as_deref() == Some("joining");
+        it.silent
+            .as_ref()
+            .map(|_| (is_joining, it.refusal.as_deref()))
+    });
+    let causes = kinds.into_iter().map(|((is_joining, refusal), ids)| {
+        let (it, is) = if ids.len() == 1 {
+            ("it", "it is")
+        } else {
+            ("them", "they are")
+        };
+        let is_stale = refusal == Some(CloseCode::StaleIncarnation.label());
+        let cause = match refusal {
+            _ if is_stale => Cause::new(
+                nodes_do(&ids, "has", "have") + " come back with an empty or older data directory",
+                "see `quicraft forget` if the data is a copy; if it is lost, ",
+            ),
+            Some(code) => Cause::new(
+                format!(
+                    "the handshake between node {me} and {} fails with {code}",
+                    nodes(&ids)
+                ),
+                "read the logs of both, and look up the code in docs/operating.md",
+            ),
+            None if is_joining => Cause::new(
+                nodes_do(&ids, "is", "are") + " being added, but not responding",
+                format!("start {it} at the recorded address, or undo the addition with `quicraft cancel`"),
+            ),
+            None => Cause::new(
+                nodes_do(&ids, "is", "are") + " not responding",
+                format!("start {it} or check the network; if {is} lost for good, "),
+            ),
+        };
+        let silent = overview.nodes.iter().filter(|it| ids.contains(&it.node));
+        let details =
+            silent.filter_map(|it| Some(format!("node {}: {}", it.node, it.silent.as_ref()?)));
+        Cause {
+            details: details.collect(),
+            may_be_lost: is_stale || refusal.is_none() && !is_joining,
+            nodes: ids.clone(),
+            ..cause.affecting(Effect::Unready, &ids)
+        }
+    });
+    causes.collect()
+}
+
+/// Returns the problems that the nodes report about themselves.
+pub(super) fn symptoms(overview: &Overview) -> Vec<Cause> {
+    let mut by_reason = BTreeMap::<&str, Vec<(&NodeSeen, &Symptom)>>::new();
+    for node in &overview.nodes {
+        let has_bad_disk = node.has_symptom("low_disk_space") || node.has_symptom("disk_stalled");
+        // These only follow from other problems.
+        let is_effect = |it: &Symptom| match &*it.reason {
+            "no_quorum" | "peers_low_on_space" => true,
+            "catching_up" => has_bad_disk,
+            _ => false,
+        };
+        let symptoms = node.vitals.iter().flat_map(|it| &it.symptoms);
+        for symptom in symptoms.filter(|it| !is_effect(it)) {
+            by_reason
+                .entry(&symptom.reason)
+                .or_default()
+                .push((node, symptom));
+        }
+    }
+    let causes = by_reason.into_iter().map(|(reason, reports)| {
+        let ids = BTreeSet::from_iter(reports.iter().map(|it| it.0.node));
+        let groups = BTreeSet::from_iter(reports.iter().flat_map(|it| it.1.groups.iter().cloned()));
+        let details = reports.iter().filter(|it| !it.1.detail.is_empty());
+        let first = details.clone().next().map(|it| quote(&it.1.detail));
+        let (mut cause, effect) = explain(reason, &ids, &first.unwrap_or_default());
+        match groups.is_empty() {
+            true => cause = cause.affecting(effect, &ids),
+            false => groups
+                .iter()
+                .for_each(|it| cause.effects.add_group(effect, it)),
+        }
+        if reason == "low_disk_space" {
+            for group in overview.groups.iter().filter(|it| it.leader.is_some()) {
+                let voters = Voters::of(overview, group);
+                if voters.working.difference(&ids).count() < voters.majority() {
+                    cause.effects.add_group(Effect::RefusingData, &group.name);
+                }
+            }
+        }
+        let details = details.map(|(node, it)| format!("node {}: {}", node.node, it.detail));
+        Cause {
+            details: details.collect(),
+            nodes: ids,
+            groups,
+            ..cause
+        }
+    });
+    causes.collect()
+}
+
+/// Returns the cause for a health reason of the nodes `ids`, and its direct effect.
+fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
+    let (named, are, have) = (
+        nodes(ids),
+        nodes_do(ids, "is", "are"),
+        nodes_do(ids, "has", "have"),
+    );
+    let (text, remedy, effect) = match reason {
+        "disk_stalled" => (
+            format!("{have} a disk that does not respond"),
+            "repair the disk or replace the node; see docs/runbook/hung-disk.md",
+            Effect::Unready,
+        ),
+        "low_disk_space" => (
+            format!("{are} low on disk space"),
+            "delete data or enlarge the disk; see docs/runbook/full-disk.md",
+            Effect::Filling,
+        ),
+        "group_failed" => (
+            format!("replicas have failed on {named}: {detail}"),
+            "fix the cause, and restart the node",
+            Effect::Degraded,
+        ),
+        "replicas_differ" => (
+            format!("a comparison has found that {detail}"),
+            "find the cause, and then run `quicraft rebuild GROUP NODE`; see docs/replicas.md",
+            Effect::Differing,
+        ),
+        "snapshot_failed" => (
+            format!("{named} cannot build snapshots: {detail}"),
+            "fix the cause; the node tries again by itself",
+            Effect::Growing,
+        ),
+        "catching_up" => (
+            format!("{are} catching up"),
+            "wait; if this lasts, check the node's disk and network, and the speed of `apply`",
+            Effect::Lagging,
+        ),
+        "starting" => (
+            format!("{are} starting: {detail}"),
+            "wait; if this lasts, see docs/runbook/not-ready.md",
+            Effect::Unready,
+        ),
+        "stopping" => (
+            format!("{are} stopping"),
+            "start the node again afterwards",
+            Effect::Unready,
+        ),
+        "excluded" => (
+            format!("{are} out of the cluster: {detail}"),
+            "stop the node once `quicraft operations` lists no change in progress",
+            Effect::Unready,
+        ),
+        "other_cluster" => (
+            format!("most of the members that {named} knows belong to another cluster"),
+            "after a restore, empty the other nodes' data directories; otherwise correct the member list",
+            Effect::Unready,
+        ),
+        _ => (
+            format!("{have} a problem: {detail}"),
+            "run `quicraft status --verbose` for the advice",
+            Effect::Unwell,
+        ),
+    };
+    (Cause::new(text, remedy), effect)
+}
+
+/// Returns the cause for the pairs of nodes that both respond, but have no link to each other.
+pub(super) fn broken_links(overview: &Overview) -> Option<Cause> {
+    let responding = || overview.nodes.iter().filter(|it| it.silent.is_none());
+    let pairs = responding().flat_map(|node| {
+        let peers = responding().filter(|it| node.unlinked.contains(&it.node));
+        peers.map(|peer| [node.node.min(peer.node), node.node.max(peer.node)])
+    });
+    let pairs = BTreeSet::from_iter(pairs);
+    let named = pairs.iter().take(LINKS_NAMED_MAX);
+    let named = named.map(|[one, other]| format!("from node {one} to node {other}"));
+    let more = pairs.len().saturating_sub(LINKS_NAMED_MAX);
+    let named = named.chain((more > 0).then(|| format!("between {more} more pairs")));
+    let text = format!("there is no link {}", join(named, "or"));
+    let ids = BTreeSet::from_iter(pairs.iter().flatten().copied());
+    let cause = Cause::new(
+        text,
+        "check that UDP passes between them in both directions",
+    );
+    let cause = cause.affecting(Effect::Unlinked, &ids);
+    (!ids.is_empty()).then_some(Cause {
+        nodes: ids,
+        ..cause
+    })
+}
+
+pub(super) fn distant_nodes(overview: &Overview) -> Option<Cause> {
+    let ids = nodes_by(overview, |it| it.timing.first().map(drop)).remove(&())?;
+    let text = nodes_do(&ids, "is", "are") + " too far from other voters for Raft's timeouts";
+    let cause = Cause::new(
+        text,
+        "raise the timeouts as `quicraft status --verbose` advises",
+    );
+    let details = overview
+        .nodes
+        .iter()
+        .flat_map(|it| it.timing.iter().cloned());
+    Some(Cause {
+        details: details.collect(),
+        ..cause.affecting(Effect::Unstable, &ids)
+    })
+}
