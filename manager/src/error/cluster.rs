@@ -1,6 +1,7 @@
 //! The errors of cluster operations, organized by what the application should do next.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use quicraft_transport::AlreadyRegistered;
@@ -111,7 +112,7 @@ pub enum ClusterError {
     #[error("the meta group has not confirmed the change")]
     Meta(#[source] RequestError),
     /// Some groups did not complete the change in time. Repeat the call to resume it.
-    #[error("node {node}: {} of {total} groups are not done; call it again; {}", failed.len(), first(failed))]
+    #[error(fmt = unfinished_groups)]
     Groups {
         /// The ID of the node being changed.
         node: u64,
@@ -299,11 +300,23 @@ fn list(pending: &BTreeMap<String, String>) -> String {
     lines.collect::<Vec<_>>().join("; ")
 }
 
-fn first(failed: &BTreeMap<GroupName, OperationError>) -> String {
-    failed
-        .values()
-        .next()
-        .map_or_else(String::new, ToString::to_string)
+fn unfinished_groups(
+    node: &u64,
+    total: &usize,
+    failed: &BTreeMap<GroupName, OperationError>,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    write!(
+        f,
+        "node {node} is not done in {} of {total} groups",
+        failed.len()
+    )?;
+    if let Some(first) = failed.values().next() {
+        f.write_str(" (")?;
+        fmt::Display::fmt(first, f)?;
+        f.write_str(")")?;
+    }
+    f.write_str("; call it again, or see `quicraft operations`")
 }
 
 impl ClusterError {

@@ -135,7 +135,7 @@ pub enum RequestError {
 }
 
 /// Returns the first clause of `text`, which names the cause without the details.
-fn cause(text: &str) -> &str {
+pub(crate) fn cause(text: &str) -> &str {
     text.split_once("; ").map_or(text, |it| it.0)
 }
 
@@ -154,6 +154,20 @@ fn no_leader(
         true => write!(f, ": {last}"),
         false => write!(f, ": {}; try again, or run `quicraft status`", cause(last)),
     }
+}
+
+fn unfinished(
+    group: &GroupName,
+    node: &u64,
+    limit: &Duration,
+    last: &str,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    let last = if f.alternate() { last } else { cause(last) };
+    write!(
+        f,
+        "group {group}: the change of node {node} is unfinished after {limit:.1?}: {last}"
+    )
 }
 
 fn unknown(
@@ -327,9 +341,7 @@ pub enum OperationError {
         group: GroupName,
     },
     /// A node's membership change did not finish in time. Repeat the call to resume it.
-    #[error(
-        "group {group}: the change of node {node} is unfinished after {limit:.1?}; last: {last}"
-    )]
+    #[error(fmt = unfinished)]
     Unfinished {
         /// The group's name.
         group: GroupName,

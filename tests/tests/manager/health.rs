@@ -59,7 +59,7 @@ async fn stay_ready(cluster: &ManagedCluster, nodes: &[u64], time: Duration) {
 async fn read_error(cluster: &ManagedCluster, node: u64) -> String {
     let group = cluster.replica(node);
     let read = group.read(ReadPolicy::ReadIndex, after(500 * MS)).await;
-    read.unwrap_err().to_string()
+    format!("{:#}", read.unwrap_err())
 }
 
 /// The follower still hears from its leader, so only the leader can tell it that there is no

@@ -19,7 +19,7 @@ use crate::change::{ChangePoint, ChangeStep, Changed, GroupGoal, GroupStep, Join
 use crate::cluster::replicas::Replicas;
 use crate::cluster::{Cluster, releases};
 use crate::control::{Close, at_most, is_outdated, method};
-use crate::error::ClusterError;
+use crate::error::{ClusterError, cause};
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
 use crate::plan::joint::{VoteChange, Way, choose};
 use crate::{Event, GroupName, OperationError};
@@ -308,10 +308,10 @@ impl<'a> Change<'a> {
                     backoff.reset();
                     continue;
                 }
-                Err(error) if error.is_retryable() => last = error.to_string(),
+                Err(error) if error.is_retryable() => last = format!("{error:#}"),
                 Err(error) => return Err(error),
             }
-            waits(&last);
+            waits(cause(&last));
             sleep(backoff.next_wait(chance::random())).await;
         }
         Err(self.unfinished(group, started, last))
