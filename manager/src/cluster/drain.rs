@@ -38,7 +38,18 @@ pub(crate) async fn record(
         .monitor
         .refresh(nodes, halfway_to(options.deadline))
         .await;
-    let dependent = Vec::from_iter(dependent_on(&state, &table, node).filter(|_| !is_forced));
+    // The end of a drain is recorded a moment after the restart, but the next drain may come sooner.
+    let drained = state
+        .operations
+        .running
+        .iter()
+        .filter_map(|it| match it.intent {
+            Intent::Drain { node, boot } if boot == boot_of(cluster, node) => Some(node),
+            _ => None,
+        });
+    let drained = Vec::from_iter(drained);
+    let dependent = dependent_on(&state, &table, node, &drained).filter(|_| !is_forced);
+    let dependent = Vec::from_iter(dependent);
     if let Some(&group) = dependent.first() {
         let (count, group) = (dependent.len(), group.clone());
         return Err(ClusterError::Indispensable { node, count, group });

@@ -97,6 +97,20 @@ async fn drain_lasts_until_the_node_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn next_node_can_be_drained_as_soon_as_the_previous_one_is_ready() {
+    let mut cluster = recording(adaptive("", 3, 2)).await;
+    for node in [1, 2, 3] {
+        cluster
+            .manager(node)
+            .drain_node(node, false, soon())
+            .await
+            .unwrap();
+        cluster.restart(node).await;
+        until!(cluster.manager(node).health().is_ready());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn drain_of_an_unknown_or_indispensable_node_is_refused() {
     let mut cluster = recording(ManagedSpec::new(1..=3, 2)).await;
     let manager = cluster.manager(1).clone();

@@ -10,15 +10,19 @@ use crate::diagnosis::words::{nodes, quote};
 use crate::overview::{NodeSeen, Overview};
 
 /// Returns the causes that keep nodes from restarting or reconnecting, now or soon.
-pub(super) fn find(overview: &Overview) -> Vec<Cause> {
-    fn expiries(node: &NodeSeen) -> impl Iterator<Item = (&str, u64)> {
-        let near = node
-            .vitals
-            .iter()
-            .flat_map(|it| &it.expiries)
-            .filter(|it| it.is_near);
-        near.map(|it| (&*it.part, it.seconds_left))
-    }
+pub(super) fn find(overview: &Overview) -> impl Iterator<Item = Cause> {
+    expiring(overview).chain(unreadable(overview))
+}
+
+/// Returns the parts of a node's credentials that are near their end, each with its seconds left.
+fn expiries(node: &NodeSeen) -> impl Iterator<Item = (&str, u64)> {
+    let all = node.vitals.iter().flat_map(|it| &it.expiries);
+    all.filter(|it| it.is_near)
+        .map(|it| (&*it.part, it.seconds_left))
+}
+
+/// Returns one cause for each part that is near its end, the most urgent first.
+fn expiring(overview: &Overview) -> impl Iterator<Item = Cause> {
     let by_part = nodes_by(overview, |node| {
         expiries(node).map(|(part, left)| (part, left == 0))
     });
@@ -55,7 +59,10 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
     });
     let mut causes = Vec::from_iter(causes);
     causes.sort_by_key(|it| it.0);
-    let mut causes = Vec::from_iter(causes.into_iter().map(|it| it.1));
+    causes.into_iter().map(|it| it.1)
+}
+
+fn unreadable(overview: &Overview) -> Option<Cause> {
     // Expired files cannot be loaded either, which is no second problem.
     let errors = overview
         .nodes
@@ -64,24 +71,21 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
     let errors =
         errors.filter_map(|it| Some((it.node, it.vitals.as_ref()?.credential_error.as_ref()?)));
     let errors = BTreeMap::from_iter(errors);
-    if let Some(first) = errors.values().next() {
-        let ids = errors.keys().copied().collect();
-        let text = format!(
-            "{} cannot load the credential files: {}",
-            nodes(&ids),
-            quote(first)
-        );
-        let cause = Cause::new(
-            text,
-            "correct the files; `quicraft-certs doctor` checks them",
-        );
-        let details = errors
-            .iter()
-            .map(|(node, error)| format!("node {node}: {error}"));
-        causes.push(Cause {
-            details: details.collect(),
-            ..cause.affecting(Effect::MayNotRestart, &ids)
-        });
-    }
-    causes
+    let (first, ids) = (errors.values().next()?, errors.keys().copied().collect());
+    let text = format!(
+        "{} cannot load the credential files: {}",
+        nodes(&ids),
+        quote(first)
+    );
+    let cause = Cause::new(
+        text,
+        "correct the files; `quicraft-certs doctor` checks them",
+    );
+    let details = errors
+        .iter()
+        .map(|(node, error)| format!("node {node}: {error}"));
+    Some(Cause {
+        details: details.collect(),
+        ..cause.affecting(Effect::MayNotRestart, &ids)
+    })
 }

@@ -276,7 +276,8 @@ fn new_groups_avoid_dead_nodes_and_are_refused_without_a_majority() {
 #[test]
 fn group_depends_on_a_node_if_its_other_voters_are_down() {
     let state = cluster(3, 4, 2).state();
-    let count = |down: &[u64], node| super::dependent_on(&state, &Table::down(down), node).count();
+    let count =
+        |down: &[u64], node| super::dependent_on(&state, &Table::down(down), node, &[]).count();
     assert_eq!([count(&[], 1), count(&[2], 1), count(&[2], 2)], [0, 3, 0]);
     assert_eq!([count(&[4], 1), count(&[2, 3], 1)], [1, 0]);
 }

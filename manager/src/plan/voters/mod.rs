@@ -108,12 +108,13 @@ pub(crate) fn is_eligible(state: &MetaState, node: u64) -> bool {
     is_member && !state.is_vacating(node) && state.is_recruitable(node)
 }
 
-/// Returns the groups that have a majority, but would lose it if `node` stopped. Other nodes that
-/// are drained count as stopped.
+/// Returns the groups that have a majority, but would lose it if `node` stopped. The nodes that
+/// are `drained` count as stopped.
 pub(crate) fn dependent_on<'a>(
     state: &'a MetaState,
     table: &'a Table,
     node: u64,
+    drained: &'a [u64],
 ) -> impl Iterator<Item = &'a GroupName> {
     let groups = state.groups.iter().filter(move |&(name, record)| {
         let voters = record.voters.iter().copied();
@@ -123,7 +124,7 @@ pub(crate) fn dependent_on<'a>(
         let others = storing.clone().filter(|&it| it != node);
         storing.clone().any(|it| it == node)
             && is_majority(storing.count())
-            && !is_majority(others.filter(|&it| !state.operations.drains(it)).count())
+            && !is_majority(others.filter(|it| !drained.contains(it)).count())
     });
     groups.map(|(name, _)| name)
 }
