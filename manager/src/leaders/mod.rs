@@ -5,6 +5,7 @@
 mod drain;
 mod links;
 mod resign;
+mod rest;
 mod steer;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use crate::{
 pub(crate) use drain::drain;
 pub(crate) use links::checked_links;
 pub(crate) use resign::resign_while_unfit;
+pub(crate) use rest::Rest;
 pub(crate) use steer::steer_leaders;
 
 /// The number of leadership transfers that run concurrently while leaders are balanced. A transfer
@@ -121,8 +123,13 @@ impl<'a> Leaders<'a> {
         client.transfer(successor, deadline).await
     }
 
-    /// Transfers leaderships until every node leads its share of `groups`.
-    pub(crate) async fn balance(&self, groups: Vec<GroupClient>, deadline: Instant) -> Balanced {
+    /// Transfers leaderships until every node leads its share of `groups`. Each transfer extends `rest`.
+    pub(crate) async fn balance(
+        &self,
+        groups: Vec<GroupClient>,
+        rest: &Rest,
+        deadline: Instant,
+    ) -> Balanced {
         let peers = own_links(self.directory).into_keys();
         let fetching = self.fetch_progress(groups, deadline);
         let (fetched, links) = join(fetching, connectivity(self.directory, peers, deadline)).await;
@@ -159,7 +166,9 @@ impl<'a> Leaders<'a> {
                     leader: now.or(leader),
                 });
             }
+            let timed = rest.time_transfer();
             let moved = group.transfer(step.to, self.step_deadline(deadline)).await;
+            drop(timed);
             if moved.is_err() && group.progress(self.step_deadline(deadline)).await.is_err() {
                 ended.store(true, Ordering::Relaxed);
             }

@@ -15,6 +15,7 @@ use crate::control::{self, method};
 use crate::error::ClusterError;
 use crate::health::Vitals;
 use crate::health::{DiskWatch, Health, LowDiskSpace};
+use crate::leaders::Rest;
 use crate::leaders::{LeaderMove, Leaders};
 use crate::monitor::watch_disk;
 use crate::{
@@ -91,7 +92,7 @@ impl RaftManager {
     /// started.
     pub async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
         self.leaders()
-            .balance(self.directory().all(), deadline)
+            .balance(self.directory().all(), &Rest::new(), deadline)
             .await
             .moves
     }

@@ -11,7 +11,7 @@ use quicraft_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::Controller;
-use crate::leaders::Leaders;
+use crate::leaders::{Leaders, Rest};
 use crate::{LeaderMove, MetaState};
 
 /// The longest pause between two passes, and the timeout of a pass.
@@ -26,13 +26,14 @@ impl Controller {
             Some(replication) => !replication.is_paused,
             None => cluster.config().balances_leaders,
         };
+        let rest = Rest::new();
         while let Ok(state) = changes
             .wait_for(|it| is_enabled(it))
             .await
             .map(|it| Arc::clone(&it))
         {
             let passes = async {
-                self.make_passes(&state).await;
+                self.make_passes(&state, &rest).await;
                 pending().await
             };
             tokio::select! {
@@ -63,12 +64,12 @@ impl Controller {
         }
     }
 
-    async fn make_passes(&self, state: &MetaState) {
+    async fn make_passes(&self, state: &MetaState, rest: &Rest) {
         let config = self.cluster.config();
         let mut pause = config.rebalance_delay.max(config.watch_interval);
         loop {
-            sleep(pause).await;
-            if self.balance(state).await {
+            rest.wait(Instant::now() + pause).await;
+            if self.balance(state, rest).await {
                 return;
             }
             pause = PAUSE_MAX.min(pause * 2);
@@ -77,12 +78,14 @@ impl Controller {
 
     /// Balances the leaders of all groups except `meta`. Returns whether they were already even,
     /// over all voters.
-    async fn balance(&self, state: &MetaState) -> bool {
+    async fn balance(&self, state: &MetaState, rest: &Rest) -> bool {
         let (directory, deadline) = (&self.cluster.directory, Instant::now() + PAUSE_MAX);
         let mut groups = directory.all();
         groups.retain(|it| state.meta.as_ref() != Some(it.name()));
         groups.retain(|it| !self.cluster.progress.is_unused(state, it.name()));
-        let balanced = Leaders::new(directory).balance(groups, deadline).await;
+        let balanced = Leaders::new(directory)
+            .balance(groups, rest, deadline)
+            .await;
         let mut results = balanced.moves.iter().map(|it| &it.result);
         balanced.is_complete && results.all(|it| matches!(it, Ok(LeaderMove::Kept { .. })))
     }
