@@ -55,6 +55,9 @@ pub(crate) trait Repairable: Send + Sync {
     /// Makes this replica the only voter, unless its log has changed since it was inspected. Calls
     /// must not overlap, and must not be cancelled.
     fn take_over<'a>(&'a self, takeover: Takeover<'a>) -> BoxFuture<'a, Outcome>;
+
+    /// Lets the replica lead after a takeover, even if it had yet to catch up after a rejoin.
+    fn lead(&self) -> BoxFuture<'_, Outcome>;
 }
 
 struct LocalReplica<C: RaftTypeConfig, SM: RaftStateMachine<C>, S> {
@@ -152,9 +155,7 @@ where
         // The next call must find the new position.
         let mut metrics = raft.data_metrics();
         metrics.wait_until(|it| it.last_log >= end).await?;
-        raft.restrictions.lift();
-        raft.resume_elections();
-        Ok(raft.trigger().elect(false).await?)
+        Ok(())
     }
 }
 
@@ -196,5 +197,11 @@ where
 
     fn take_over<'a>(&'a self, takeover: Takeover<'a>) -> BoxFuture<'a, Outcome> {
         self.force(takeover).boxed()
+    }
+
+    fn lead(&self) -> BoxFuture<'_, Outcome> {
+        self.raft.restrictions.lift();
+        self.raft.resume_elections();
+        async { Ok(self.raft.trigger().elect(false).await?) }.boxed()
     }
 }

@@ -125,3 +125,23 @@ async fn shard_without_a_survivor_continues_from_the_backup_or_starts_empty() {
         cluster.shutdown().await.unwrap();
     }
 }
+
+/// The source has to catch up after its return, which it cannot do without a leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn shard_that_continues_on_a_former_replica_survives_its_restart() {
+    let mut cluster = cluster(3, 3).await;
+    cluster.node(1).set_replicas("tickets", 1).await.unwrap();
+    cluster.wait_until_balanced().await.unwrap();
+    let lost = shards(cluster.node(1))[0].replicas();
+    let caller = lost[0] % 3 + 1;
+    cluster.kill(lost[0]).await.unwrap();
+    cluster.node(caller).repair(&lost, None).await.unwrap();
+    let source = shards(cluster.node(caller))[0].replicas()[0];
+    cluster.kill(source).await.unwrap();
+    cluster.restart(source).await.unwrap();
+    assert_eq!(
+        shards(cluster.node(source))[0].propose(()).await.unwrap().0,
+        1
+    );
+    cluster.shutdown().await.unwrap();
+}

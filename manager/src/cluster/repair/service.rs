@@ -182,7 +182,7 @@ impl RepairService {
                 position,
                 backup: head.zip(file.as_mut()),
             };
-            match async { self.replica(group, id)?.take_over(takeover).await }.await {
+            match self.take_one(group, id, takeover).await {
                 Ok(()) => tracing::warn!(
                     target: "quicraft::cluster", node = source, %group,
                     "a repair continues the group on this node alone; writes may have been lost"
@@ -191,6 +191,21 @@ impl RepairService {
             }
         }
         first_error.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    async fn take_one(
+        &self,
+        group: &GroupName,
+        id: u64,
+        takeover: Takeover<'_>,
+    ) -> Result<(), FactoryError> {
+        let replica = self.replica(group, id)?;
+        replica.take_over(takeover).await?;
+        // After a restart, a node that once left the group would wait for a leader to catch up with.
+        self.inventory
+            .update(|it| drop(it.left.remove(&id)))
+            .await?;
+        replica.lead().await
     }
 }
 
