@@ -338,7 +338,11 @@ impl<'a> Change<'a> {
         goal: GroupGoal,
         target: Target,
     ) -> Result<Next, OperationError> {
-        let client = self.cluster.directory.find(group)?;
+        // A repair leaves the other survivors of a group following a leader that is lost.
+        let client = match self.cluster.meta.state().operations.repairs() {
+            true => self.cluster.directory.placed(group)?,
+            false => self.cluster.directory.find(group)?,
+        };
         // Limit each request, so that a failed one leaves time for retries.
         let deadline = at_most(self.options.deadline, self.cluster.config().step_timeout);
         let (mut joint, mut is_done) = (None, false);

@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::intent::{Intent, Stage};
 pub use self::repair::Repaired;
-use super::{MetaState, NewGroup, NodeStanding, PROTOCOL_SWITCHES_SINCE};
+use super::{
+    GroupRole, GroupSelection, MetaState, NewGroup, NodeStanding, PROTOCOL_SWITCHES_SINCE,
+};
 use crate::GroupName;
 
 /// The most operations that can be in progress at a time, including drains.
@@ -145,6 +147,26 @@ impl Operations {
     pub(crate) fn adds(&self, node: u64) -> bool {
         let mut running = self.running.iter();
         running.any(|it| it.intent.added() == Some(node))
+    }
+
+    /// Returns whether `node` is about to vote in every group that has no replication factor.
+    pub(crate) fn adds_everywhere(&self, node: u64) -> bool {
+        self.running.iter().any(|it| match &it.intent {
+            Intent::Add {
+                record,
+                groups: GroupSelection::All,
+                role: GroupRole::Voter,
+            }
+            | Intent::Replace { new: record, .. } => record.node == node,
+            _ => false,
+        })
+    }
+
+    /// Returns whether a repair is in progress.
+    pub(crate) fn repairs(&self) -> bool {
+        self.running
+            .iter()
+            .any(|it| matches!(it.intent, Intent::Repair { .. }))
     }
 
     /// Returns whether `node` is drained.

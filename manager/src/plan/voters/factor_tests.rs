@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::{Inputs, place, plan};
+use crate::operations::{Intent, Operation, Stage};
 use crate::peers::{Disk, Link, Row, Table};
 use crate::plan::joint::{VoteChange, Way, choose};
 use crate::replication::{MoveStep, ReplicaMove, ReplicationCommand};
@@ -271,6 +272,30 @@ fn new_groups_avoid_dead_nodes_and_are_refused_without_a_majority() {
     assert_eq!(voters("new", &[1, 2, 3, 4, 5]), Err(vec![1, 3]));
     assert_eq!(voters("everywhere", &[1, 2]).unwrap()[0].len(), 6);
     assert_eq!(voters("everywhere", &[1, 2, 3]), Err(vec![1, 2, 3]));
+}
+
+#[test]
+fn new_groups_include_a_joining_node_that_votes_nowhere_yet() {
+    let mut state = MetaState::clone(&cluster(3, 7, 1).state());
+    let joining = state.nodes.get_mut(&7).unwrap();
+    joining.standing = crate::NodeStanding::Joining;
+    state.groups.values_mut().for_each(|it| it.place(7, None));
+    let has_vote = |state: &MetaState| {
+        let names = [GroupName::parse("everywhere/0").unwrap()];
+        let groups = place(Inputs::new(state, &Table::default()), &names).unwrap();
+        groups[0].voters.contains(&7)
+    };
+    assert!(!has_vote(&state));
+    state.operations.running.push(Operation {
+        id: 1,
+        intent: Intent::Add {
+            record: record(7),
+            groups: GroupSelection::All,
+            role: GroupRole::Voter,
+        },
+        stage: Stage::Begun,
+    });
+    assert!(has_vote(&state));
 }
 
 #[test]

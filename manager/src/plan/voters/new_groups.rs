@@ -19,7 +19,10 @@ pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGr
     let is_member = |id| match state.standing(id) {
         _ if state.is_vacating(id) => false,
         // A node that is being added to every group must not miss the new ones.
-        Some(NodeStanding::Joining) => state.groups.values().any(|it| it.voters.contains(&id)),
+        Some(NodeStanding::Joining) => {
+            state.operations.adds_everywhere(id)
+                || state.groups.values().any(|it| it.voters.contains(&id))
+        }
         standing => standing == Some(NodeStanding::Member),
     };
     let members = (0..model.nodes.len()).filter(|&it| is_member(model.nodes[it].id));
