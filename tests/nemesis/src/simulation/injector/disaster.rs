@@ -10,7 +10,7 @@ use quicraft_tests::managed::meta_name;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Injector, STOP};
-use crate::cluster::{Contents, Next, Node, Source};
+use crate::cluster::{Contents, Next, Node, Source, Tail};
 use crate::kv::Version;
 use crate::ledger::Oracle;
 use crate::simulation::schedule::{Disaster, Remedy};
@@ -166,10 +166,14 @@ impl Injector {
             rebuilt = self.cluster.rebuild(node, source, None).await;
         }
         let mut contents = rebuilt?;
-        self.cluster.prepare(node, Next::Version(version));
         if self.cluster.plan().uses_api {
             self.start(node);
             contents = self.read_shards(node).await?;
+        }
+        // The old release has read all shards by now, including those that a rollback serves again.
+        if self.cluster.version(node) != version {
+            self.cluster.crash(node, Tail::Kept);
+            self.cluster.prepare(node, Next::Version(version));
         }
         match disaster.remedy {
             Remedy::Restore | Remedy::Repair(_) => self.repairs.count("cluster restored"),

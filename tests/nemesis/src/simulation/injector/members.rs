@@ -41,6 +41,20 @@ impl Injector {
         });
     }
 
+    /// Requests the removal of node `id`, unless all other desired members are still waiting to be
+    /// added. The operator would then have no node left to ask.
+    pub(super) fn remove_member(&mut self, id: u64) {
+        let is_waiting = |it| {
+            self.cluster
+                .running(it)
+                .is_some_and(|it| it.transport.cluster_uid() == 0)
+        };
+        if !self.members.iter().all(|&it| it == id || is_waiting(it)) {
+            self.members.remove(&id);
+            self.change_member(id);
+        }
+    }
+
     /// Stops the node `old` permanently, starts a node with a new ID in its place, and returns that
     /// ID. The cluster is not notified.
     pub(super) fn renumber(&mut self, old: u64) -> u64 {

@@ -187,10 +187,7 @@ impl Injector {
                 self.start(node);
                 self.change_member(node);
             }
-            Step::Remove(node) => {
-                self.members.remove(&node);
-                self.change_member(node);
-            }
+            Step::Remove(node) => self.remove_member(node),
             Step::Cancel(node) => self.cancel_operations_of(node),
             Step::Install(node, version) => {
                 self.cluster.stop(node, STOP).await;
