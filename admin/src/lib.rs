@@ -46,10 +46,12 @@ pub use application::{Application, ShardChange};
 #[cfg(feature = "client")]
 pub use client::{Client, ClientError};
 pub use deadline::deadline_of;
+#[doc(hidden)]
+pub use quicraft_identity::internal::approximately;
 pub use refusal::Refusal;
 pub use server::{SOCKET, ServeError, Server};
 pub use task::{StoppedApplication, Task, TaskError};
-pub use text::{approximately, confirm, millis, one_line};
+pub use text::{confirm, millis, one_line};
 pub use {axum, clap};
 
 /// Compiles the example in the README.

@@ -24,14 +24,6 @@ pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Formats a duration in one unit, rounded down, such as `5 days`.
-pub fn approximately(time: Duration) -> String {
-    let units = [(24 * 60 * 60, "days"), (60 * 60, "hours"), (60, "minutes")];
-    let unit = units.into_iter().find(|it| time.as_secs() >= 2 * it.0);
-    let (seconds, name) = unit.unwrap_or((1, "s"));
-    format!("{} {name}", time.as_secs() / seconds)
-}
-
 /// Asks the operator to type `yes`, and blocks until a line has been read. The end of the input
 /// counts as a refusal.
 #[expect(clippy::print_stderr, reason = "this is a command's prompt")]

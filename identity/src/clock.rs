@@ -108,6 +108,14 @@ pub fn after(time: UnixTime, by: Duration) -> UnixTime {
     ))
 }
 
+/// Formats a duration in one unit, rounded down, such as `5 days`.
+pub fn approximately(time: Duration) -> String {
+    let units = [(24 * 60 * 60, "days"), (60 * 60, "hours"), (60, "minutes")];
+    let unit = units.into_iter().find(|it| time.as_secs() >= 2 * it.0);
+    let (seconds, name) = unit.unwrap_or((1, "s"));
+    format!("{} {name}", time.as_secs() / seconds)
+}
+
 /// Converts a Unix timestamp from a certificate to a `UnixTime`. A date before 1970 becomes the
 /// start of 1970.
 pub fn from_timestamp(seconds: i64) -> UnixTime {

@@ -92,7 +92,7 @@ pub use trust::{AuthorityFault, InvalidTrust, Trust, TrustLimits};
 /// Helpers shared with `quicraft-certs`. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::clock::{after, from_timestamp};
+    pub use crate::clock::{after, approximately, from_timestamp};
     pub use crate::credential_files::read_certificates;
     pub use crate::crypto::sha256;
     pub use crate::der::{parse_der, validity};

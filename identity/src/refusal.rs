@@ -2,11 +2,18 @@
 //! receives only a general category.
 
 use std::fmt;
+use std::time::Duration;
 
 use rustls::CertificateError;
 use thiserror::Error;
 
+use crate::clock::approximately;
 use crate::{ClusterName, InvalidUri};
+
+/// Describes the time between two Unix timestamps.
+fn between(earlier: &u64, later: &u64) -> String {
+    approximately(Duration::from_secs(later.saturating_sub(*earlier)))
+}
 
 /// The reason a certificate was refused.
 ///
@@ -22,7 +29,10 @@ pub enum CertificateRefusal {
     #[error("the certificate is not issued by a trusted CA")]
     UnknownIssuer,
     /// A certificate in the path, or the trusted CA itself, has expired.
-    #[error("a certificate in the chain has expired (not after {not_after}, now {now})")]
+    #[error(
+        "a certificate in the chain has expired, {} ago by this node's clock",
+        between(not_after, now)
+    )]
     Expired {
         /// The last second in which the certificate was valid, as a Unix timestamp.
         not_after: u64,
@@ -30,7 +40,10 @@ pub enum CertificateRefusal {
         now: u64,
     },
     /// A certificate in the path, or the trusted CA itself, is not valid yet.
-    #[error("a certificate in the chain is not valid yet (not before {not_before}, now {now})")]
+    #[error(
+        "a certificate in the chain is not valid yet, for {} more by this node's clock",
+        between(now, not_before)
+    )]
     NotYetValid {
         /// The time when the certificate becomes valid, as a Unix timestamp.
         not_before: u64,
@@ -41,7 +54,10 @@ pub enum CertificateRefusal {
     #[error("the certificate or one of its issuers is revoked")]
     Revoked,
     /// An issuer's CRL is past its `nextUpdate` time by more than the grace period.
-    #[error("the CRL is stale and its grace period is over (next update {next_update}, now {now})")]
+    #[error(
+        "the CRL is stale and its grace period is over; its update was due {} ago",
+        between(next_update, now)
+    )]
     StaleCrl {
         /// The time when the next CRL was due, as a Unix timestamp.
         next_update: u64,

@@ -595,17 +595,13 @@ impl fmt::Display for EventText<'_> {
             Event::CredentialsRead { problem: Some(problem) } => {
                 write!(f, "rejected the credential files, keeping the old credentials: {problem}")
             }
-            Event::CrlDue { issuer, next_update, stage } => {
+            Event::CrlDue { issuer, stage, .. } => {
                 let state = match stage {
                     CrlStage::Stale => "has expired",
                     CrlStage::Refusing => "is past its grace period, so new links are refused",
                     _ => "expires soon",
                 };
-                write!(
-                    f,
-                    "the CRL from {issuer} {state} (next update due at Unix time {next_update}); \
-                     install a newer CRL"
-                )
+                write!(f, "the CRL from {issuer} {state}; install a newer CRL")
             }
             Event::CertificateRefused { address, role, reason, detail } => {
                 write!(f, "rejected the certificate of {address} ({role}, {reason}): {detail}")

@@ -143,7 +143,7 @@ fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, Clu
         };
         match *standing {
             None => {
-                let wait = "its cluster does not have this node; add it there with add_node";
+                let wait = "its cluster does not have this node; add it there with add_node or `quicraft add`";
                 waits.insert(peer, wait.to_owned());
             }
             Some(standing @ (NodeStanding::Leaving | NodeStanding::Removed)) => {

@@ -47,8 +47,8 @@ pub enum ClusterError {
     /// again. Give the node a new ID and a different port, and call `replace_node(old, new)` on a
     /// cluster member.
     #[error(
-        "node {node} has lost its disk: cluster {uid:032x} expects it to have data; start it \
-         with a new ID and a different port, and call replace_node({node}, new) on a member"
+        "node {node} has lost its disk: the cluster expects it to have data; start it with a new ID \
+         and a different port, and call replace_node({node}, new) or run `quicraft replace` on a member"
     )]
     LostIdentity {
         /// This node's ID.

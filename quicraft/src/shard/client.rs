@@ -454,7 +454,9 @@ impl Client {
                 "this node has not joined a cluster yet; start all members of a new cluster and let \
                  UDP pass between them, or call add_node on a member of an existing one"
             }
-            (_, None) => "the cluster does not have it; call create_shards",
+            (_, None) => {
+                "the cluster does not have it; call create_shards, or run `quicraft shards create`"
+            }
             (_, Some(group)) if group.role(self.scope.node.id()).is_none() => {
                 "this node has no replica of it, and no other node has served the request"
             }

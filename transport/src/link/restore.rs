@@ -133,7 +133,7 @@ impl LocalNode {
                 target: "quicraft::link",
                 node = self.node.get(), peer = peer.get(),
                 "this node runs on an older copy of its data directory; if no other process has \
-                 its ID, call forget_peer on the other nodes"
+                 its ID, call forget_peer or run `quicraft forget` on the other nodes"
             );
         }
         // Each refusal retries the write until it has succeeded.
