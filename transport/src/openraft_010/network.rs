@@ -211,6 +211,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
                 raise_unsendable(&handle, &refusing, group, entry);
             }),
             outage: self.outage.clone(),
+            misdates_responses: is_alpha::<C>(),
         };
         let log = NodeState::of(&self.client.handle).own_logs.get(group);
         pipeline(input, sender, receiver, log, context)

@@ -1,14 +1,13 @@
 //! Tracks the append frames that are waiting for a response.
 //!
-//! A response must not confirm a read that began after the request was sent. openraft can break
-//! this rule, because it matches responses to requests by log ID alone. Suppose that a frame with
-//! entries is followed by a commit update, which is a request without entries. Both end at the same
-//! log ID, so openraft attributes the first response to the commit update and uses the later send
-//! time.
+//! A response must not confirm a read that began after the request was sent. openraft
+//! 0.10.0-alpha.37 can break this rule. Suppose that a frame with entries is followed by a commit
+//! update, which is a request without entries. Both end at the same log ID, so that version
+//! attributes the first response to the commit update and uses the later send time.
 //!
-//! In that case, only the response to the commit update is passed to openraft. This holds however
-//! soon the update followed, so the safety of a read depends on no timeout. [`super::pacing`]
-//! avoids the commit updates that would delay a commit.
+//! On the alpha, only the response to the commit update is therefore passed to openraft. This holds
+//! however soon the update followed, so the safety of a read depends on no timeout. openraft 0.10.2
+//! uses the earliest send time for each log ID, and receives every response.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};

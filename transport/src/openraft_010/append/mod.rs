@@ -103,6 +103,9 @@ pub(crate) struct AppendContext<I> {
     /// Records whether the peer is unreachable or has stalled. This state persists from one append
     /// stream to the next.
     pub(crate) outage: Outage,
+    /// Whether openraft dates a response by the latest request that ends at the same log ID, as
+    /// 0.10.0-alpha.37 does. See [`in_flight`].
+    pub(crate) misdates_responses: bool,
 }
 
 /// Sends the requests from `input` over an append stream, and returns a stream of the
@@ -118,7 +121,7 @@ pub(crate) struct AppendContext<I> {
 /// After the peer has been reported as unreachable, the next request waits until the peer is
 /// reachable again (see [`Outage`]). No further requests are read during that wait.
 ///
-/// `log` is the leader's log. Without it, a commit can take two round trips (see [`pacing`]).
+/// `log` is the leader's log. Without it, there are more commit updates (see [`pacing`]).
 ///
 /// # Cancel safety
 ///
@@ -184,7 +187,9 @@ where
                 continue;
             }
         };
-        in_flight.note_made(&request);
+        if context.misdates_responses {
+            in_flight.note_made(&request);
+        }
         if let Some(pacing) = &mut pacing {
             pacing.record(&request);
         }

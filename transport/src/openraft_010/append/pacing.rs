@@ -3,8 +3,8 @@
 //! openraft creates a commit update (a request without entries) if it is asked while only the
 //! commit index has changed. There are two reasons not to ask at such a moment:
 //!
-//! - The response to the frame before a commit update must be withheld (see [`super::in_flight`]).
-//!   If that frame's entries are uncommitted, they would take up to two round trips to commit.
+//! - While entries are in flight and uncommitted, another update has to follow anyway. On
+//!   openraft's alpha, the update would also [delay their commit](super::in_flight) by a round trip.
 //! - A commit update costs almost as much as a request with entries. A follower under load can let
 //!   the commit index wait for the next entries.
 //!
@@ -41,8 +41,8 @@ enum Next {
     Commit(Duration),
     /// No request yet.
     Nothing,
-    /// No request yet, or one that would delay the commit of the entries in flight.
-    Harmful,
+    /// No request yet, or one that the commit of the entries in flight is about to make obsolete.
+    Premature,
 }
 
 impl Sent {
@@ -52,7 +52,7 @@ impl Sent {
         if log.last > self.end.last {
             Next::Entries
         } else if unanswered > log.committed {
-            Next::Harmful
+            Next::Premature
         } else if log.committed <= self.end.committed {
             Next::Nothing
         } else if self.membership > self.end.committed {
@@ -114,7 +114,7 @@ impl<C: RaftTypeConfig> Pacing<C> {
                 Next::Entries => return,
                 Next::Commit(limit) if limit.min(delay).is_zero() => return,
                 Next::Commit(limit) => deadline = deadline.min(Instant::now() + limit.min(delay)),
-                Next::Nothing | Next::Harmful => {}
+                Next::Nothing | Next::Premature => {}
             }
             if self.timer.deadline() != deadline {
                 self.timer.as_mut().reset(deadline);
@@ -123,7 +123,7 @@ impl<C: RaftTypeConfig> Pacing<C> {
                 biased;
                 is_running = self.log.changed() => if !is_running { return },
                 () = until(|| responses() != (unanswered, delay)) => {}
-                () = &mut self.timer, if next != Next::Harmful => return,
+                () = &mut self.timer, if next != Next::Premature => return,
             }
         }
     }
@@ -157,7 +157,7 @@ mod tests {
         let longest = APPEND_COMMIT_DELAY_MAX;
         for (log, index, unanswered, expected) in [
             (end(5, 3), Some(5), None, Next::Nothing),
-            (end(5, 4), Some(5), Some(5), Next::Harmful),
+            (end(5, 4), Some(5), Some(5), Next::Premature),
             (end(6, 4), None, Some(5), Next::Entries),
             (end(5, 4), Some(3), None, Next::Commit(longest)),
             (end(5, 5), None, Some(5), Next::Commit(longest)),

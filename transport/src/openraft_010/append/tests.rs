@@ -101,6 +101,7 @@ impl Played {
             on_unsendable: Arc::new(on_unsendable),
             // The peer is always reachable.
             outage: Outage::new(|_| Box::pin(std::future::ready(true))),
+            misdates_responses: true,
         };
         let outage = context.outage.clone();
         let dropped = Dropped::default();
@@ -585,6 +586,7 @@ impl Away {
             form: ValueForm::Positional,
             on_unsendable: Arc::new(|_| {}),
             outage: outage.clone(),
+            misdates_responses: true,
         };
         let output = pipeline(input, self.clone(), self.clone(), None, context);
         (requests, output)

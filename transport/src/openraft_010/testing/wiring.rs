@@ -273,6 +273,7 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
             form: ValueForm::Positional,
             on_unsendable: Arc::new(|_| {}),
             outage,
+            misdates_responses: crate::openraft_010::compat::is_alpha::<TestConfig>(),
         };
         let (sender, receiver) = late_session(self.route, self.wiring.clone());
         let replies = pipeline(input, sender, receiver, None, context);
