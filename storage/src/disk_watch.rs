@@ -346,6 +346,10 @@ pub trait LogSizes: Debug + Send + Sync {
     /// Returns the disk that holds the log. While that disk is low on space, every entry that a
     /// snapshot covers is purged.
     fn disk(&self) -> &DiskWatch;
+
+    /// Frees the memory of any entries that the log has cached. The manager calls this once the group
+    /// has been idle for 10 to 20 s. It must not block, and does nothing by default.
+    fn release_cache(&self) {}
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, join};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, LogIdOptionExt as _, RaftTypeConfig, SnapshotPolicy};
@@ -24,6 +24,9 @@ use crate::health::LogSizes;
 /// How often to check whether entries retained for a follower can be purged, and whether a growing
 /// log needs a snapshot.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time without an applied entry after which a group's cached entries are released.
+const CACHE_IDLE: Duration = Duration::from_secs(10);
 
 /// The entries that are kept after a snapshot may use `log_bytes_max` divided by this value.
 const KEPT_DIVISOR: u64 = 4;
@@ -90,7 +93,26 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         };
         // Boxed, so that its memory is freed if the application triggers all snapshots itself.
         let snapshot = sizes.map(|sizes| Box::pin(self.snapshot_by_size(sizes)));
-        tokio::join!(purge, OptionFuture::from(snapshot));
+        let release = OptionFuture::from(sizes.map(|sizes| self.release_idle_cache(sizes)));
+        tokio::select! {
+            biased;
+            _ = join(purge, OptionFuture::from(snapshot)) => {}
+            Some(()) = release => {}
+        }
+    }
+
+    /// Releases the log's cache at the end of each busy period. An idle group sets no timer.
+    async fn release_idle_cache(&self, sizes: &dyn LogSizes) {
+        let Some(mut applies) = self.raft.upgrade().map(|it| it.watch_apply_progress()) else {
+            return;
+        };
+        while applies.changed().await.is_ok() {
+            let before = applies.get();
+            sleep(CACHE_IDLE).await;
+            if applies.get() == before {
+                sizes.release_cache();
+            }
+        }
     }
 
     /// Triggers a snapshot whenever the applied entries after the latest snapshot exceed

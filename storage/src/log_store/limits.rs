@@ -28,6 +28,11 @@ pub const BATCH_OPERATIONS: usize = QUEUE_OPERATIONS;
 /// Nothing waits for this record, and a node that loses it learns the ID again from its leader.
 pub const COMMIT_RECORD_DELAY: Duration = Duration::from_millis(100);
 
+/// The memory that a cached entry takes in addition to its encoding: 160 bytes. That covers its slot,
+/// its reference count and the allocator's overhead, and counts towards
+/// [`cache_bytes`](super::LogStoreOptions::cache_bytes).
+pub const CACHED_ENTRY_OVERHEAD: usize = 160;
+
 /// The size above which an append is split into parts, so that it fits in the queue: 4 MiB.
 pub const APPEND_BYTES: usize = 4 << 20;
 

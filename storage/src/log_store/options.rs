@@ -15,7 +15,8 @@ pub struct LogStoreOptions {
     /// uses one file descriptor.
     pub segment_bytes: u64,
     /// The size in bytes of the cache of recent entries, shared by all groups, which lets
-    /// replication avoid most disk reads. Defaults to 64 MiB.
+    /// replication avoid most disk reads. Defaults to 64 MiB. Each entry counts for its encoded size
+    /// plus [`CACHED_ENTRY_OVERHEAD`](super::limits::CACHED_ENTRY_OVERHEAD).
     ///
     /// At the limit, the oldest entries are evicted. Entries that have not been written yet stay in
     /// memory regardless of this setting, up to [`QUEUE_BYTES`](super::limits::QUEUE_BYTES).

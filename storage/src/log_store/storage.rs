@@ -23,7 +23,7 @@ use super::limits::{APPEND_BYTES, ENTRY_BYTES_MAX};
 use super::progress::LogProgress;
 use super::queue::Done;
 use super::reader::GroupLogReader;
-use super::shared::{Group, Lent, lock};
+use super::shared::{Group, Lent, Shared, lock};
 use super::store::Inner;
 use crate::{DiskWatch, LogSizes};
 
@@ -57,6 +57,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
     pub fn sizes(&self) -> Arc<dyn LogSizes> {
         Arc::new(GroupLogSizes {
             group: Arc::downgrade(&self.lent.0),
+            shared: Arc::downgrade(&self.store.shared),
             disk: self.store.disk.clone(),
         })
     }
@@ -186,8 +187,9 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
 /// The sizes of one group's log. It does not keep the log's index or cache in memory.
 #[derive(Debug)]
 struct GroupLogSizes {
-    pub(super) group: Weak<Group>,
-    pub(super) disk: DiskWatch,
+    group: Weak<Group>,
+    shared: Weak<Shared>,
+    disk: DiskWatch,
 }
 
 impl LogSizes for GroupLogSizes {
@@ -198,5 +200,11 @@ impl LogSizes for GroupLogSizes {
 
     fn disk(&self) -> &DiskWatch {
         &self.disk
+    }
+
+    fn release_cache(&self) {
+        if let Some((group, shared)) = self.group.upgrade().zip(self.shared.upgrade()) {
+            lock(&group.state).tail.evict(&shared.held, 0);
+        }
     }
 }

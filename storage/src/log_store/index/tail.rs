@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::written::Written;
 use crate::log_store::format::{Kind, Record};
+use crate::log_store::limits::CACHED_ENTRY_OVERHEAD;
 
 #[derive(Debug)]
 struct Held {
@@ -19,6 +20,13 @@ struct Held {
     entry: Bytes,
     /// The sequence number of the append that added the entry.
     append: u64,
+}
+
+impl Held {
+    /// Returns the memory that the entry takes, in bytes.
+    const fn cost(&self) -> usize {
+        self.entry.len() + CACHED_ENTRY_OVERHEAD
+    }
 }
 
 /// The bounds of a log, and its cached newest entries.
@@ -74,13 +82,13 @@ impl Tail {
                     range.start = index;
                 }
                 range.end = index + 1;
-                let entry = record.body.clone();
-                held.fetch_add(entry.len(), Ordering::Relaxed);
-                self.held.push_back(Held {
+                let cached = Held {
                     index,
-                    entry,
+                    entry: record.body.clone(),
                     append,
-                });
+                };
+                held.fetch_add(cached.cost(), Ordering::Relaxed);
+                self.held.push_back(cached);
                 return;
             }
             Kind::Truncate => range.end = range.end.min(index.max(range.start)),
@@ -97,10 +105,18 @@ impl Tail {
         self.held.retain(|it| {
             let stays = self.range.contains(&it.index);
             if !stays {
-                held.fetch_sub(it.entry.len(), Ordering::Relaxed);
+                held.fetch_sub(it.cost(), Ordering::Relaxed);
             }
             stays
         });
+        self.shrink();
+    }
+
+    /// Frees the slots of a cache that used to be much longer.
+    fn shrink(&mut self) {
+        if self.held.capacity() > 4 * self.held.len() {
+            self.held.shrink_to(2 * self.held.len());
+        }
     }
 
     /// Returns the entry at `index`, if it is cached.
@@ -127,15 +143,19 @@ impl Tail {
     /// most `most` bytes. Entries that are not written yet are never evicted.
     pub(crate) fn evict(&mut self, held: &AtomicUsize, most: usize) {
         while held.load(Ordering::Relaxed) > most && self.oldest().is_some() {
-            let gone = self.held.pop_front().map_or(0, |it| it.entry.len());
+            let gone = self.held.pop_front().map_or(0, |it| it.cost());
             held.fetch_sub(gone, Ordering::Relaxed);
         }
+        self.shrink();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The memory of each entry in these tests.
+    const COST: usize = 10 + CACHED_ENTRY_OVERHEAD;
 
     /// A log and its count of cached bytes.
     #[derive(Default)]
@@ -177,23 +197,32 @@ mod tests {
         log.0.written(1);
         assert_eq!(log.0.oldest(), Some(1));
         // Evicting one byte more than an entry's size removes two entries.
-        assert_eq!(log.evict(11), 20);
+        assert_eq!(log.evict(COST + 1), 2 * COST);
         assert_eq!(log.0.get(6), None);
         assert_eq!(log.0.get(7).unwrap()[0], 2);
-        assert_eq!(log.evict(99), 10);
+        assert_eq!(log.evict(9 * COST), COST);
         assert_eq!(log.0.oldest(), None);
         assert_eq!(log.0.get(9).unwrap()[0], 1);
         assert_eq!(log.0.get(10), None);
     }
 
     #[test]
+    fn emptied_cache_frees_its_slots() {
+        let mut log = Log::default();
+        log.append(0, 200, 1);
+        log.0.written(1);
+        assert_eq!(log.evict(usize::MAX), 200 * COST);
+        assert_eq!(log.0.held.capacity(), 0);
+    }
+
+    #[test]
     fn truncated_and_purged_entries_leave_the_cache() {
         let mut log = Log::default();
         log.append(0, 10, 1);
-        assert_eq!(log.follow(Kind::Truncate, 8), 80);
-        assert_eq!(log.follow(Kind::Truncate, 9), 80);
-        assert_eq!(log.follow(Kind::Purge, 2), 50);
-        assert_eq!(log.follow(Kind::Purge, 1), 50);
+        assert_eq!(log.follow(Kind::Truncate, 8), 8 * COST);
+        assert_eq!(log.follow(Kind::Truncate, 9), 8 * COST);
+        assert_eq!(log.follow(Kind::Purge, 2), 5 * COST);
+        assert_eq!(log.follow(Kind::Purge, 1), 5 * COST);
         assert_eq!(log.0.range, 3..8);
         assert_eq!(log.follow(Kind::Truncate, 0), 0);
         assert_eq!((log.0.range.clone(), log.0.next()), (3..3, Some(3)));

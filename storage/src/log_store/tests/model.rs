@@ -27,7 +27,7 @@ pub(super) const GROUPS: u64 = 4;
 pub(super) fn small(segment_bytes: u64) -> LogStoreOptions {
     LogStoreOptions {
         segment_bytes,
-        cache_bytes: 100,
+        cache_bytes: 100 + 2 * crate::log_store::limits::CACHED_ENTRY_OVERHEAD,
         must_exist: false,
     }
 }

@@ -231,7 +231,7 @@ fn hold(shared: &Shared, ledger: &mut Ledger, group: u64, first: u64, mark: u64)
 #[test]
 fn cache_evicts_oldest_entries_above_its_limit() {
     let disk = Arc::new(Simulated::default());
-    // The cache holds 100 bytes.
+    // The cache holds two entries.
     let (mut ledger, shared) = open(&disk, small(1 << 20)).unwrap();
     let is_held = |group: u64, index| {
         let group = shared.group(group.into()).unwrap();
@@ -246,7 +246,7 @@ fn cache_evicts_oldest_entries_above_its_limit() {
     assert!(!is_held(1, 0) && is_held(2, 0) && is_held(2, 1));
     hold(&shared, &mut ledger, 1, 1, 4);
     assert!(is_held(1, 1) && !is_held(2, 0) && is_held(2, 1));
-    assert_eq!(shared.held.load(Ordering::Relaxed), 100);
+    assert_eq!(shared.held.load(Ordering::Relaxed), small(0).cache_bytes);
 }
 
 #[test]
