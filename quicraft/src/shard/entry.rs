@@ -11,6 +11,8 @@ use std::time::Duration;
 use bincode::config::standard;
 use bytes::BytesMut;
 use quicraft_manager::CommandId;
+use openraft::impls::TokioRuntime;
+use quicraft_transport::openraft_010::lean::Lean;
 use quicraft_transport::openraft_010::{CodecError, ValueEncoder, ValueForm, decode_value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -44,7 +46,7 @@ thread_local! {
 
 openraft::declare_raft_types!(
     /// The openraft type config of all shards.
-    pub(crate) Types: D = Command, R = Response
+    pub(crate) Types: D = Command, R = Response, AsyncRuntime = Lean<TokioRuntime>
 );
 
 /// The version, the client ID, the log index at which the session was opened, the sequence number,

@@ -72,6 +72,8 @@ pub(crate) mod fuzzing;
 #[cfg(feature = "openraft-010")]
 mod heartbeat;
 #[cfg(feature = "openraft-010")]
+pub mod lean;
+#[cfg(feature = "openraft-010")]
 mod network;
 #[cfg(feature = "openraft-010")]
 mod node_state;

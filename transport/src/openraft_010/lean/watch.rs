@@ -1,0 +1,158 @@
+//! A watch channel with a single list of waiting tasks.
+
+use std::mem;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use openraft::rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
+use openraft::{OptionalSend, OptionalSync};
+use tokio::sync::Notify;
+
+/// The watch channels of a [`Lean`](super::Lean) runtime.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct LeanWatch;
+
+/// Changes the value of a watch channel.
+#[derive(Debug)]
+pub struct ValueSender<T>(Arc<Shared<T>>);
+
+/// Reads the value of a watch channel, and waits for changes.
+#[derive(Debug)]
+pub struct ValueReceiver<T> {
+    shared: Arc<Shared<T>>,
+    /// The last version that this receiver has seen.
+    seen: usize,
+}
+
+#[derive(Debug)]
+struct Shared<T> {
+    value: RwLock<T>,
+    /// Counts the changes. It rises only while `value` is locked for writing.
+    version: AtomicUsize,
+    changed: Notify,
+    senders: AtomicUsize,
+    receivers: AtomicUsize,
+}
+
+impl<T> Shared<T> {
+    fn read(&self) -> RwLockReadGuard<'_, T> {
+        self.value.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn version(&self) -> usize {
+        self.version.load(Ordering::SeqCst)
+    }
+
+    fn receiver(self: &Arc<Self>, seen: usize) -> ValueReceiver<T> {
+        self.receivers.fetch_add(1, Ordering::Relaxed);
+        let shared = Arc::clone(self);
+        ValueReceiver { shared, seen }
+    }
+}
+
+impl Watch for LeanWatch {
+    type Sender<T: OptionalSend + OptionalSync> = ValueSender<T>;
+    type Receiver<T: OptionalSend + OptionalSync> = ValueReceiver<T>;
+    type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
+
+    fn channel<T: OptionalSend + OptionalSync>(value: T) -> (ValueSender<T>, ValueReceiver<T>) {
+        let shared = Arc::new(Shared {
+            value: RwLock::new(value),
+            version: AtomicUsize::new(0),
+            changed: Notify::new(),
+            senders: AtomicUsize::new(1),
+            receivers: AtomicUsize::new(0),
+        });
+        let receiver = shared.receiver(0);
+        (ValueSender(shared), receiver)
+    }
+}
+
+impl<T: OptionalSend + OptionalSync> WatchSender<LeanWatch, T> for ValueSender<T> {
+    fn send(&self, mut value: T) -> Result<(), SendError<T>> {
+        if self.0.receivers.load(Ordering::Relaxed) == 0 {
+            return Err(SendError(value));
+        }
+        // The old value is dropped after the lock has been released.
+        self.send_if_modified(|current| {
+            mem::swap(current, &mut value);
+            true
+        });
+        Ok(())
+    }
+
+    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        if !modify(&mut value) {
+            return false;
+        }
+        self.0.version.fetch_add(1, Ordering::SeqCst);
+        drop(value);
+        self.0.changed.notify_waiters();
+        true
+    }
+
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.0.read()
+    }
+
+    fn subscribe(&self) -> ValueReceiver<T> {
+        self.0.receiver(self.0.version())
+    }
+}
+
+impl<T: OptionalSend + OptionalSync> WatchReceiver<LeanWatch, T> for ValueReceiver<T> {
+    async fn changed(&mut self) -> Result<(), RecvError> {
+        loop {
+            let changed = self.shared.changed.notified();
+            // The senders are checked first, so that the last change before the end is not missed.
+            let has_ended = self.shared.senders.load(Ordering::SeqCst) == 0;
+            let version = self.shared.version();
+            if mem::replace(&mut self.seen, version) != version {
+                return Ok(());
+            }
+            if has_ended {
+                return Err(RecvError(()));
+            }
+            changed.await;
+        }
+    }
+
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.shared.read()
+    }
+
+    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+        let value = self.shared.read();
+        self.seen = self.shared.version();
+        value
+    }
+}
+
+impl<T> Clone for ValueSender<T> {
+    fn clone(&self) -> Self {
+        self.0.senders.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Clone for ValueReceiver<T> {
+    fn clone(&self) -> Self {
+        self.shared.receiver(self.seen)
+    }
+}
+
+impl<T> Drop for ValueSender<T> {
+    fn drop(&mut self) {
+        if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.changed.notify_waiters();
+        }
+    }
+}
+
+impl<T> Drop for ValueReceiver<T> {
+    fn drop(&mut self) {
+        self.shared.receivers.fetch_sub(1, Ordering::Relaxed);
+    }
+}
