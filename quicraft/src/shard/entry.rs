@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bincode::config::standard;
 use bytes::BytesMut;
-use quicraft_manager::CommandId;
 use openraft::impls::TokioRuntime;
+use quicraft_manager::CommandId;
 use quicraft_transport::openraft_010::lean::Lean;
 use quicraft_transport::openraft_010::{CodecError, ValueEncoder, ValueForm, decode_value};
 use serde::de::DeserializeOwned;

@@ -8,11 +8,12 @@ use futures_util::future::BoxFuture;
 use openraft::vote::RaftLeaderId as _;
 use tokio::time::{Instant, sleep};
 
+use super::Shard;
 use super::client::Client;
 use super::entry::Response;
+use super::limits::TIMEOUT;
 use super::releases::commit_marker;
 use super::slot::Replica;
-use super::{Shard, TIMEOUT};
 use crate::Error;
 
 /// The pause after a new leader has failed to get its token.

@@ -3,15 +3,18 @@
 mod application;
 mod client;
 mod entry;
+mod factory;
 mod family;
 mod files;
 mod host;
 mod journal;
 mod leading;
+mod limits;
 mod pace;
 mod payload;
 mod proposal;
 mod queries;
+mod query;
 mod reads;
 mod releases;
 mod requests;
@@ -39,9 +42,12 @@ pub(crate) use self::client::Owner;
 use self::client::{Client, Outgoing, Progress, Scope};
 use self::entry::Request;
 pub(crate) use self::entry::Types;
+pub(crate) use self::factory::Factory;
 pub(crate) use self::family::{Declaration, Families, Family};
 pub(crate) use self::files::size_of_files;
-pub(crate) use self::host::{Factory, Host};
+pub(crate) use self::host::Host;
+use self::limits::HEADERS_BYTES_MAX;
+pub(crate) use self::limits::TIMEOUT;
 pub use self::proposal::Proposal;
 pub(crate) use self::queries::Responder;
 pub(crate) use self::slot::Local;
@@ -49,12 +55,6 @@ pub(crate) use self::snapshots::take_final_snapshots;
 pub(crate) use self::state::Settings;
 use crate::error::Problem;
 use crate::{Error, StreamingStateMachine};
-
-/// The default timeout of a proposal or a read. It covers several failovers on a slow network.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The most bytes that a command's header, its stamp and openraft add to it in the log.
-const HEADERS_BYTES_MAX: usize = 240;
 
 /// A named set of shards that hold states of the type `S`, from
 /// [`Node::shards`](crate::Node::shards). May be cloned cheaply.
@@ -220,18 +220,6 @@ impl<S: StreamingStateMachine> Shard<S> {
         let (outgoing, mut progress) = (self.encode(&command, request)?, Progress::NotApplied);
         drop(command);
         self.decode(&self.client.propose(&outgoing, &mut progress).await?)
-    }
-
-    /// Encodes a command, and returns a [`Proposal`] that can be sent repeatedly without applying
-    /// the command twice.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the command cannot be encoded, or exceeds the
-    /// [limits](Shard::propose).
-    #[expect(clippy::needless_pass_by_value, reason = "this matches `propose`")]
-    pub fn prepare(&self, command: S::Command) -> Result<Proposal<S>, Error> {
-        Ok(Proposal::new(self.clone(), self.encode(&command, None)?))
     }
 
     fn decode(&self, response: &[u8]) -> Result<S::Response, Error> {

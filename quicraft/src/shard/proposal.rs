@@ -43,16 +43,26 @@ pub struct Proposal<S> {
     result: Option<Result<Payload, Error>>,
 }
 
-impl<S: StreamingStateMachine> Proposal<S> {
-    pub(super) const fn new(shard: Shard<S>, command: Outgoing) -> Self {
-        Self {
-            shard,
-            command,
+impl<S: StreamingStateMachine> Shard<S> {
+    /// Encodes a command, and returns a [`Proposal`] that can be sent repeatedly without applying
+    /// the command twice.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command cannot be encoded, or exceeds the
+    /// [limits](Shard::propose).
+    #[expect(clippy::needless_pass_by_value, reason = "this matches `propose`")]
+    pub fn prepare(&self, command: S::Command) -> Result<Proposal<S>, Error> {
+        Ok(Proposal {
+            shard: self.clone(),
+            command: self.encode(&command, None)?,
             progress: Progress::NotApplied,
             result: None,
-        }
+        })
     }
+}
 
+impl<S: StreamingStateMachine> Proposal<S> {
     /// Sets the timeout of each later call of [`Proposal::send`]. Defaults to the
     /// [shard's timeout](Shard::with_timeout), and is capped at one day.
     pub fn set_timeout(&mut self, timeout: Duration) {

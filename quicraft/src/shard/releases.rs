@@ -11,9 +11,9 @@ use quicraft_manager::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::TIMEOUT;
 use super::entry::{Command, Types};
-use super::slot::ShardMachine;
+use super::limits::TIMEOUT;
+use super::state::ShardMachine;
 use super::time::is_paced;
 
 /// How often a replica that lacks the marker checks whether it has become the leader.

@@ -10,14 +10,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use quicraft_manager::{ClientSession, CommandId, Group, RemoteGroup};
+use quicraft_manager::{ClientSession, CommandId, Group, RemoteGroup, RequestError};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::TIMEOUT;
 use super::entry::{Command, Origin, Parts, Stamp, Types};
+use super::limits::TIMEOUT;
 use super::payload::INLINE_BYTES;
-use super::slot::{ShardMachine, is_out_of_service};
+use super::state::ShardMachine;
 
 /// The size in bytes of the responses that are worth an extra log entry to release.
 const RETAINED_BYTES_MAX: u64 = 64 << 10;
@@ -88,4 +88,10 @@ impl Session {
             drop(client.send(Instant::now() + TIMEOUT, command).await);
         }
     }
+}
+
+/// Returns whether a local replica has stopped or is outvoted, so that requests must go elsewhere.
+pub(super) fn is_out_of_service(group: &Group<Types, ShardMachine>) -> bool {
+    let is_outvoted = matches!(group.check_serving(), Err(RequestError::Outvoted { .. }));
+    is_outvoted || group.check_running().is_err()
 }

@@ -3,23 +3,21 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quicraft_manager::{Group, GroupName, RequestError};
-use quicraft_storage::{LogSizes, Machine};
+use quicraft_manager::{Group, GroupName};
+use quicraft_storage::LogSizes;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Types;
 use super::queries::Subscriber;
 use super::session::Session;
-use super::state::{Published, ShardState};
+use super::state::{Published, ShardMachine};
 use super::waiters::Waiters;
 use crate::Error;
 
 /// The number of waiters that make their first read concurrently. It is a quarter of the default
 /// limit on requests in flight, so that a crowd of new waiters leaves room for other requests.
 const FIRST_CHECKS_MAX: usize = 1_024;
-
-pub(crate) type ShardMachine = Machine<Types, ShardState>;
 
 /// A replica that runs on this node.
 #[derive(Debug)]
@@ -46,12 +44,6 @@ impl Replica {
         // A replica that has stopped reports that by itself.
         drop(self.group.raft().wait(None).metrics(is_stored, "").await);
     }
-}
-
-/// Returns whether a local replica has stopped or is outvoted, so that requests must go elsewhere.
-pub(super) fn is_out_of_service(group: &Group<Types, ShardMachine>) -> bool {
-    let is_outvoted = matches!(group.check_serving(), Err(RequestError::Outvoted { .. }));
-    is_outvoted || group.check_running().is_err()
 }
 
 /// The state of a shard on this node.

@@ -18,7 +18,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::entry::Types;
-use super::slot::{Replica, ShardMachine};
+use super::slot::Replica;
+use super::state::ShardMachine;
 
 /// The size of the smallest snapshot that is worth shrinking while the disk has enough space.
 const SHRINK_BYTES_MIN: u64 = 1 << 20;

@@ -10,11 +10,11 @@ use quicraft_transport::limits::WAIT_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::TIMEOUT;
 use super::entry::Types;
+use super::limits::TIMEOUT;
 use super::pace::SLEW;
 use super::releases::{Active, commit_marker};
-use super::slot::ShardMachine;
+use super::state::ShardMachine;
 use super::time::{ShardClock, has_time};
 
 /// How often a leader without the cluster's time checks whether a command has started the shard's.

@@ -16,8 +16,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use super::entry::Types;
-use super::slot::ShardMachine;
-use super::state::ShardState;
+use super::state::{ShardMachine, ShardState};
 
 /// The number of callers that may wait for one shard on one node.
 pub(crate) const WAITERS_MAX: usize = 100_000;

@@ -1,5 +1,6 @@
 //! Checks that the top-level modules of each library form no import cycle, so that each module can
-//! be understood without the modules that are built on it.
+//! be understood without the modules that are built on it. The same goes for the modules in
+//! `quicraft/src/shard`, which hold most of that crate.
 //!
 //! A module imports another if its code, apart from tests, names that module through `crate::` or
 //! `super::`, or names an item that `lib.rs` re-exports from it.
@@ -10,6 +11,8 @@ use std::vec::IntoIter;
 
 use crate::assert_none;
 use crate::source::{LIBRARIES, Source, tree};
+
+const SHARD: &str = "quicraft/src/shard/";
 
 /// The modules that each module imports, with one example of each import.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
@@ -74,8 +77,10 @@ fn graph<'a>(files: &[&'a Source], root: &str) -> Graph<'a> {
     // Maps each name in the crate root to the module that defines it.
     let modules = files.iter().map(|source| module_of(source, root)[0]);
     let mut owners: BTreeMap<_, _> = modules.map(|module| (module, module)).collect();
-    let lib = files.iter().find(|it| module_of(it, root) == ["lib"]);
-    let lib = lib.expect("lib.rs was not found");
+    let lib = files
+        .iter()
+        .find(|it| matches!(module_of(it, root)[..], ["lib" | "mod"]));
+    let lib = lib.expect("the root module was not found");
     for mut path in paths(lib) {
         path.retain(|segment| !matches!(*segment, "crate" | "self"));
         if let [module, .., name] = path[..]
@@ -91,7 +96,8 @@ fn graph<'a>(files: &[&'a Source], root: &str) -> Graph<'a> {
         for path in paths(source) {
             let supers = path.iter().take_while(|it| **it == "super").count();
             let name = match path[..] {
-                ["crate", name, ..] => Some(name),
+                ["crate", "shard", name, ..] if root == SHARD => Some(name),
+                ["crate", name, ..] if root != SHARD => Some(name),
                 _ if supers == module.len() => path.get(supers).copied(),
                 _ => None,
             };
@@ -146,7 +152,10 @@ fn modules_form_no_import_cycle() {
     let is_known = |cycle: &String| {
         cycle.contains("error -> log_store: storage/") && cycle.matches(" -> ").count() > 2
     };
-    let found = LIBRARIES.iter().flat_map(|root| cycles(tree(), root));
+    let found = LIBRARIES
+        .iter()
+        .chain([&SHARD])
+        .flat_map(|root| cycles(tree(), root));
     assert_none(found.filter(|cycle| !is_known(cycle)));
 }
 

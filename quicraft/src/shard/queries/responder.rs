@@ -8,15 +8,13 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use quicraft_manager::Queries;
 
-use super::WAITING_QUERY_BYTES_MAX;
 use super::subscriptions::Subscriptions;
 use super::wire::{Request, Response, Ticket};
 use crate::Queryable;
-use crate::shard::HEADERS_BYTES_MAX;
 use crate::shard::entry::{decode, encode_response};
+use crate::shard::limits::{HEADERS_BYTES_MAX, WAITING_QUERY_BYTES_MAX};
 use crate::shard::payload::Payload;
-use crate::shard::slot::ShardMachine;
-use crate::shard::state::{Published, ShardState};
+use crate::shard::state::{Published, ShardMachine, ShardState};
 
 /// Runs the encoded queries of one type of state.
 #[derive(Clone, Copy, Debug)]

@@ -14,8 +14,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::subscriptions::POLL_TIME;
 use super::wire::{Request, Response, Ticket};
-use crate::shard::TIMEOUT;
 use crate::shard::entry::Types;
+use crate::shard::limits::TIMEOUT;
 
 /// The number of cancelled queries that the leader is told about without waiting for the next poll.
 const RELEASED_MAX: usize = 1_000;
@@ -41,9 +41,9 @@ struct Subscription {
 }
 
 /// A query that may be waiting on the leader.
-pub(super) struct Enrolled<'a> {
+pub(crate) struct Enrolled<'a> {
     subscriber: &'a Arc<Subscriber>,
-    pub(super) ticket: Ticket,
+    pub(crate) ticket: Ticket,
     woken: oneshot::Receiver<()>,
 }
 
@@ -61,7 +61,7 @@ impl Subscriber {
 
     /// Issues a ticket. Call this before sending the query, which may be woken before it has a
     /// response.
-    pub(super) fn enrol(self: &Arc<Self>) -> Enrolled<'_> {
+    pub(crate) fn enrol(self: &Arc<Self>) -> Enrolled<'_> {
         let (mut it, (sender, woken)) = (self.subscription(), oneshot::channel());
         let (token, number) = (*it.token.get_or_insert_with(chance::random), it.next_number);
         it.next_number += 1;
@@ -114,7 +114,7 @@ impl Subscriber {
 
 impl Enrolled<'_> {
     /// Waits until the query, which the leader keeps under `epoch`, should be repeated.
-    pub(super) async fn wait(mut self, group: RemoteGroup<Types>, epoch: u64) {
+    pub(crate) async fn wait(mut self, group: RemoteGroup<Types>, epoch: u64) {
         let token = self.ticket.token;
         if let Some(mut it) = self.subscriber.current(token) {
             let poll = || tokio::spawn(Arc::clone(self.subscriber).poll(group, token, epoch));

@@ -15,8 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::wire::{Response, Ticket};
 use crate::shard::entry::Types;
-use crate::shard::slot::ShardMachine;
-use crate::shard::state::ShardState;
+use crate::shard::state::{ShardMachine, ShardState};
 use crate::shard::waiters::{Waiters, Waiting};
 
 /// The longest time for which the leader holds a poll.

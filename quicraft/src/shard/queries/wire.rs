@@ -7,14 +7,14 @@ const EXTENDED: u64 = u64::MAX;
 
 /// Identifies a waiting query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ticket {
+pub(crate) struct Ticket {
     /// The random number that identifies the caller's subscription.
-    pub(super) token: u64,
-    pub(super) number: u64,
+    pub(crate) token: u64,
+    pub(crate) number: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Query {
         /// The caller's active release.
         release: u64,
@@ -32,7 +32,7 @@ pub(super) enum Request {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Response {
+pub(crate) enum Response {
     Output(Bytes),
     Refusal(String),
     /// The query waits in the subscription that the leader has created with this epoch.
@@ -61,7 +61,7 @@ fn message<'a>(tag: &[u8], numbers: impl IntoIterator<Item = &'a u64>, rest: &[u
 }
 
 impl Request {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         match self {
             Self::Query {
                 release,
@@ -85,7 +85,7 @@ impl Request {
         }
     }
 
-    pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
         let mut next = || bytes.try_get_u64_le().ok();
         let (release, ticket) = match next()? {
             EXTENDED => match (next()?, next()?, next()?) {
@@ -116,7 +116,7 @@ impl Request {
 }
 
 impl Response {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         match self {
             Self::Output(output) => message(&[0], [], output),
             Self::Refusal(reason) => message(&[1], [], reason.as_bytes()),
@@ -126,7 +126,7 @@ impl Response {
         }
     }
 
-    pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
         Some(match bytes.try_get_u8().ok()? {
             0 => Self::Output(bytes),
             1 => Self::Refusal(String::from_utf8_lossy(&bytes).into()),

@@ -13,13 +13,16 @@ use quicraft_storage::{Checkpoint, Durable, State};
 
 pub(crate) use self::published::Published;
 use super::application::{Application, Constructor, DurableApplication, Kind};
-use super::entry::{Command, Origin, Parts, Response};
+use super::entry::{Command, Origin, Parts, Response, Types};
 use super::files::Files;
 use super::journal::{Journal, replay};
 use super::requests::Usage;
 use super::tables::Tables;
 use crate::micros::micros_of;
 use crate::{Context, Digest, StreamingStateMachine};
+
+/// A [`ShardState`] as openraft sees it.
+pub(crate) type ShardMachine = quicraft_storage::Machine<Types, ShardState>;
 
 /// The size of snapshot data that is considered as expensive as a log entry without its command. It
 /// covers the entry's header on disk, and the time to replay the entry when the node starts.

@@ -1,0 +1,276 @@
+//! Typed queries, which any node can make, whether or not it has a replica of the shard.
+
+use std::any::type_name;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use quicraft_manager::RemoteGroup;
+use tokio::time::{Instant, timeout_at};
+
+use super::client::{Client, Route};
+use super::entry::{Types, decode, encode_command};
+use super::limits::WAITING_QUERY_BYTES_MAX;
+use super::queries::wire::{Request, Response, Ticket};
+use super::state::ShardState;
+use super::{Shard, Shards};
+use crate::error::Problem;
+use crate::{Error, Queryable};
+
+/// The number of shards that [`Shards::query_all`] queries concurrently.
+const QUERIES_AT_ONCE: usize = 32;
+
+impl<S: Queryable> Shards<S> {
+    /// Runs `query` on every shard, like [`Shard::query`], and returns the results in the order of
+    /// the shards' numbers. A shard that fails does not affect the results of the others.
+    ///
+    /// Up to 32 shards are queried concurrently, each with a timeout of 10 s. Each result is
+    /// linearizable, but together they are not a snapshot of one moment.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn query_all(&self, query: S::Query) -> Vec<Result<S::Output, Error>>
+    where
+        S::Query: Clone,
+    {
+        let queries = self.iter().enumerate().map(move |(number, shard)| {
+            let query = query.clone();
+            async move { (number, shard.query(query).await) }
+        });
+        // Results are taken in any order, so that a slow shard occupies only one slot.
+        let results = stream::iter(Vec::from_iter(queries)).buffer_unordered(QUERIES_AT_ONCE);
+        let mut results: Vec<_> = results.collect().await;
+        results.sort_by_key(|it| it.0);
+        results.into_iter().map(|it| it.1).collect()
+    }
+}
+
+impl<S: Queryable> Shard<S> {
+    /// Runs `query` on a state that reflects every command that was acknowledged before this call.
+    ///
+    /// On a node that has a working replica of the shard, this is the same as [`Shard::read`]. Any
+    /// other node sends the query to the shard's leader, which takes two round trips. The query must
+    /// then fit the [limits](Shard::propose) of a command, and its output those of a response.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the shard has no leader, or if this node was not started with
+    /// [`queries`](crate::NodeBuilder::queries). Returns an error of the kind
+    /// [`Rejected`](crate::ErrorKind::Rejected) if the query or its output cannot be sent, or if
+    /// the query panics on another node. A query has no side effects, so it is always safe to
+    /// repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn query(&self, query: S::Query) -> Result<S::Output, Error> {
+        let (client, deadline) = (&self.client, Instant::now() + self.client.timeout);
+        self.check_queries()?;
+        let group = loop {
+            let replica = match client
+                .wait_for(Some(deadline), || client.query_route())
+                .await?
+            {
+                Route::Local(replica) => replica,
+                Route::Remote(group) => break group,
+            };
+            let read = async {
+                client.catch_up_on(&replica, deadline).await?;
+                let run = |state: &ShardState, _| Some(state.get::<S>()?.query(&query));
+                self.inspect(&replica, deadline, run).await
+            };
+            tokio::select! {
+                biased;
+                result = read => if result.is_ok() || client.is_in_service(&replica) {
+                    return result;
+                },
+                () = client.left_behind(&replica) => {}
+            }
+        };
+        let query = self.encode_query(&query, client.entry_bytes_max())?;
+        self.output_of(client.query_leader(&group, query, None, deadline).await?)
+    }
+
+    /// Waits until the state [has an answer](Queryable::has_answer) to `query`, and returns its
+    /// output. Unlike [`Shard::wait_for`], this works on every node.
+    ///
+    /// The first check is linearizable. As with `wait_for`, a condition that holds only briefly can be
+    /// missed. The wait continues across failovers and moves of replicas, and has no time limit. On a
+    /// node without a replica, the query waits on the leader, and all waiting queries of the shard
+    /// together cause one request per minute.
+    ///
+    /// ```
+    /// use quicraft::{Error, Queryable, Shard};
+    ///
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Config { revision: u64, text: String }
+    /// # impl quicraft::StateMachine for Config {
+    /// #     type Command = ();
+    /// #     type Response = ();
+    /// #     fn apply(&mut self, (): ()) {}
+    /// # }
+    ///
+    /// impl Queryable for Config {
+    ///     /// The revision that the caller has seen.
+    ///     type Query = u64;
+    ///     type Output = (u64, String);
+    ///
+    ///     fn query(&self, _: &u64) -> (u64, String) {
+    ///         (self.revision, self.text.clone())
+    ///     }
+    ///
+    ///     fn has_answer(&self, seen: &u64) -> bool {
+    ///         self.revision > *seen
+    ///     }
+    /// }
+    ///
+    /// async fn long_poll(shard: Shard<Config>, seen: u64) -> Result<(u64, String), Error> {
+    ///     shard.wait_for_answer(seen).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Shard::query`], which apply again after each failover. Also returns an
+    /// error if the encoded query exceeds 4 KiB, if the node stops, or if 100,000 callers are already
+    /// waiting on the replica. A leader that runs an earlier Quicraft version refuses the query.
+    ///
+    /// # Panics
+    ///
+    /// A panic in the local replica's query is passed on to the caller, and does not affect the shard.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn wait_for_answer(&self, query: S::Query) -> Result<S::Output, Error>
+    where
+        S::Query: Send + Sync + 'static,
+        S::Output: Send + 'static,
+    {
+        self.check_queries()?;
+        let (client, encoded) = (
+            &self.client,
+            self.encode_query(&query, WAITING_QUERY_BYTES_MAX)?,
+        );
+        let query = Arc::new(query);
+        loop {
+            let deadline = Instant::now() + client.timeout;
+            match client
+                .wait_for(Some(deadline), || client.query_route())
+                .await?
+            {
+                Route::Local(replica) => {
+                    let query = Arc::clone(&query);
+                    let find =
+                        move |state: &S| state.has_answer(&query).then(|| state.query(&query));
+                    tokio::select! {
+                        biased;
+                        () = client.left_behind(&replica) => {}
+                        result = self.wait_for(find) => if result.is_ok() || client.is_in_service(&replica) {
+                            return result;
+                        },
+                    }
+                }
+                Route::Remote(group) => {
+                    if let Some(response) = client
+                        .wait_on_leader(group, encoded.clone(), deadline)
+                        .await?
+                    {
+                        return self.output_of(response);
+                    }
+                }
+            }
+        }
+    }
+
+    fn check_queries(&self) -> Result<(), Error> {
+        let (responder, state) = (self.client.scope.family.responder, type_name::<S>());
+        responder
+            .map(drop)
+            .ok_or_else(|| Problem::NoQueries { state }.into())
+    }
+
+    fn encode_query(&self, query: &S::Query, limit: usize) -> Result<Bytes, Error> {
+        let client = &self.client;
+        let query = encode_command(query, limit).map_err(|it| client.refusal(it.in_full()))?;
+        match query.len() {
+            size if size > limit => {
+                Err(client.refusal(format!("it has {size} bytes, but the limit is {limit}")))
+            }
+            _ => Ok(Bytes::copy_from_slice(&query)),
+        }
+    }
+
+    fn output_of(&self, response: Response) -> Result<S::Output, Error> {
+        let output = match response {
+            Response::Output(output) => decode(&output).map_err(|error| error.in_full()),
+            Response::Refusal(reason) => Err(reason),
+            _ => Err(INVALID.to_owned()),
+        };
+        output.map_err(|reason| self.client.refusal(reason))
+    }
+}
+
+const INVALID: &str = "the leader's response is invalid";
+
+impl Client {
+    /// Sends an encoded query to the leader, and returns its response.
+    fn query_leader<'a>(
+        &'a self,
+        group: &'a RemoteGroup<Types>,
+        query: Bytes,
+        ticket: Option<Ticket>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        let release = self.active_release().release;
+        let request = Request::Query {
+            release,
+            ticket,
+            query,
+        }
+        .encode();
+        async move {
+            let response = tokio::select! {
+                biased;
+                response = group.far().query(request, deadline) => response,
+                // A node that has stopped reaches no leader, and would retry until the deadline.
+                error = self.scope.node.host().stopped.wait() => return Err(error.clone()),
+            };
+            let response = response.map_err(|error| self.without_effect(error))?;
+            Response::decode(response).ok_or_else(|| self.refusal(INVALID.to_owned()))
+        }
+        .boxed()
+    }
+
+    /// Sends a query that may wait to the leader. Returns the leader's response, or `None` once the
+    /// query has waited and should be repeated.
+    fn wait_on_leader(
+        &self,
+        group: RemoteGroup<Types>,
+        query: Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Option<Response>, Error>> {
+        async move {
+            let permit = timeout_at(deadline, self.slot().first_checks.acquire()).await;
+            let permit = permit.map_err(|_| self.not_open())?;
+            let enrolled = self.slot().subscriber.enrol();
+            let response = self
+                .query_leader(&group, query, Some(enrolled.ticket), deadline)
+                .await?;
+            drop(permit);
+            let Response::Pending { epoch } = response else {
+                return Ok(Some(response));
+            };
+            enrolled.wait(group, epoch).await;
+            Ok(None)
+        }
+        .boxed()
+    }
+
+    fn refusal(&self, reason: String) -> Error {
+        let shard = self.slot().name.clone();
+        Problem::BadQuery { shard, reason }.into()
+    }
+}
