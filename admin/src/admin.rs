@@ -60,14 +60,14 @@ impl Admin {
     /// The routes cannot change the cluster or read the application's data. They do reveal the
     /// nodes' addresses and the groups' names.
     pub fn router<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
-        routes::router(self.0.clone(), Access::ReadOnly)
+        routes::router(self.0.clone(), Access::ReadOnly).with_state(())
     }
 
     /// Returns a router like [`Admin::router`], whose callers can also **change the cluster and
     /// download all data**. The router authenticates no caller, so mount it only behind the
     /// application's own authorisation.
     pub fn control_router<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
-        routes::router(self.0.clone(), Access::Full)
+        routes::router(self.0.clone(), Access::Full).with_state(())
     }
 
     /// Serves [`Admin::router`] on a TCP port, until the result is dropped.

@@ -35,11 +35,9 @@ pub(crate) use self::backup::STEP_TIMEOUT;
 pub(crate) use self::context::{Access, Context};
 use crate::{Refusal, origin};
 
-/// Returns the routes that callers with `access` may use.
-pub(crate) fn router<S: Clone + Send + Sync + 'static>(
-    context: Context,
-    access: Access,
-) -> Router<S> {
+/// Returns the routes that callers with `access` may use. This function is not generic over the
+/// router's state, because every application would then compile all handlers again.
+pub(crate) fn router(context: Context, access: Access) -> Router {
     let mut changes = Router::new()
         .route("/admin/nodes", post(members::add))
         .route("/admin/nodes/{node}", delete(members::remove))

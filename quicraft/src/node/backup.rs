@@ -39,12 +39,7 @@ impl Node {
     /// If the future is dropped, `path` holds either its old contents or the complete backup.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupSummary, Error> {
         self.check_all_declared()?;
-        let mut output = Output::create(path.as_ref()).await?;
-        let manager = self.manager();
-        let summary = manager.backup(&mut output.file, SNAPSHOT_TIMEOUT, |_| {});
-        let summary = summary.await?;
-        output.finish().await?;
-        Ok(summary)
+        self.write_backup(path.as_ref(), false).await
     }
 
     /// Writes a backup like [`Node::backup`], but leaves out each shard of which no replica can
@@ -60,12 +55,28 @@ impl Node {
     ///
     /// See [`Node::backup`].
     pub async fn backup_partial(&self, path: impl AsRef<Path>) -> Result<BackupSummary, Error> {
-        let mut output = Output::create(path.as_ref()).await?;
-        let manager = self.manager();
-        let summary = manager.backup_partial(&mut output.file, SNAPSHOT_TIMEOUT, |_| {});
-        let summary = summary.await?;
-        output.finish().await?;
-        Ok(summary)
+        self.write_backup(path.as_ref(), true).await
+    }
+
+    fn write_backup<'a>(
+        &'a self,
+        path: &'a Path,
+        is_partial: bool,
+    ) -> BoxFuture<'a, Result<BackupSummary, Error>> {
+        Box::pin(async move {
+            let mut output = Output::create(path).await?;
+            let (manager, file) = (self.manager(), &mut output.file);
+            let summary = match is_partial {
+                true => {
+                    manager
+                        .backup_partial(file, SNAPSHOT_TIMEOUT, |_| {})
+                        .await?
+                }
+                false => manager.backup(file, SNAPSHOT_TIMEOUT, |_| {}).await?,
+            };
+            output.finish().await?;
+            Ok(summary)
+        })
     }
 }
 
@@ -93,13 +104,19 @@ impl NodeBuilder {
     /// Returns an error if the directory already has data, or if the backup is damaged, belongs to
     /// a cluster with another name, or lacks a shard that is not [discarded](Self::discard_shards).
     pub async fn restore(&self, backup: impl AsRef<Path>) -> Result<(), Error> {
-        let file = BackupFile::open(backup.as_ref(), |_, _| Ok(())).await?;
-        let stopped = self.open_stopped().await?;
-        let restored = async {
-            let restore = Recovery::restore(stopped.cluster, file, &stopped.cluster_name)?;
-            restore.plan(stopped.node).await?.run(|_| {}).await
-        };
-        close(&stopped.storage, restored.await.map(drop)).await
+        self.restore_from(backup.as_ref()).await
+    }
+
+    fn restore_from<'a>(&'a self, backup: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let file = BackupFile::open(backup, |_, _| Ok(())).await?;
+            let stopped = self.open_stopped().await?;
+            let restored = async {
+                let restore = Recovery::restore(stopped.cluster, file, &stopped.cluster_name)?;
+                restore.plan(stopped.node).await?.run(|_| {}).await
+            };
+            close(&stopped.storage, restored.await.map(drop)).await
+        })
     }
 
     /// Writes this node's data to the file `path`, for a [recovery](Self::recover) on another node.

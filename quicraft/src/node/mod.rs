@@ -1,4 +1,7 @@
 //! A running node, and the operations on its cluster.
+//!
+//! The operations return boxed futures. The body of an `async fn` is compiled by the crate that awaits
+//! it, so an application would otherwise compile much of the manager again after every edit.
 
 mod backup;
 mod builder;
@@ -22,6 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quicraft_manager::health::Health;
 use quicraft_manager::zones::{Zone, ZonePolicy};
 use quicraft_manager::{
@@ -150,12 +154,14 @@ impl Node {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn wait_until_ready(&self, timeout: Duration) -> Result<(), Error> {
-        tokio::select! {
-            biased;
-            error = self.failed() => Err(error),
-            formed = self.manager().wait_for_cluster_formation(timeout) => Ok(formed.map(drop)?),
-        }
+    pub fn wait_until_ready(&self, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                error = self.failed() => Err(error),
+                formed = self.manager().wait_for_cluster_formation(timeout) => Ok(formed.map(drop)?),
+            }
+        })
     }
 
     /// Returns whether this node can serve requests, and if not, why. Use it for readiness and
@@ -218,9 +224,11 @@ impl Node {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn status(&self) -> Result<ClusterStatus, Error> {
-        let deadline = Instant::now() + STATUS_TIMEOUT;
-        Ok(self.manager().status(deadline).await?)
+    pub fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + STATUS_TIMEOUT;
+            Ok(self.manager().status(deadline).await?)
+        })
     }
 
     /// Returns the lowest [release](NodeBuilder::release) that any member runs, or `None` until this
@@ -242,12 +250,18 @@ impl Node {
     /// Returns an error if the ID or the address is in use, or if the change does not finish. See
     /// [changing the cluster](Node#changing-the-cluster).
     pub async fn add_node(&self, id: u64, address: impl ToString) -> Result<(), Error> {
-        self.check_all_declared()?;
-        let (record, options) = (NodeRecord::new(id, [address.to_string()]), options());
-        let added = self
-            .manager()
-            .add_node(record, GroupSelection::All, &options);
-        Ok(added.await.map(drop)?)
+        self.add(NodeRecord::new(id, [address.to_string()])).await
+    }
+
+    fn add(&self, record: NodeRecord) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.check_all_declared()?;
+            let (manager, options) = (self.manager(), options());
+            manager
+                .add_node(record, GroupSelection::All, &options)
+                .await?;
+            Ok(())
+        })
     }
 
     /// Permanently removes a node, which does not have to be running. Its ID can never be used
@@ -260,9 +274,11 @@ impl Node {
     ///
     /// Returns an error if the cluster would lose its majority, or if the change does not finish.
     /// See [changing the cluster](Node#changing-the-cluster).
-    pub async fn remove_node(&self, id: u64) -> Result<(), Error> {
-        self.check_all_declared()?;
-        Ok(self.manager().remove_node(id, &options()).await.map(drop)?)
+    pub fn remove_node(&self, id: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.check_all_declared()?;
+            Ok(self.manager().remove_node(id, &options()).await.map(drop)?)
+        })
     }
 
     /// Adds the node `new` and then removes the node `old`. Use this when a node has lost its disk.
@@ -278,10 +294,16 @@ impl Node {
         new: u64,
         address: impl ToString,
     ) -> Result<(), Error> {
-        self.check_all_declared()?;
-        let (record, options) = (NodeRecord::new(new, [address.to_string()]), options());
-        let replaced = self.manager().replace_node(old, record, &options);
-        Ok(replaced.await.map(drop)?)
+        let record = NodeRecord::new(new, [address.to_string()]);
+        self.replace(old, record).await
+    }
+
+    fn replace(&self, old: u64, new: NodeRecord) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.check_all_declared()?;
+            self.manager().replace_node(old, new, &options()).await?;
+            Ok(())
+        })
     }
 
     /// Changes the [zone](NodeBuilder::zone) of a node.
@@ -290,9 +312,11 @@ impl Node {
     ///
     /// Returns an error if there is no such node, or if the change does not finish. See
     /// [changing the cluster](Node#changing-the-cluster).
-    pub async fn set_zone(&self, id: u64, zone: Zone) -> Result<(), Error> {
-        let set = self.manager().set_zone(id, Some(zone), options().deadline);
-        Ok(set.await?)
+    pub fn set_zone(&self, id: u64, zone: Zone) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let set = self.manager().set_zone(id, Some(zone), options().deadline);
+            Ok(set.await?)
+        })
     }
 
     /// Keeps the leaders of all shards in the first of `zones` that is available. An empty list

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use quicraft_manager::operations::OperationStatus;
 use tokio::time::Instant;
 
@@ -27,16 +27,17 @@ impl Node {
     /// # Cancel safety
     ///
     /// If the future is dropped, the node may or may not be drained. It is safe to call again.
-    pub async fn drain(&self, id: u64) -> Result<(), Error> {
-        let drained = self
-            .manager()
-            .drain_node(id, false, Instant::now() + DRAIN_TIMEOUT);
-        let moved = drained
-            .boxed()
-            .await?
-            .into_iter()
-            .try_for_each(|it| it.result.map(drop));
-        moved.map_err(|error| Error::new(ErrorKind::Unavailable, error))
+    pub fn drain(&self, id: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let drained = self
+                .manager()
+                .drain_node(id, false, Instant::now() + DRAIN_TIMEOUT);
+            let moved = drained
+                .await?
+                .into_iter()
+                .try_for_each(|it| it.result.map(drop));
+            moved.map_err(|error| Error::new(ErrorKind::Unavailable, error))
+        })
     }
 
     /// Returns the [changes to the cluster](Node#changing-the-cluster) that are in progress or have
@@ -61,8 +62,10 @@ impl Node {
     /// # Cancel safety
     ///
     /// If the future is dropped, the operation may or may not be cancelled. It is safe to call again.
-    pub async fn cancel_operation(&self, id: u64) -> Result<(), Error> {
-        let deadline = Instant::now() + TIMEOUT;
-        Ok(self.manager().cancel_operation(id, deadline).await?)
+    pub fn cancel_operation(&self, id: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + TIMEOUT;
+            Ok(self.manager().cancel_operation(id, deadline).await?)
+        })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use quicraft_manager::recovery::RepairReport;
 
 use super::{Node, options};
@@ -22,16 +22,18 @@ impl Node {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn plan_repair(
-        &self,
-        lost: &[u64],
-        backup: Option<&Path>,
-    ) -> Result<RepairReport, Error> {
-        let lost = lost.iter().copied().collect();
-        let planned = self
-            .manager()
-            .plan_repair(&lost, backup, options().deadline);
-        Ok(planned.boxed().await?)
+    pub fn plan_repair<'a>(
+        &'a self,
+        lost: &'a [u64],
+        backup: Option<&'a Path>,
+    ) -> BoxFuture<'a, Result<RepairReport, Error>> {
+        Box::pin(async move {
+            let lost = lost.iter().copied().collect();
+            let planned = self
+                .manager()
+                .plan_repair(&lost, backup, options().deadline);
+            Ok(planned.await?)
+        })
     }
 
     /// Permanently removes the `lost` nodes, and continues every shard that has no majority without
@@ -45,12 +47,14 @@ impl Node {
     /// # Errors
     ///
     /// See [`Node::plan_repair`], and [changing the cluster](Node#changing-the-cluster).
-    pub async fn repair(&self, lost: &[u64], backup: Option<&Path>) -> Result<(), Error> {
-        let (lost, options) = (lost.iter().copied().collect(), options());
-        Ok(self
-            .manager()
-            .repair(lost, backup, &options)
-            .boxed()
-            .await?)
+    pub fn repair<'a>(
+        &'a self,
+        lost: &'a [u64],
+        backup: Option<&'a Path>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (lost, options) = (lost.iter().copied().collect(), options());
+            Ok(self.manager().repair(lost, backup, &options).await?)
+        })
     }
 }

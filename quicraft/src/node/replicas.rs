@@ -1,6 +1,6 @@
 //! Keeps the replicas of the shards equal: release switches, comparisons and rebuilds.
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use quicraft_manager::{Comparison, GroupName, GroupResult, GroupSelection};
 use tokio::time::Instant;
 
@@ -31,11 +31,13 @@ impl Node {
     /// # Cancel safety
     ///
     /// If the future is dropped, the hold may or may not be recorded. It is safe to call again.
-    pub async fn hold_release(&self) -> Result<u64, Error> {
-        Ok(self
-            .manager()
-            .hold_release(Instant::now() + TIMEOUT)
-            .await?)
+    pub fn hold_release(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            Ok(self
+                .manager()
+                .hold_release(Instant::now() + TIMEOUT)
+                .await?)
+        })
     }
 
     /// Switches the cluster to this node's release, and ends any [hold](Node::hold_release).
@@ -50,11 +52,13 @@ impl Node {
     /// # Cancel safety
     ///
     /// If the future is dropped, the cluster may or may not switch. It is safe to call again.
-    pub async fn activate_release(&self) -> Result<u64, Error> {
-        Ok(self
-            .manager()
-            .activate_release(Instant::now() + TIMEOUT)
-            .await?)
+    pub fn activate_release(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            Ok(self
+                .manager()
+                .activate_release(Instant::now() + TIMEOUT)
+                .await?)
+        })
     }
 
     /// Compares the replicas of every shard now, and returns the results sorted by name. Nodes also
@@ -73,11 +77,13 @@ impl Node {
     /// # Cancel safety
     ///
     /// If the future is dropped, comparisons that have begun may still take effect.
-    pub async fn compare_replicas(&self) -> Vec<GroupResult<Comparison>> {
-        let (manager, deadline) = (self.manager(), options().deadline);
-        manager
-            .compare_replicas(GroupSelection::All, deadline)
-            .await
+    pub fn compare_replicas(&self) -> BoxFuture<'_, Vec<GroupResult<Comparison>>> {
+        Box::pin(async move {
+            let (manager, deadline) = (self.manager(), options().deadline);
+            manager
+                .compare_replicas(GroupSelection::All, deadline)
+                .await
+        })
     }
 
     /// Deletes the replica of `shard` on the node `id`, and copies the leader's state to that node.
@@ -88,13 +94,15 @@ impl Node {
     /// Returns an error if that node is down, if the shard would have no majority without it, if
     /// the new replica fails or differs again, or if the change does not finish. See [changing the
     /// cluster](Node#changing-the-cluster).
-    pub async fn rebuild_replica(&self, shard: &GroupName, id: u64) -> Result<(), Error> {
-        let options = options();
-        Ok(self
-            .manager()
-            .rebuild_replica(shard, id, &options)
-            .boxed()
-            .await?)
+    pub fn rebuild_replica<'a>(
+        &'a self,
+        shard: &'a GroupName,
+        id: u64,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let options = options();
+            Ok(self.manager().rebuild_replica(shard, id, &options).await?)
+        })
     }
 
     /// Works like [`Node::rebuild_replica`], but copies the replica on the node `source`, even if
@@ -103,17 +111,18 @@ impl Node {
     /// # Errors
     ///
     /// See [`Node::rebuild_replica`]. `source` must be another working voter of the shard.
-    pub async fn rebuild_replica_from(
-        &self,
-        shard: &GroupName,
+    pub fn rebuild_replica_from<'a>(
+        &'a self,
+        shard: &'a GroupName,
         id: u64,
         source: u64,
-    ) -> Result<(), Error> {
-        let options = options();
-        Ok(self
-            .manager()
-            .rebuild_replica_from(shard, id, source, &options)
-            .boxed()
-            .await?)
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let options = options();
+            Ok(self
+                .manager()
+                .rebuild_replica_from(shard, id, source, &options)
+                .await?)
+        })
     }
 }

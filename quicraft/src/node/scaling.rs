@@ -1,5 +1,6 @@
 //! Changes the number of replicas, and controls rebalancing.
 
+use futures_util::future::BoxFuture;
 use quicraft_manager::replication::Rebalancing;
 use tokio::time::Instant;
 
@@ -23,13 +24,19 @@ impl Node {
     /// # Cancel safety
     ///
     /// If the future is dropped, the factor may or may not be set. It is safe to call again.
-    pub async fn set_replicas(&self, name: &str, replicas: usize) -> Result<(), Error> {
-        self.host().families.get(name)?;
-        let deadline = Instant::now() + TIMEOUT;
-        Ok(self
-            .manager()
-            .set_replication(name, replicas, deadline)
-            .await?)
+    pub fn set_replicas<'a>(
+        &'a self,
+        name: &'a str,
+        replicas: usize,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.host().families.get(name)?;
+            let deadline = Instant::now() + TIMEOUT;
+            Ok(self
+                .manager()
+                .set_replication(name, replicas, deadline)
+                .await?)
+        })
     }
 
     /// Pauses or resumes the automatic moves of replicas and leaders in the whole cluster. Moves
@@ -43,12 +50,14 @@ impl Node {
     /// # Cancel safety
     ///
     /// If the future is dropped, the setting may or may not change. It is safe to call again.
-    pub async fn pause_rebalancing(&self, is_paused: bool) -> Result<(), Error> {
-        let deadline = Instant::now() + TIMEOUT;
-        Ok(self
-            .manager()
-            .pause_rebalancing(is_paused, deadline)
-            .await?)
+    pub fn pause_rebalancing(&self, is_paused: bool) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + TIMEOUT;
+            Ok(self
+                .manager()
+                .pause_rebalancing(is_paused, deadline)
+                .await?)
+        })
     }
 
     /// Returns the replica moves that are in progress or planned, as this node sees them.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use quicraft_manager::{GroupName, RaftManager};
 
 use super::{Node, options};
@@ -18,8 +18,8 @@ impl Node {
     ///
     /// Returns an error if this node does not declare the shards, if so many nodes are down that a
     /// new shard would have no majority, or if the change does not finish. See [changing the cluster](Node#changing-the-cluster).
-    pub async fn create_shards(&self, name: &str) -> Result<(), Error> {
-        create(self.host(), self.manager(), name).boxed().await
+    pub fn create_shards<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { create(self.host(), self.manager(), name).await })
     }
 
     /// **Permanently deletes** the shards named `name` and their data from all nodes, and returns
@@ -34,8 +34,8 @@ impl Node {
     /// Returns an error if this node declares the shards, if its release is not
     /// [active](Node::active_release) yet, or if the change does not finish. See [changing the
     /// cluster](Node#changing-the-cluster).
-    pub async fn retire_shards(&self, name: &str) -> Result<usize, Error> {
-        retire(self.host(), self.manager(), name).await
+    pub fn retire_shards<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, Error>> {
+        Box::pin(async move { retire(self.host(), self.manager(), name).await })
     }
 
     /// Checks that this node runs all of the cluster's shards. An operation that involves every

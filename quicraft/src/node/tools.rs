@@ -74,22 +74,24 @@ impl NodeBuilder {
         let Some(task) = task else {
             return self.start().await;
         };
-        let result = Box::pin(self.run(task)).await;
+        let result = self.run(task).await;
         if let Err(error) = &result {
             eprintln!("{}", one_line(&**error));
         }
         std::process::exit(result.is_err().into())
     }
 
-    async fn run(self, task: Task) -> Result<(), FactoryError> {
-        let checked = self.check().await?;
-        let stopped = Stopped {
-            spec: checked.cluster,
-            cluster_name: checked.credentials.identity().cluster().to_string(),
-            builder: self,
-            host: None,
-        };
-        Ok(task.run(stopped).await?)
+    fn run(self, task: Task) -> BoxFuture<'static, Result<(), FactoryError>> {
+        Box::pin(async move {
+            let checked = self.check().await?;
+            let stopped = Stopped {
+                spec: checked.cluster,
+                cluster_name: checked.credentials.identity().cluster().to_string(),
+                builder: self,
+                host: None,
+            };
+            Ok(task.run(stopped).await?)
+        })
     }
 }
 

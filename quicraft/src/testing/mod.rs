@@ -42,7 +42,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::{Comparison, GroupSelection, MetaState, NodeStanding};
@@ -221,12 +221,14 @@ impl TestCluster {
 
     /// Waits for the snapshots that follow a release marker. The next upgrade then loads no earlier
     /// snapshot, and replays the commands that the test has proposed since.
-    async fn finish_switch(&self) {
-        let stored = self.live_nodes().flat_map(|node| {
-            let replicas = node.host().families.slots().filter_map(|it| it.running());
-            replicas.map(move |it| async move { it.stored(node.active_release()).await })
-        });
-        drop(timeout(LINK_TIMEOUT, join_all(stored)).await);
+    fn finish_switch(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let stored = self.live_nodes().flat_map(|node| {
+                let replicas = node.host().families.slots().filter_map(|it| it.running());
+                replicas.map(move |it| async move { it.stored(node.active_release()).await })
+            });
+            drop(timeout(LINK_TIMEOUT, join_all(stored)).await);
+        })
     }
 
     /// Compares the replicas of every shard that has a majority outside of a partition.
@@ -234,34 +236,36 @@ impl TestCluster {
     /// # Errors
     ///
     /// Returns an error of the kind [`ErrorKind::ShardFailed`] if any replicas differ.
-    pub async fn compare_replicas(&self) -> Result<(), Error> {
-        let is_connected = |node: &&Node| !self.isolated.contains(&node.id());
-        let nodes: Vec<_> = self.live_nodes().filter(is_connected).collect();
-        let Some(first) = nodes.first() else {
-            return Ok(());
-        };
-        let failed: Vec<_> = nodes
-            .iter()
-            .map(|it| (it.id(), it.failed_shards()))
-            .collect();
-        let cluster = first.cluster();
-        // A node that has just started may be ready before all its links are up.
-        drop(timeout(LINK_TIMEOUT, linked(&nodes, &cluster)).await);
-        let comparable = cluster.groups.iter().filter(|&(name, group)| {
-            let serving = failed
+    pub fn compare_replicas(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let is_connected = |node: &&Node| !self.isolated.contains(&node.id());
+            let nodes: Vec<_> = self.live_nodes().filter(is_connected).collect();
+            let Some(first) = nodes.first() else {
+                return Ok(());
+            };
+            let failed: Vec<_> = nodes
                 .iter()
-                .filter(|(id, failed)| group.voters.contains(id) && !failed.contains_key(name));
-            serving.count() > (group.voters.len() / 2).max(1)
-        });
-        let names = GroupSelection::Some(comparable.map(|(name, _)| name.clone()).collect());
-        let results = first
-            .manager()
-            .compare_replicas(names, Instant::now() + FORMATION_TIMEOUT);
-        let mut comparisons = results.await.into_iter().filter_map(|it| it.result.ok());
-        match comparisons.find(|it| !it.is_match()) {
-            Some(comparison) => Err(Error::new(ErrorKind::ShardFailed, Mismatch(comparison))),
-            None => Ok(()),
-        }
+                .map(|it| (it.id(), it.failed_shards()))
+                .collect();
+            let cluster = first.cluster();
+            // A node that has just started may be ready before all its links are up.
+            drop(timeout(LINK_TIMEOUT, linked(&nodes, &cluster)).await);
+            let comparable = cluster.groups.iter().filter(|&(name, group)| {
+                let serving = failed
+                    .iter()
+                    .filter(|(id, failed)| group.voters.contains(id) && !failed.contains_key(name));
+                serving.count() > (group.voters.len() / 2).max(1)
+            });
+            let names = GroupSelection::Some(comparable.map(|(name, _)| name.clone()).collect());
+            let results = first
+                .manager()
+                .compare_replicas(names, Instant::now() + FORMATION_TIMEOUT);
+            let mut comparisons = results.await.into_iter().filter_map(|it| it.result.ok());
+            match comparisons.find(|it| !it.is_match()) {
+                Some(comparison) => Err(Error::new(ErrorKind::ShardFailed, Mismatch(comparison))),
+                None => Ok(()),
+            }
+        })
     }
 
     /// Returns the running nodes that have not shut themselves down.
@@ -310,23 +314,25 @@ impl TestCluster {
     /// # Errors
     ///
     /// See [`NodeBuilder::start`].
-    pub async fn restart(&mut self, id: u64) -> Result<(), Error> {
-        self.stop(id).await?;
-        let member = self.member(id);
-        let inner = member.socket.try_clone();
-        let inner = inner.and_then(|socket| TokioRuntime.wrap_udp_socket(socket));
-        let socket = Arc::new(Socket {
-            inner: inner.map_err(invalid)?,
-            address: member.address,
-            blocked: self.blocked.clone(),
-        });
-        let (builder, clock) = (self.builder(id), self.clock.clone());
-        let node = builder.start_on(
-            |transport| transport.abstract_socket(socket, Arc::new(TokioRuntime)),
-            |manager| manager.clock().set_source(move || clock.now()),
-        );
-        self.member_mut(id).node = Some(Box::pin(node).await?);
-        Ok(())
+    pub fn restart(&mut self, id: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.stop(id).await?;
+            let member = self.member(id);
+            let inner = member.socket.try_clone();
+            let inner = inner.and_then(|socket| TokioRuntime.wrap_udp_socket(socket));
+            let socket = Arc::new(Socket {
+                inner: inner.map_err(invalid)?,
+                address: member.address,
+                blocked: self.blocked.clone(),
+            });
+            let (builder, clock) = (self.builder(id), self.clock.clone());
+            let node = builder.start_on(
+                |transport| transport.abstract_socket(socket, Arc::new(TokioRuntime)),
+                |manager| manager.clock().set_source(move || clock.now()),
+            );
+            self.member_mut(id).node = Some(node.await?);
+            Ok(())
+        })
     }
 
     /// Starts a new node, adds it to the cluster, and returns its ID.
