@@ -1,12 +1,18 @@
 //! A service that stores named notes, with everything that a deployment needs: an HTTP API, probes,
 //! metrics, a status page, the `quicraft` command, and subcommands for restoring and recovering.
 //!
-//! `docs/runbook/README.md` shows how to run a cluster of it.
+//! | Request | Effect |
+//! | --- | --- |
+//! | `PUT /notes/NAME`, `DELETE /notes/NAME` | Changes a note. A retry with the same `Idempotency-Key` header changes nothing more, on whichever node it arrives. |
+//! | `GET /notes/NAME` | Returns a note. |
+//! | `GET /notes/NAME/wait` | Returns a note as soon as it exists, or 404 after 30 s. |
+//!
+//! `docs/runbook/README.md` shows how to run a cluster of it. `cargo test --example notes` runs the
+//! test at the end of this file.
 
 #![expect(clippy::print_stderr, reason = "it is a command-line program")]
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,17 +20,23 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::routing::get;
 use clap::Parser;
-use quicraft::admin::{Task, one_line};
-use quicraft::certs::CredentialFiles;
-use quicraft::manager::zones::Zone;
-use quicraft::{ErrorKind, Node, NodeBuilder, Queryable, Shards, StateMachine};
+use quicraft::admin::one_line;
+use quicraft::{
+    CredentialFiles, Error, Node, NodeBuilder, Queryable, Shards, StateMachine, Task, Zone,
+};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
+
+/// How long a request waits for a note. Proxies commonly end a silent request after a minute.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Notes(BTreeMap<String, String>);
@@ -58,6 +70,10 @@ impl Queryable for Notes {
 
     fn query(&self, name: &String) -> Option<String> {
         self.0.get(name).cloned()
+    }
+
+    fn has_answer(&self, name: &String) -> bool {
+        self.0.contains_key(name)
     }
 }
 
@@ -101,7 +117,7 @@ struct Arguments {
     task: Option<Task>,
 }
 
-fn parse_member(text: &str) -> Result<(u64, String), Box<dyn Error + Send + Sync>> {
+fn parse_member(text: &str) -> Result<(u64, String), AnyError> {
     let (id, address) = text.split_once('=').ok_or("expected ID=HOST:PORT")?;
     Ok((id.parse()?, address.to_owned()))
 }
@@ -136,51 +152,63 @@ fn builder(arguments: &Arguments) -> NodeBuilder {
     })
 }
 
-type Reply<T> = Result<T, (StatusCode, String)>;
-
-fn refusal(error: quicraft::Error) -> (StatusCode, String) {
-    let status = match error.kind() {
-        ErrorKind::Rejected => StatusCode::BAD_REQUEST,
-        ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    (status, format!("{error}\n"))
+fn router(notes: Shards<Notes>) -> Router {
+    Router::new()
+        .route("/notes/{name}", get(read).put(put).delete(delete))
+        .route("/notes/{name}/wait", get(wait))
+        .with_state(notes)
 }
 
-async fn read(State(notes): State<Shards<Notes>>, Path(name): Path<String>) -> Reply<String> {
-    let text = notes.for_key(&name).query(name).await.map_err(refusal)?;
-    text.ok_or_else(|| (StatusCode::NOT_FOUND, "there is no such note\n".to_owned()))
+/// The text of a note, or a response that says that there is none.
+type Found = Result<String, (StatusCode, &'static str)>;
+
+fn found(text: Option<String>) -> Found {
+    text.ok_or((StatusCode::NOT_FOUND, "there is no such note\n"))
+}
+
+async fn read(
+    State(notes): State<Shards<Notes>>,
+    Path(name): Path<String>,
+) -> Result<Found, Error> {
+    notes.for_key(&name).query(name).await.map(found)
+}
+
+async fn wait(
+    State(notes): State<Shards<Notes>>,
+    Path(name): Path<String>,
+) -> Result<Found, Error> {
+    let shard = notes.for_key(&name);
+    let text = timeout(WAIT_MAX, shard.wait_for_answer(name)).await;
+    text.unwrap_or(Ok(None)).map(found)
 }
 
 async fn put(
     State(notes): State<Shards<Notes>>,
     Path(name): Path<String>,
+    headers: HeaderMap,
     text: String,
-) -> Reply<()> {
-    let shard = notes.for_key(&name);
-    let put = shard.propose(Change::Put { name, text });
-    put.await.map_err(refusal)
+) -> Result<(), Error> {
+    propose(&notes, &headers, Change::Put { name, text }).await
 }
 
-async fn delete(State(notes): State<Shards<Notes>>, Path(name): Path<String>) -> Reply<()> {
-    let shard = notes.for_key(&name);
-    let deleted = shard.propose(Change::Delete { name });
-    deleted.await.map_err(refusal)
+async fn delete(
+    State(notes): State<Shards<Notes>>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Result<(), Error> {
+    propose(&notes, &headers, Change::Delete { name }).await
 }
 
-/// Waits for the signal with which a service manager stops a process.
-async fn terminated() -> std::io::Result<()> {
-    #[cfg(unix)]
-    {
-        use tokio::signal::unix::{SignalKind, signal};
-        signal(SignalKind::terminate())?.recv().await;
-        Ok(())
+async fn propose(notes: &Shards<Notes>, headers: &HeaderMap, change: Change) -> Result<(), Error> {
+    let (Change::Put { name, .. } | Change::Delete { name }) = &change;
+    let shard = notes.for_key(name);
+    match headers.get("idempotency-key") {
+        Some(key) => shard.propose_once(key, change).await,
+        None => shard.propose(change).await,
     }
-    #[cfg(not(unix))]
-    tokio::signal::ctrl_c().await
 }
 
-async fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
+async fn run(arguments: Arguments) -> Result<(), AnyError> {
     let log = tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_ansi(false);
@@ -189,17 +217,9 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
         .init();
     let node = builder(&arguments).start_or_run(arguments.task).await?;
     let tools = node.admin().ok_or("the tools are not enabled")?;
-    let router = Router::new()
-        .route("/notes/{name}", get(read).put(put).delete(delete))
-        .merge(tools.router())
-        .with_state(node.shards::<Notes>("notes")?);
+    let router = router(node.shards("notes")?).merge(tools.router());
     let listener = TcpListener::bind(arguments.http).await?;
-    tokio::select! {
-        served = axum::serve(listener, router) => served?,
-        signal = terminated() => signal?,
-        reason = node.stopped() => return Err(reason.into()),
-    }
-    Ok(node.shutdown().await?)
+    Ok(node.serve(listener, router).await?)
 }
 
 #[tokio::main]
@@ -210,5 +230,37 @@ async fn main() -> ExitCode {
             eprintln!("{}", one_line(&*error));
             ExitCode::FAILURE
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quicraft::testing::TestCluster;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn late_retry_does_not_overwrite_a_newer_note() -> Result<(), AnyError> {
+        let mut cluster = TestCluster::start(4, |node| {
+            let node = node.shards::<Notes>("notes", 1).queries::<Notes>();
+            node.replicas("notes", 3)
+        })
+        .await?;
+        let on = |cluster: &TestCluster, id| cluster.node(id).shards("notes").map(State);
+        let name = || Path("plan".to_owned());
+        let mut retried = HeaderMap::new();
+        retried.insert("idempotency-key", "first".parse()?);
+
+        let (awaited, ()) = tokio::try_join!(
+            wait(on(&cluster, 4)?, name()),
+            put(on(&cluster, 1)?, name(), retried.clone(), "old".into()),
+        )?;
+        assert_eq!(awaited.as_deref(), Ok("old"));
+
+        cluster.kill(1).await?;
+        put(on(&cluster, 2)?, name(), HeaderMap::new(), "new".into()).await?;
+        put(on(&cluster, 3)?, name(), retried, "old".into()).await?;
+        assert_eq!(read(on(&cluster, 4)?, name()).await?.as_deref(), Ok("new"));
+        Ok(cluster.shutdown().await?)
     }
 }

@@ -12,6 +12,9 @@ mod failures;
 mod file_state;
 mod isolation;
 mod limits;
+#[path = "../../examples/notes.rs"]
+#[expect(dead_code, reason = "the example has its own entry point")]
+mod notes;
 mod placement;
 mod releases;
 mod repair;

@@ -1,0 +1,89 @@
+//! Runs an application's HTTP service for as long as its node runs.
+
+use std::future::IntoFuture as _;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quicraft_admin::axum::http::StatusCode;
+use quicraft_admin::axum::response::{IntoResponse, Response};
+use quicraft_admin::axum::serve::ListenerExt as _;
+use quicraft_admin::axum::{self, Router};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::Node;
+use crate::{Error, ErrorKind};
+
+/// How long the requests in flight may take after a signal. A long poll would never end by itself.
+const REQUESTS_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Node {
+    /// Serves the application's `router` on `listener`, until the process receives SIGTERM or Ctrl-C.
+    /// Then stops accepting connections, gives the requests in flight up to 2 s, and
+    /// [shuts the node down](Node::shutdown).
+    ///
+    /// From the first poll on, those signals no longer end the process. Handlers can return an
+    /// [`Error`], which becomes a response with a suitable status.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the node [stops](Node::stopped) by itself, once its shutdown is complete.
+    /// Otherwise see [`Node::shutdown`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the listener is closed, and the node keeps running.
+    pub fn serve(&self, listener: TcpListener, router: Router) -> BoxFuture<'_, Result<(), Error>> {
+        // Small responses must not wait for the client's acknowledgement of earlier ones.
+        let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
+        Box::pin(async move {
+            let closing = CancellationToken::new();
+            let server = axum::serve(listener, router);
+            let server = server.with_graceful_shutdown(closing.clone().cancelled_owned());
+            let (mut server, _closes) = (pin!(server.into_future()), closing.drop_guard_ref());
+            let invalid = |error| Error::new(ErrorKind::Config, error);
+            let ended = tokio::select! {
+                biased;
+                signal = terminated() => signal.map_err(invalid),
+                reason = self.stopped() => Err(reason),
+                served = &mut server => return served.map_err(invalid),
+            };
+            closing.cancel();
+            drop(timeout(REQUESTS_TIMEOUT, server).await);
+            ended.and(self.shutdown().await)
+        })
+    }
+}
+
+/// Waits for a signal with which an operator or a service manager stops a process.
+async fn terminated() -> io::Result<()> {
+    #[cfg(unix)]
+    {
+        use tokio::signal::unix::{SignalKind, signal};
+        let mut terminate = signal(SignalKind::terminate())?;
+        tokio::select! {
+            biased;
+            _ = terminate.recv() => Ok(()),
+            interrupted = tokio::signal::ctrl_c() => interrupted,
+        }
+    }
+    #[cfg(not(unix))]
+    tokio::signal::ctrl_c().await
+}
+
+/// Responds with the error's text. The status is 400 if the request was
+/// [rejected](ErrorKind::Rejected), and 504 if its [outcome is unknown](ErrorKind::OutcomeUnknown).
+/// Otherwise it is 503, and the client can safely try another node.
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let status = match self.kind() {
+            ErrorKind::Rejected => StatusCode::BAD_REQUEST,
+            ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        (status, format!("{self}\n")).into_response()
+    }
+}
