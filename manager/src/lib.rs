@@ -168,10 +168,7 @@ pub mod zones;
 #[cfg(test)]
 mod golden;
 
-pub use change::{
-    ChangePoint, ChangeStep, Changed, GroupGoal, GroupProgress, GroupRefusal, GroupStep,
-    Transferred,
-};
+pub use change::{ChangePoint, ChangeStep, GroupProgress, GroupRefusal, Transferred};
 pub use clock::{ClockReading, ClusterClock, Stamper};
 pub use cluster::{
     ChangeObserver, ChangeOptions, ChangeReport, ClusterSpec, GroupActed, GroupChange, NodeActed,
@@ -183,12 +180,13 @@ pub use error::{
 };
 pub use forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
 pub use group::{
-    ActionOutcome, FollowerSample, Group, GroupAction, GroupOperations, GroupSample, GroupSpec,
-    GroupStatus, PromptCommits, Queries,
+    ActionOutcome, Group, GroupAction, GroupOperations, GroupSpec, GroupStatus, PromptCommits,
+    Queries,
 };
 pub use group_name::{GroupName, InvalidGroupName};
 pub use leaders::LeaderMove;
 #[expect(deprecated, reason = "this exports the deprecated name")]
+#[doc(hidden)]
 pub use manager::renamed::FarGroup;
 pub use manager::{GroupFactory, GroupStopped, RaftManager, group_factory};
 pub use many::GroupResult;
@@ -212,5 +210,12 @@ pub use stored_group::{MetaTypes, StoredGroup};
 pub use watch::{
     ClusterStatus, EVENTS_KEPT_MAX, Event, FollowerReport, FormationReport, FormationStage,
     FormationState, GroupHealth, GroupReport, GroupView, HostFacts, LinkReport, LinkStanding,
-    Liveness, MemberView, NodeReport, NodeView, Problem, Reach, assemble,
+    Liveness, MemberView, NodeReport, NodeView, Problem, Reach,
+};
+// The manager plans changes and assembles reports with these. Applications call `RaftManager` instead.
+#[doc(hidden)]
+pub use {
+    change::{Changed, GroupGoal, GroupStep},
+    group::{FollowerSample, GroupSample},
+    watch::assemble,
 };

@@ -71,7 +71,7 @@
 //!
 //! # Features
 //!
-//! - `admin`: enables the operator's tools. See `NodeBuilder::admin`.
+//! - `admin`: enables the operator's tools. See `NodeBuilder::admin` and `Node::serve`.
 //! - `testing`: enables the `testing` module, which runs a cluster inside a test.
 
 mod context;
@@ -90,11 +90,24 @@ pub use durable::{Bookmark, DurableStateMachine};
 pub use error::{Error, ErrorKind};
 #[doc(hidden)]
 pub use node::Simulation;
-pub use node::{Node, NodeBuilder};
+pub use node::{Member, Node, NodeBuilder, Topology};
 pub use queryable::Queryable;
 #[cfg(feature = "admin")]
 pub use quicraft_admin as admin;
+#[cfg(feature = "admin")]
+pub use quicraft_admin::{Admin, Task};
+pub use quicraft_identity::{CredentialFiles, CredentialStore};
+pub use quicraft_manager::backup::BackupSummary;
+pub use quicraft_manager::health::Health;
+pub use quicraft_manager::operations::OperationStatus;
+pub use quicraft_manager::recovery::{RecoveryReport, RepairReport};
+pub use quicraft_manager::replication::Rebalancing;
+pub use quicraft_manager::zones::Zone;
+pub use quicraft_manager::{
+    ClusterStatus, Comparison, GroupName, GroupResult, NodeStanding, RaftManager, RaftManagerConfig,
+};
 pub use quicraft_storage::Digest;
+pub use quicraft_transport::{TransportConfig, TransportHandle};
 pub use shard::{Proposal, Shard, Shards};
 pub use state_machine::{StateMachine, StreamingStateMachine};
 pub use {

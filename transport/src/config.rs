@@ -98,33 +98,58 @@ pub struct TransportConfig {
     /// Once this many handshakes are in progress, new peers must validate their address with a
     /// retry token (default 32). A value of 0 requires every peer to validate its address. The sum
     /// of this setting and `handshakes_reserved` must not exceed `handshakes_max`.
-    #[deprecated(note = "derived from `handshakes_max`; set that instead")]
+    #[deprecated(
+        since = "0.1.1",
+        note = "derived from `handshakes_max`; set that instead"
+    )]
+    #[doc(hidden)]
     pub handshakes_soft_max: usize,
     /// The number of handshake slots that are reserved for known peers (default 32). The slots
     /// count towards `handshakes_max`, and this setting must be less than that limit. A value of 0
     /// reserves no slots.
-    #[deprecated(note = "derived from `handshakes_max`; set that instead")]
+    #[deprecated(
+        since = "0.1.1",
+        note = "derived from `handshakes_max`; set that instead"
+    )]
+    #[doc(hidden)]
     pub handshakes_reserved: usize,
     /// The maximum number of concurrent handshakes from one validated source (default 16). Must be
     /// between 1 and the number of unreserved slots.
-    #[deprecated(note = "derived from `handshakes_max`; set that instead")]
+    #[deprecated(
+        since = "0.1.1",
+        note = "derived from `handshakes_max`; set that instead"
+    )]
+    #[doc(hidden)]
     pub handshakes_per_source_max: usize,
     /// The TLS timeout for incoming connections (default 3 s, at most 30 s). Slower peers are
     /// dropped.
-    #[deprecated(note = "the default of 3 s is enough on any path that Raft can use")]
+    #[deprecated(
+        since = "0.1.1",
+        note = "the default of 3 s is enough on any path that Raft can use"
+    )]
+    #[doc(hidden)]
     pub handshake_limit: Duration,
     /// The timeout for each of `Hello`, `Welcome` and `Confirm` after TLS (default 2 s, at most 30
     /// s). On timeout, the connection is closed with `HELLO_TIMEOUT`.
-    #[deprecated(note = "the default of 2 s is enough on any path that Raft can use")]
+    #[deprecated(
+        since = "0.1.1",
+        note = "the default of 2 s is enough on any path that Raft can use"
+    )]
+    #[doc(hidden)]
     pub hello_limit: Duration,
     /// The maximum number of connections that have presented a valid cluster certificate but whose
     /// `Hello` has not been checked yet (default 256, at most 4,096). Further connections are
     /// closed with `OVERLOADED`.
-    #[deprecated(note = "the default of 256 is enough for any cluster")]
+    #[deprecated(since = "0.1.1", note = "the default of 256 is enough for any cluster")]
+    #[doc(hidden)]
     pub hellos_pending_max: usize,
     /// The maximum number of pending `Hello`s per node, as identified by its certificate (default
     /// 8). Must be between 1 and `hellos_pending_max`.
-    #[deprecated(note = "the default of 8 is enough for any correct node")]
+    #[deprecated(
+        since = "0.1.1",
+        note = "the default of 8 is enough for any correct node"
+    )]
+    #[doc(hidden)]
     pub hellos_per_node_max: usize,
     /// The initial round-trip time estimate (default 50 ms, at most one day). With quinn's own
     /// default of 333 ms, a lost first packet would be retransmitted only after a second.
@@ -208,7 +233,11 @@ pub enum Congestion {
     #[default]
     Adaptive,
     /// The former name of the default controller. It selects [`Congestion::Adaptive`].
-    #[deprecated(note = "use `Congestion::Adaptive`, which this name now selects")]
+    #[deprecated(
+        since = "0.1.2",
+        note = "use `Congestion::Adaptive`, which this name now selects"
+    )]
+    #[doc(hidden)]
     Cubic,
     /// quinn's experimental BBR implementation, unmodified.
     ///

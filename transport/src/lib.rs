@@ -161,7 +161,7 @@ pub use address::{InvalidAddress, PeerAddress, Resolver, SystemResolver};
 #[doc(inline)]
 pub use admission::AuthenticatedNode;
 #[expect(deprecated, reason = "re-exported under its former name")]
-#[doc(inline)]
+#[doc(hidden)]
 pub use admission::ProvenNode;
 pub use config::{Congestion, InvalidSetting, TransportConfig};
 pub use credential_files::ReloadError;

@@ -44,7 +44,8 @@ pub struct CallContext {
 pub type AppendStreamRequests = BoxStream<'static, Bytes>;
 
 /// Former name of [`AppendStreamRequests`].
-#[deprecated(note = "renamed to `AppendStreamRequests`")]
+#[deprecated(since = "0.1.1", note = "renamed to `AppendStreamRequests`")]
+#[doc(hidden)]
 pub type SessionRequests = AppendStreamRequests;
 
 /// The replies of an append stream, one for each request and in the same order.
@@ -53,7 +54,8 @@ pub type SessionRequests = AppendStreamRequests;
 pub type AppendStreamReplies = BoxStream<'static, Result<Bytes, Refusal>>;
 
 /// Former name of [`AppendStreamReplies`].
-#[deprecated(note = "renamed to `AppendStreamReplies`")]
+#[deprecated(since = "0.1.1", note = "renamed to `AppendStreamReplies`")]
+#[doc(hidden)]
 pub type SessionReplies = AppendStreamReplies;
 
 /// Handles the incoming calls for one group.
@@ -108,7 +110,8 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     ///
     /// See [`Service::append_stream`].
-    #[deprecated(note = "renamed to `append_stream`")]
+    #[deprecated(since = "0.1.1", note = "renamed to `append_stream`")]
+    #[doc(hidden)]
     fn session(
         &self,
         context: CallContext,
@@ -138,7 +141,8 @@ pub trait Service: Send + Sync + 'static {
 
     /// Former name of [`Service::snapshot_stream`]. The default implementation of `snapshot_stream`
     /// calls this method.
-    #[deprecated(note = "renamed to `snapshot_stream`")]
+    #[deprecated(since = "0.1.1", note = "renamed to `snapshot_stream`")]
+    #[doc(hidden)]
     fn transfer(
         &self,
         context: CallContext,

@@ -58,7 +58,11 @@ pub enum ClusterError {
     },
     /// This node has restarted with stored data, but its transport has no
     /// [persisted incarnation](quicraft_transport::Incarnation::persisted).
-    #[deprecated(note = "never returned: such a node starts, and logs a warning")]
+    #[deprecated(
+        since = "0.1.3",
+        note = "never returned: such a node starts, and logs a warning"
+    )]
+    #[doc(hidden)]
     #[error(
         "node {node} has stored data, but its transport has no data directory; pass \
          Incarnation::persisted(directory) to the transport's builder"

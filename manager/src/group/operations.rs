@@ -80,7 +80,8 @@ pub trait GroupOperations: Any + Send + Sync {
     }
     /// The former name of [`GroupOperations::shutdown`]. Implementations of the trait must still
     /// define this method.
-    #[deprecated(note = "renamed to `shutdown`")]
+    #[deprecated(since = "0.1.2", note = "renamed to `shutdown`")]
+    #[doc(hidden)]
     fn shut_down(&self) -> BoxFuture<'_, Result<(), OperationError>>;
     /// Asks the group's leader to take one step towards `goal`, and returns the step that was
     /// taken. The leader may be on any node.
@@ -163,7 +164,8 @@ pub trait GroupOperations: Any + Send + Sync {
     }
     /// The former name of [`GroupOperations::bootstrap`]. Implementations of the trait must still
     /// define this method.
-    #[deprecated(note = "renamed to `bootstrap`")]
+    #[deprecated(since = "0.1.2", note = "renamed to `bootstrap`")]
+    #[doc(hidden)]
     fn found(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>>;
     /// Starts elections in a group that this node has bootstrapped, until the group has its first
     /// leader. Gives up after one election timeout, when openraft's own election timer takes over.

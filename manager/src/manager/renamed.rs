@@ -8,7 +8,8 @@ use crate::{
 };
 
 /// The former name of [`GroupClient`].
-#[deprecated(note = "renamed to `GroupClient`")]
+#[deprecated(since = "0.1.2", note = "renamed to `GroupClient`")]
+#[doc(hidden)]
 pub type FarGroup = GroupClient;
 
 impl RaftManager {
@@ -17,13 +18,15 @@ impl RaftManager {
     /// # Errors
     ///
     /// See [`RaftManager::stop_group`].
-    #[deprecated(note = "renamed to `stop_group`")]
+    #[deprecated(since = "0.1.2", note = "renamed to `stop_group`")]
+    #[doc(hidden)]
     pub async fn remove_group(&self, name: &GroupName) -> Result<(), OperationError> {
         self.stop_group(name).await
     }
 
     /// The former name of [`RaftManager::group_client`].
-    #[deprecated(note = "renamed to `group_client`")]
+    #[deprecated(since = "0.1.2", note = "renamed to `group_client`")]
+    #[doc(hidden)]
     pub fn far_group(
         &self,
         name: GroupName,
@@ -34,7 +37,8 @@ impl RaftManager {
     }
 
     /// The former name of [`RaftManager::shutdown`].
-    #[deprecated(note = "renamed to `shutdown`")]
+    #[deprecated(since = "0.1.2", note = "renamed to `shutdown`")]
+    #[doc(hidden)]
     pub async fn shut_down(&self) -> Vec<GroupResult<GroupStopped>> {
         self.shutdown().await
     }
@@ -42,7 +46,8 @@ impl RaftManager {
 
 impl ClusterSpec {
     /// The former name of [`ClusterSpec::force_bootstrap`].
-    #[deprecated(note = "renamed to `force_bootstrap`")]
+    #[deprecated(since = "0.1.2", note = "renamed to `force_bootstrap`")]
+    #[doc(hidden)]
     pub const fn force_found(self) -> Self {
         self.force_bootstrap()
     }
@@ -50,7 +55,8 @@ impl ClusterSpec {
 
 impl NewGroup {
     /// The former name of [`NewGroup::bootstrapped_by`].
-    #[deprecated(note = "renamed to `bootstrapped_by`")]
+    #[deprecated(since = "0.1.2", note = "renamed to `bootstrapped_by`")]
+    #[doc(hidden)]
     pub const fn founded_by(self, node: u64) -> Self {
         self.bootstrapped_by(node)
     }

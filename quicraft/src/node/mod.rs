@@ -12,12 +12,15 @@ mod operations;
 mod repair;
 mod replicas;
 mod scaling;
+#[cfg(feature = "admin")]
+mod serve;
 mod shard_sets;
 mod socket;
 mod start;
 mod state_size;
 #[cfg(feature = "admin")]
 mod tools;
+mod topology;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,6 +41,7 @@ use tokio::time::Instant;
 pub use self::builder::NodeBuilder;
 use self::lifecycle::{Lifecycle, Parts, fatal_error};
 pub use self::start::Simulation;
+pub use self::topology::{Member, Topology};
 use crate::shard::{Host, Owner};
 use crate::{Error, Shards, StreamingStateMachine};
 
@@ -209,7 +213,17 @@ impl Node {
         errors.map(Error::from).collect()
     }
 
-    /// Returns the cluster's nodes, shards and zones, as this node last heard of them.
+    /// Returns the cluster's members and shards, as this node last heard of them.
+    pub fn topology(&self) -> Topology {
+        Topology::of(&self.host().meta.state())
+    }
+
+    /// Returns the stored state of the `meta` group.
+    #[deprecated(
+        since = "0.1.4",
+        note = "use `topology`, or `manager().cluster_state()`"
+    )]
+    #[doc(hidden)]
     pub fn cluster(&self) -> Arc<MetaState> {
         self.host().meta.state()
     }

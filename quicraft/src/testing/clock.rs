@@ -43,7 +43,7 @@ impl TestCluster {
                 .count()
         };
         let nodes = self.live_nodes().filter(|node| {
-            let members = node.cluster().admitted().count();
+            let members = node.host().meta.state().admitted().count();
             2 * size(node.id()) > members
         });
         let deadline = Instant::now() + LINK_TIMEOUT;

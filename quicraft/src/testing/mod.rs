@@ -209,7 +209,12 @@ impl TestCluster {
             self.node(id).wait_until_ready(FORMATION_TIMEOUT).await?;
         }
         for node in self.live_nodes() {
-            let is_held = node.cluster().release.is_some_and(|it| it.is_held);
+            let is_held = node
+                .host()
+                .meta
+                .state()
+                .release
+                .is_some_and(|it| it.is_held);
             let is_automatic = node.manager().config().activates_releases && !is_held;
             if is_automatic && node.active_release() < node.transport().release() {
                 node.activate_release().await?;
@@ -247,7 +252,7 @@ impl TestCluster {
                 .iter()
                 .map(|it| (it.id(), it.failed_shards()))
                 .collect();
-            let cluster = first.cluster();
+            let cluster = first.host().meta.state();
             // A node that has just started may be ready before all its links are up.
             drop(timeout(LINK_TIMEOUT, linked(&nodes, &cluster)).await);
             let comparable = cluster.groups.iter().filter(|&(name, group)| {

@@ -251,7 +251,7 @@ async fn undeclared_shards_are_kept_until_they_are_retired() {
     let options = ChangeOptions::until(Instant::now() + PATIENCE);
     tokio::select! {
         added = node.manager().add_node(record, GroupSelection::All, &options) => panic!("{added:?}"),
-        () = eventually(|| node.cluster().standing(9).is_some()) => {}
+        () = eventually(|| node.topology().members.contains_key(&9)) => {}
     }
     let retired = timeout(PATIENCE, node.retire_shards("file")).await;
     assert_eq!(retired.unwrap().unwrap(), 3);
@@ -264,5 +264,14 @@ async fn undeclared_shards_are_kept_until_they_are_retired() {
     };
     eventually(|| is_empty(1) && is_empty(2)).await;
     cluster.add_node().await.unwrap();
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn topology_lists_the_members_and_the_replicas_of_each_shard() {
+    let cluster = TestCluster::start(2, counters).await.unwrap();
+    let topology = cluster.node(2).topology();
+    assert_eq!(Vec::from_iter(topology.members.keys()), [&1, &2]);
+    assert_eq!(Vec::from_iter(topology.shards.values()), [&[1, 2]; 2]);
     cluster.shutdown().await.unwrap();
 }

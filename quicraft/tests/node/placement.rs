@@ -63,7 +63,7 @@ async fn new_shards_go_to_nodes_that_are_running() {
         cluster.kill(id).await.unwrap();
     }
     cluster.node(1).create_shards("more").await.unwrap();
-    let state = cluster.node(1).cluster();
+    let state = cluster.node(1).manager().cluster_state().unwrap();
     let created = state.groups.iter().filter(|it| it.0.family() == "more");
     assert_eq!(
         created.filter(|it| it.1.voters == [1, 2, 3].into()).count(),
@@ -90,7 +90,7 @@ async fn node_with_another_number_of_shards_is_not_ready_and_receives_none() {
     cluster.reconfigure(with(4));
     let fit = cluster.add_node().await.unwrap();
     let held = |id| {
-        let state = cluster.node(1).cluster();
+        let state = cluster.node(1).manager().cluster_state().unwrap();
         state
             .groups_of(id)
             .filter(|it| it.0.shard().is_some())

@@ -115,7 +115,7 @@ async fn cluster_grows_and_shrinks_without_a_failed_request() {
         cluster.add_node().await.unwrap();
     }
     assert_spread(&cluster, &[3; 6]).await;
-    let meta = cluster.node(1).cluster();
+    let meta = cluster.node(1).manager().cluster_state().unwrap();
     assert_eq!(meta.groups[meta.meta.as_ref().unwrap()].voters.len(), 5);
 
     for removed in join_all((4..=6).map(|id| cluster.node(1).remove_node(id))).await {
@@ -284,8 +284,22 @@ async fn factor_in_the_settings_of_one_node_deletes_no_replica() {
     let (node, meta) = (cluster.node(2), "meta".parse().unwrap());
     node.wait_until_ready(PATIENCE).await.unwrap();
     transfer(node, &meta, 2).await;
-    eventually(|| node.cluster().replication.is_some()).await;
-    let factors = node.cluster().replication.clone().unwrap().factors;
+    eventually(|| {
+        node.manager()
+            .cluster_state()
+            .unwrap()
+            .replication
+            .is_some()
+    })
+    .await;
+    let factors = node
+        .manager()
+        .cluster_state()
+        .unwrap()
+        .replication
+        .clone()
+        .unwrap()
+        .factors;
     assert_eq!(factors, [("later".to_owned(), 1)].into());
     cluster.shutdown().await.unwrap();
 }

@@ -30,5 +30,6 @@ pub(crate) use release::lowest_release;
 pub use screen::{AdmissionRefusal, LocalFacts, PeerFacts, Screened, Standing, screen};
 
 /// Former name of [`AuthenticatedNode`].
-#[deprecated(note = "renamed to `AuthenticatedNode`")]
+#[deprecated(since = "0.1.1", note = "renamed to `AuthenticatedNode`")]
+#[doc(hidden)]
 pub type ProvenNode = AuthenticatedNode;

@@ -51,13 +51,16 @@ pub(crate) use {
 };
 
 /// Former name of [`AppendStreamSender`].
-#[deprecated(note = "renamed to `AppendStreamSender`")]
+#[deprecated(since = "0.1.1", note = "renamed to `AppendStreamSender`")]
+#[doc(hidden)]
 pub type SessionSender = AppendStreamSender;
 
 /// Former name of [`AppendStreamReceiver`].
-#[deprecated(note = "renamed to `AppendStreamReceiver`")]
+#[deprecated(since = "0.1.1", note = "renamed to `AppendStreamReceiver`")]
+#[doc(hidden)]
 pub type SessionReceiver = AppendStreamReceiver;
 
 /// Former name of [`SnapshotStreamBody`].
-#[deprecated(note = "renamed to `SnapshotStreamBody`")]
+#[deprecated(since = "0.1.1", note = "renamed to `SnapshotStreamBody`")]
+#[doc(hidden)]
 pub type TransferBody = SnapshotStreamBody;

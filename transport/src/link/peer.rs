@@ -158,7 +158,8 @@ impl Peer {
     }
 
     /// Former name of [`Peer::append_stream`].
-    #[deprecated(note = "renamed to `append_stream`")]
+    #[deprecated(since = "0.1.1", note = "renamed to `append_stream`")]
+    #[doc(hidden)]
     pub fn session(
         &self,
         group: GroupId,
@@ -173,7 +174,8 @@ impl Peer {
     /// # Errors
     ///
     /// See [`Peer::snapshot_stream`].
-    #[deprecated(note = "renamed to `snapshot_stream`")]
+    #[deprecated(since = "0.1.1", note = "renamed to `snapshot_stream`")]
+    #[doc(hidden)]
     pub async fn transfer<R>(
         &self,
         request: Request,
@@ -189,7 +191,8 @@ impl Peer {
     }
 
     /// Former name of [`Peer::wait_connected`].
-    #[deprecated(note = "renamed to `wait_connected`")]
+    #[deprecated(since = "0.1.1", note = "renamed to `wait_connected`")]
+    #[doc(hidden)]
     pub async fn back(&self, deadline: Instant) -> bool {
         self.wait_connected(deadline).await
     }

@@ -112,7 +112,8 @@ impl App {
     /// Returns the cluster state that the node has applied.
     pub fn cluster_state(&self) -> Arc<MetaState> {
         let own = || self.storage.meta.meta().state();
-        self.api().map_or_else(own, quicraft::Node::cluster)
+        let state = self.api().and_then(|it| it.manager().cluster_state().ok());
+        state.unwrap_or_else(own)
     }
 
     /// Initializes this node's cluster membership from the data on its disk.

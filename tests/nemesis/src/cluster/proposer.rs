@@ -63,7 +63,7 @@ impl Proposer {
     pub fn remote(name: &GroupName, access: ClientAccess) -> Option<Self> {
         let (id, route) = match (access.app.api(), access.app.version) {
             (Some(node), _) => {
-                let id = GroupId::new(node.cluster().groups.get(name)?.id);
+                let id = GroupId::new(node.manager().cluster_state().ok()?.groups.get(name)?.id);
                 (id, AnyRoute::Api(AnyShard::of(node, name)?))
             }
             (None, Version::One) => {

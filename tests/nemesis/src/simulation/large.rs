@@ -115,10 +115,16 @@ async fn balanced(cluster: &Cluster) -> Result<[BTreeSet<usize>; 2], String> {
             it.iter()
                 .all(|&most| it.first() >= most.checked_sub(1).as_ref())
         };
-        let is_spread = first.cluster().groups.values().all(|group| {
-            let zones: BTreeSet<_> = group.voters.iter().map(|&it| zone_of(it)).collect();
-            zones.len() == REPLICAS
-        });
+        let is_spread = first
+            .manager()
+            .cluster_state()
+            .unwrap()
+            .groups
+            .values()
+            .all(|group| {
+                let zones: BTreeSet<_> = group.voters.iter().map(|&it| zone_of(it)).collect();
+                zones.len() == REPLICAS
+            });
         let progress = first.rebalancing().map_err(|error| error.to_string())?;
         if progress.is_done() && is_spread && counts.iter().all(is_even) {
             return Ok(counts);

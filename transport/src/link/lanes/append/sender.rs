@@ -323,7 +323,8 @@ impl AppendStreamSender {
     }
 
     /// Former name of [`AppendStreamSender::release_idle`].
-    #[deprecated(note = "renamed to `release_idle`")]
+    #[deprecated(since = "0.1.1", note = "renamed to `release_idle`")]
+    #[doc(hidden)]
     pub fn rest(&mut self) {
         self.release_idle();
     }
