@@ -75,7 +75,15 @@ impl Majority {
         let replica = newest.values().find(|it| it.status.name == *group);
         let replica = replica.filter(|_| !cluster.plan().uses_api);
         let votes = |id: &u64| replica.is_none_or(|it| it.status.voters.contains(id));
-        self.nodes.iter().copied().filter(votes).collect()
+        // Until the cluster records operations, nobody continues an `add_node` whose caller has
+        // restarted. A node that the meta group does not list yet knows no shard.
+        let is_recorded = |node: &Node| node.cluster_state().records_operations();
+        let is_continued = self.running(cluster).any(is_recorded);
+        let has_joined = |&id: &u64| is_continued || self.lists(cluster, &GroupName::meta(), id);
+        let nodes = self.nodes.iter().copied();
+        nodes
+            .filter(|id| votes(id) && (!cluster.plan().uses_api || has_joined(id)))
+            .collect()
     }
 
     /// Returns whether the current membership of `group` includes the node `id`.
