@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -43,22 +43,23 @@ CLUSTER := cargo run --quiet --release --locked -p quicraft-examples --bin kv-cl
 soak: ## Load five nodes for MINUTES (default 30) with mild faults; report to target/soak.
 	$(CLUSTER) soak --minutes $(MINUTES) --seed $(SEED) --json
 
-FROM ?= 25a1ee9 b5741c3 8b4b7db 29a3414
+FROM ?= $(shell tests/released/commit | cut -d ' ' -f 1)
 
-# The releases share one build directory. It starts as a copy of ours, so that the dependencies that
+# The versions share one build directory. It starts as a copy of ours, so that the dependencies that
 # have not changed are compiled only once.
-upgrade: ## Upgrade clusters of kv and of the README's program under load from each release in FROM.
+upgrade: ## Upgrade clusters of kv and of the README's program under load from each version in FROM.
 	cargo build --quiet --release --locked -p quicraft-examples --bin kv-cluster
 	[ -d target/upgrade/build ] || { mkdir -p target/upgrade/build && \
 		cp -a "$${CARGO_TARGET_DIR:-target}/release" target/upgrade/build/; }
-	for release in $(FROM); do \
-		$(CLUSTER) upgrade --from $$release --json && \
+	for version in $(FROM); do \
+		release=$$(tests/released/commit $$version) && $(CLUSTER) upgrade --from $$release --json && \
 			tests/released/readme upgrade $$release || exit 1; \
 	done
 
-released-api: ## Compile the examples of each release in FROM against this code, and run some.
-	for release in $(FROM); do \
-		tests/released/run $$release && tests/released/readme compile $$release || exit 1; \
+released-api: ## Compile the examples of each version in FROM against this code, and run some.
+	for version in $(FROM); do \
+		release=$$(tests/released/commit $$version) && tests/released/run $$release && \
+			tests/released/readme compile $$release || exit 1; \
 	done
 
 readme: ## Run the README's example as three processes, and kill them (part of verify).
@@ -76,8 +77,9 @@ openraft-stable: openraft-alpha
 platforms: ## Type-check the libraries with the minimum Rust version, and for macOS and Windows.
 	tests/platforms/run
 
-release: ## Package the crates, run the failover demo from them, and list the remaining steps.
+release: ## Package the crates, run the failover demo from them, and tag the versions.
 	tests/packages/run
+	tests/packages/tag
 
 ROUNDS ?= 20
 BUILD_NOTES := cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes \
