@@ -34,7 +34,7 @@ pub enum Timing {
     /// - Leaders have no lease. [`Group::read`](crate::Group::read) confirms every read with a
     ///   round trip, whatever its policy. **Never make a lease read directly on
     ///   [`Group::raft`](crate::Group::raft)**, because it could return outdated data. Nodes of
-    ///   release `b5741c3` and older must not make lease reads in the same cluster either.
+    ///   version 0.1.1 and older must not make lease reads in the same cluster either.
     /// - A write or read made directly on [`Group::raft`](crate::Group::raft) waits while the
     ///   leader has no quorum, so give it a timeout.
     /// - openraft's `runtime_config()` must not be used to switch the timers back on.

@@ -177,7 +177,7 @@ pub const APPEND_CROWD_WINDOW: Duration = Duration::from_millis(1);
 #[doc(hidden)]
 pub const APPEND_FULL_ENTRIES: usize = 256;
 
-/// The response time within which a peer counted as fast in release `8b4b7db`.
+/// The response time within which a peer counted as fast in version 0.1.2.
 #[deprecated(
     since = "0.1.3",
     note = "the follower now chooses the delay of its commit updates"
@@ -185,7 +185,7 @@ pub const APPEND_FULL_ENTRIES: usize = 256;
 #[doc(hidden)]
 pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
 
-/// The number of yields before a commit update in release `8b4b7db`.
+/// The number of yields before a commit update in version 0.1.2.
 #[deprecated(
     since = "0.1.3",
     note = "the follower now chooses the delay of its commit updates"
@@ -193,12 +193,12 @@ pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
 #[doc(hidden)]
 pub const APPEND_COMMIT_YIELDS_MAX: usize = 4;
 
-/// The number of append frames that a follower merged into one request in release `b5741c3`.
+/// The number of append frames that a follower merged into one request in version 0.1.1.
 #[deprecated(since = "0.1.2", note = "followers no longer merge append frames")]
 #[doc(hidden)]
 pub const APPEND_JOINED_FRAMES_MAX: usize = 16;
 
-/// The total size of the append frames that a follower merged in release `b5741c3`.
+/// The total size of the append frames that a follower merged in version 0.1.1.
 #[deprecated(since = "0.1.2", note = "followers no longer merge append frames")]
 #[doc(hidden)]
 pub const APPEND_JOINED_BYTES_MAX: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Checks at compile time that the items which programs written for `25a1ee9` import from this
+//! Checks at compile time that the items which programs written for 0.1.0 import from this
 //! crate are still exported.
 
 #[expect(unused_imports, reason = "the imports only need to compile")]

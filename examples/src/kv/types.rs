@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The release number of this version of `kv`, which increases with each release.
 ///
 /// A node starts writing a new data format only after every node runs a release that can read it.
-/// The release at commit `25a1ee9` had no number, and counts as release 0.
+/// The `kv` of version 0.1.0 had no release number, and counts as release 0.
 pub const RELEASE: u64 = 1;
 
 openraft::declare_raft_types!(

@@ -72,7 +72,7 @@ impl ClusterSpec {
     /// already recorded one for it. [`NewGroup::spread`] describes matching initial groups.
     ///
     /// During a rolling upgrade, the factor is recorded once every node supports it. Nodes of
-    /// release `8b4b7db` and older cannot join afterwards.
+    /// version 0.1.2 and older cannot join afterwards.
     pub fn with_replication(mut self, family: impl Into<String>, replicas: usize) -> Self {
         self.replication.insert(family.into(), replicas);
         self

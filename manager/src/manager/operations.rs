@@ -214,7 +214,7 @@ impl RaftManager {
 
     /// Asks `node`, which may be this node, for the reasons in its health report that need an
     /// operator's attention. Returns `None` if the node does not respond by `deadline`, or runs
-    /// release `b5741c3` or older.
+    /// version 0.1.1 or older.
     ///
     /// # Cancel safety
     ///

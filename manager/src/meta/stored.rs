@@ -2,7 +2,7 @@
 //!
 //! Applications store the state themselves, often with bincode and followed by data of their own.
 //! A reader of such a format cannot tell whether an optional last field is present. A state without
-//! optional fields is therefore written exactly as releases `25a1ee9` and `b5741c3` wrote it. Each
+//! optional fields is therefore written exactly as versions 0.1.0 and 0.1.1 wrote it. Each
 //! optional field that is present announces itself by appending a marker to `retired`.
 
 use std::collections::BTreeMap;

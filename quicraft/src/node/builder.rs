@@ -127,7 +127,8 @@ impl NodeBuilder {
     /// factor](Self::replicas).
     ///
     /// `count` must be from 1 to 65,536, and **can never change**. Shards apply commands and take
-    /// snapshots independently, and their leaders are spread over the nodes. To add a set of shards
+    /// snapshots independently, and their leaders are spread over the nodes. `docs/scaling.md` explains
+    /// how to choose the number. To add a set of shards
     /// to an existing cluster, see [`create_shards`](crate::Node::create_shards).
     pub fn shards<S: StreamingStateMachine>(mut self, name: &str, count: u32) -> Self {
         let constructor = Constructor::of::<S>();

@@ -113,7 +113,7 @@ impl Journal {
     }
 
     /// Writes an empty `Mark` record, whose header stores the offset up to which the segment is
-    /// synced. Release `b5741c3` does not read the watermark file, and needs this record to
+    /// synced. Version 0.1.1 does not read the watermark file, and needs this record to
     /// distinguish corruption of the last write from a torn write.
     pub(super) fn mark(&mut self) -> Result<(), LogStoreError> {
         self.put(&Record::new(Kind::Mark, GroupId::new(0), 0, Bytes::new()));

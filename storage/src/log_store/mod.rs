@@ -60,7 +60,7 @@
 //!
 //! The file `synced` is the watermark. It is overwritten after every sync of the log, but is itself
 //! synced only when the store opens and closes. It may lag behind the log, and is never ahead of
-//! it. The store creates the file if it is missing. Release `b5741c3` ignores it.
+//! it. The store creates the file if it is missing. Version 0.1.1 ignores it.
 //!
 //! | bytes | watermark |
 //! | --- | --- |

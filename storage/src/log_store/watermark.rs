@@ -31,7 +31,7 @@ pub(super) struct Watermark {
 
 impl Watermark {
     /// Returns a position up to which the log is known to have been synced. Returns `None` if there
-    /// is no watermark, as in a new directory or one that only release `b5741c3` has opened.
+    /// is no watermark, as in a new directory or one that only version 0.1.1 has opened.
     pub(super) fn read(disk: &dyn Disk) -> Result<Option<Position>, LogStoreError> {
         let path = disk.path(WATERMARK);
         let mut bytes = [0; POSITION_BYTES];

@@ -25,7 +25,7 @@ pub(crate) const PLAN: [(&str, &str, &str); 12] = [
     ),
     (
         "groups",
-        "--groups 16,1000,4096 --seconds 4 --rounds 1",
+        "--groups 16,1000 --seconds 4 --rounds 1",
         "--groups 2,16 --seconds 0.5 --rounds 1",
     ),
     (

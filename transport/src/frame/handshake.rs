@@ -238,7 +238,7 @@ impl Introduction {
             frame_bytes_max: fields.try_get_u32().map_err(short("frame limit"))?,
             entry_bytes_max: fields.try_get_u32().map_err(short("entry limit"))?,
             cluster: cluster(fields)?,
-            // Protocol rule V5: release `25a1ee9` ends the message here, without this field.
+            // Protocol rule V5: version 0.1.0 ends the message here, without this field.
             release: match fields.is_empty() {
                 true => 0,
                 false => fields.try_get_u64().map_err(short("release"))?,
@@ -247,7 +247,7 @@ impl Introduction {
             ancestors: Vec::new(),
             last_met: None,
         };
-        // Protocol rule V6: release `b5741c3` ends the message here.
+        // Protocol rule V6: version 0.1.1 ends the message here.
         if !fields.is_empty() {
             said.restored = match fields.try_get_u8().map_err(short("restored"))? {
                 0 => false,
@@ -259,7 +259,7 @@ impl Introduction {
                 said.ancestors.push(boot);
             }
         }
-        // Protocol rule V7: release `8b4b7db` ends the message here.
+        // Protocol rule V7: version 0.1.2 ends the message here.
         if !fields.is_empty() {
             said.last_met = last_met(fields)?;
         }

@@ -2,8 +2,8 @@
 
 /// The highest protocol version that this crate supports.
 ///
-/// Release `25a1ee9` uses protocol version 3, `b5741c3` uses version 4, `8b4b7db` uses version 5,
-/// and `29a3414` uses version 6. All protocol changes between `29a3414` and the next release belong
+/// Quicraft 0.1.0 uses protocol version 3, 0.1.1 uses version 4, 0.1.2 uses version 5,
+/// and 0.1.3 uses version 6. All protocol changes between 0.1.3 and the next release belong
 /// to version 7.
 pub const PROTOCOL_VERSION: u16 = 7;
 

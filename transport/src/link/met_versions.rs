@@ -35,7 +35,7 @@ struct Known {
 
 impl MetVersions {
     /// Loads the peers' protocol versions that this node stored during its previous run. If the
-    /// previous run stored no versions, as is the case for release `25a1ee9`, peers are assumed to
+    /// previous run stored no versions, as is the case for version 0.1.0, peers are assumed to
     /// use the lowest supported version.
     pub(crate) fn open(incarnation: &Incarnation, spoken: Versions) -> Self {
         let directory = incarnation.folder().ok().flatten();
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(run(&directory).lowest(), max);
     }
 
-    /// Release `25a1ee9` writes no versions file. After an upgrade from that release, a node
+    /// Version 0.1.0 writes no versions file. After an upgrade from that version, a node
     /// assumes that its peers use the lowest supported version until it has seen all of them.
     #[test]
     fn peers_are_assumed_older_if_no_versions_were_stored() {

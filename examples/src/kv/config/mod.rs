@@ -387,7 +387,7 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
         settings.election_max_ms,
     ];
     // If any of the three is set, the others keep the slower defaults that existing configuration
-    // files were written for. Otherwise they have the values that release `b5741c3` uses, so that
+    // files were written for. Otherwise they have the values that version 0.1.1 uses, so that
     // its nodes get the heartbeats that they expect.
     let adaptive = set == [None; 3];
     if !adaptive && settings.failure_timeout_ms.is_some() {

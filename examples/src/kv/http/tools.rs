@@ -90,7 +90,7 @@ pub(super) struct Logs {
 }
 
 /// Requests that this node move its Raft logs from the database into files when it next starts.
-/// Files are faster to write, but release 0 of `kv` (commit `25a1ee9`) cannot read them.
+/// Files are faster to write, but release 0 of `kv` (version 0.1.0) cannot read them.
 pub(super) async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
     let (manager, store) = (front.host.manager(), front.host.store());
     if store.layout() == Layout::LogsInFiles {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! After a crash the database may lag behind the log, and the missing committed entries are applied
-//! again. A directory created by release `25a1ee9` also has its logs in the database, until they
+//! again. A directory created by version 0.1.0 also has its logs in the database, until they
 //! are [moved](Store::move_logs).
 //!
 //! | Modules | Purpose |

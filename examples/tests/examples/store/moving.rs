@@ -19,7 +19,7 @@ fn open(path: &Path) -> Store {
     Store::open(folder, StoreOptions::default()).unwrap()
 }
 
-/// Creates a data directory in the layout of release `25a1ee9`.
+/// Creates a data directory in the layout of version 0.1.0.
 async fn former(path: &Path) {
     let folder = open_folder(path, Layout::LogsInDatabase);
     let store = Store::open(folder, StoreOptions::default()).unwrap();
@@ -92,7 +92,7 @@ async fn logs_are_moved_intact_and_only_on_request() {
     store.close().await.unwrap();
     drop(store);
 
-    // Release `25a1ee9` opens a directory this way, and must not mistake it for one with empty
+    // Version 0.1.0 opens a directory this way, and must not mistake it for one with empty
     // logs.
     let error = DataFolder::open(&path, CLUSTER, 1).unwrap_err();
     assert!(

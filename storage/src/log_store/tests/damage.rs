@@ -157,7 +157,7 @@ fn a_lost_end_is_refused_after_the_process_was_killed() {
     assert_lost_end_is_refused(&copies[1]);
 }
 
-/// A directory that release `b5741c3` wrote has no watermark file, so opening it must create one.
+/// A directory that version 0.1.1 wrote has no watermark file, so opening it must create one.
 #[test]
 fn a_log_without_a_watermark_gains_one_when_it_is_opened() {
     let (disk, model) = written(1);
@@ -171,7 +171,7 @@ fn a_log_without_a_watermark_gains_one_when_it_is_opened() {
     }
 }
 
-/// The watermark can point into a deleted segment after a downgrade to release `b5741c3`. That
+/// The watermark can point into a deleted segment after a downgrade to version 0.1.1. That
 /// release extends the log and deletes old segments, but never updates the watermark file.
 #[test]
 fn a_watermark_in_a_deleted_segment_is_accepted() {

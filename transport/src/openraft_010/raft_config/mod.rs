@@ -95,7 +95,7 @@ pub fn lan() -> Config {
 /// reads](openraft::ReadPolicy::LeaseRead):
 ///
 /// - A leader that still has the longer timeouts detects voters that have switched, and then
-///   confirms each lease read with a round trip. It cannot check voters that run release `b5741c3`
+///   confirms each lease read with a round trip. It cannot check voters that run version 0.1.1
 ///   or older, so upgrade those first.
 /// - When you restart a node, keep it down for the old `election_timeout_max`. After the restart,
 ///   the node honours only the new, shorter lease.

@@ -1,4 +1,4 @@
-//! Stores a group's Raft log in the database, as release `25a1ee9` did. The writer thread performs
+//! Stores a group's Raft log in the database, as version 0.1.0 did. The writer thread performs
 //! all appends, truncations, purges and vote updates.
 //!
 //! - Saving a vote or truncating the log returns only after the database commit.
