@@ -129,6 +129,9 @@ pub struct GroupView {
     /// The number of the disk that stores the group. It changes when the node deletes the group's
     /// data, for example after leaving the group.
     pub disk: u64,
+    /// A number that changes when a running node stops the group and starts it again from its disk.
+    /// As in a crash, the group then forgets a term or a vote that it had not saved yet.
+    pub opening: u64,
     /// The current term.
     pub term: u64,
     /// The node's in-memory vote.

@@ -87,7 +87,8 @@ impl Replica {
         found: &mut Vec<Violation>,
     ) {
         let was = &self.before;
-        if view.term < was.term {
+        let is_same_raft = view.opening == was.opening;
+        if is_same_raft && view.term < was.term {
             let (was, now) = (was.term, view.term);
             found.push(Violation::TermWentBack {
                 group,
@@ -96,7 +97,7 @@ impl Replica {
                 now,
             });
         }
-        if let Some(vote) = was.vote
+        if let Some(vote) = was.vote.filter(|_| is_same_raft)
             && view.vote.is_none_or(|now| now < vote)
         {
             let (was, now) = (vote, view.vote);

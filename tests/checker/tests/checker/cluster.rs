@@ -252,6 +252,18 @@ fn decreasing_term_is_reported() {
 }
 
 #[test]
+fn group_that_is_opened_again_may_forget_only_an_unsaved_vote() {
+    let opened = |opening, term, saved| {
+        with(node(1, term, 3, &[]), |group| {
+            (group.opening, group.saved_vote) = (opening, granted(saved, 3));
+        })
+    };
+    assert!(check(&in_turn([opened(1, 4, 3), opened(2, 3, 3)])).is_empty());
+    let observations = in_turn([opened(1, 4, 4), opened(2, 3, 3)]);
+    assert_reported!(observations, Violation::VoteWentBack { saved: true, .. });
+}
+
+#[test]
 fn decreasing_vote_is_reported() {
     let observations = in_turn([node(1, 4, 3, &[]), node(1, 4, 2, &[])]);
     assert_reported!(observations, Violation::VoteWentBack { saved: false, .. });

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
@@ -25,7 +26,12 @@ pub struct HostedIn<C: Release> {
     pub machine: KvMachine<C>,
     /// The mapping to openraft's node IDs.
     pub ids: NodeIds<u64>,
+    /// A number that no other start of a group has.
+    pub opening: u64,
 }
+
+/// Counts the groups that this process has started.
+static OPENINGS: AtomicU64 = AtomicU64::new(0);
 
 /// A register group on a node.
 #[derive(Debug, Clone)]
@@ -69,6 +75,7 @@ impl<C: Release> HostedIn<C> {
             group,
             machine,
             ids,
+            opening: OPENINGS.fetch_add(1, Ordering::Relaxed),
         })
     }
 }

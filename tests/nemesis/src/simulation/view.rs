@@ -22,6 +22,7 @@ pub(super) fn group<C: Release>(hosted: &HostedIn<C>) -> GroupView {
     let mut view = GroupView {
         group: hosted.group.id().get(),
         disk: hosted.machine.disk().number(),
+        opening: hosted.opening,
         applied: applied.as_ref().map(log_id),
         digest: Some(digest),
         ..GroupView::default()
