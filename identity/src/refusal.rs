@@ -392,9 +392,7 @@ mod tests {
                 reason: InvalidUri::Path,
             },
         ] {
-            assert!(
-                refusal.to_string().contains("987654321") || refusal.label() == "wrong_cluster"
-            );
+            assert!(format!("{refusal:?}").contains("987654321"), "{refusal:?}");
             let error = rustls::Error::from(refusal);
             assert!(!error.to_string().contains("987654321"), "{error}");
             assert!(!format!("{error:?}").contains("987654321"), "{error:?}");

@@ -94,13 +94,7 @@ fn refusal_details_are_logged_but_not_sent_to_the_peer() {
 
     let line = log.lines().find(|line| line.contains("refused")).unwrap();
     assert!(line.starts_with("quicraft::link"), "{line}");
-    for part in [
-        "node=2",
-        "role=dialer",
-        "stale_crl",
-        "1800000077",
-        "1800000088",
-    ] {
+    for part in ["node=2", "role=dialer", "stale_crl", "due 11 s ago"] {
         assert!(line.contains(part), "{part} in {line}");
     }
 }
