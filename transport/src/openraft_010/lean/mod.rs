@@ -14,6 +14,8 @@
 //!
 //! The choice affects neither the wire format nor stored data.
 
+#[cfg(feature = "fuzzing")]
+mod borrows;
 mod mpsc;
 mod watch;
 
@@ -24,7 +26,7 @@ use openraft::{AsyncRuntime, OptionalSend};
 #[doc(hidden)]
 pub use self::{
     mpsc::{LeanMpsc, QueueReceiver, QueueSender, WeakQueueSender},
-    watch::{LeanWatch, ValueReceiver, ValueSender},
+    watch::{LeanWatch, ValueReceiver, ValueRef, ValueSender},
 };
 
 /// The runtime `R`, with other queues and watch channels.

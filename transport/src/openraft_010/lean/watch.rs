@@ -1,6 +1,7 @@
 //! A watch channel with a single list of waiting tasks.
 
 use std::mem;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -25,6 +26,23 @@ pub struct ValueReceiver<T> {
     seen: usize,
 }
 
+/// A borrowed value. The value cannot change until this is dropped.
+#[derive(Debug)]
+pub struct ValueRef<'a, T> {
+    /// This crate's unit tests omit the check, because openraft's conformance tests borrow twice.
+    #[cfg(all(feature = "fuzzing", not(test)))]
+    _borrow: super::borrows::Borrow,
+    value: RwLockReadGuard<'a, T>,
+}
+
+impl<T> Deref for ValueRef<'_, T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
 #[derive(Debug)]
 struct Shared<T> {
     value: RwLock<T>,
@@ -36,8 +54,12 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.value.read().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> ValueRef<'_, T> {
+        ValueRef {
+            #[cfg(all(feature = "fuzzing", not(test)))]
+            _borrow: super::borrows::Borrow::of(self),
+            value: self.value.read().unwrap_or_else(PoisonError::into_inner),
+        }
     }
 
     fn version(&self) -> usize {
@@ -54,7 +76,7 @@ impl<T> Shared<T> {
 impl Watch for LeanWatch {
     type Sender<T: OptionalSend + OptionalSync> = ValueSender<T>;
     type Receiver<T: OptionalSend + OptionalSync> = ValueReceiver<T>;
-    type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
+    type Ref<'a, T: OptionalSend + 'a> = ValueRef<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(value: T) -> (ValueSender<T>, ValueReceiver<T>) {
         let shared = Arc::new(Shared {
@@ -93,7 +115,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<LeanWatch, T> for ValueSender<T
         true
     }
 
-    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+    fn borrow_watched(&self) -> ValueRef<'_, T> {
         self.0.read()
     }
 
@@ -119,11 +141,11 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<LeanWatch, T> for ValueReceiv
         }
     }
 
-    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+    fn borrow_watched(&self) -> ValueRef<'_, T> {
         self.shared.read()
     }
 
-    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+    fn borrow_and_update(&mut self) -> ValueRef<'_, T> {
         let value = self.shared.read();
         self.seen = self.shared.version();
         value
