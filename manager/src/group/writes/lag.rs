@@ -25,7 +25,8 @@ where
     SM: RaftStateMachine<C>,
 {
     sleep(CHECK_INTERVAL).await;
-    let (last, entries) = (raft.now.borrow_watched().last_log_index, unapplied(raft));
+    let last = raft.now.borrow_watched().last_log_index;
+    let entries = unapplied(raft);
     loop {
         let is_committed = raft.now.borrow_watched().local_committed.index() >= last;
         let leads = raft.named_leader() == Some(raft.origin.me());
