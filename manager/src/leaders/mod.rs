@@ -56,10 +56,13 @@ pub enum LeaderMove {
 /// The outcome of balancing the leaders.
 pub(crate) struct Balanced {
     pub(crate) moves: Vec<GroupResult<LeaderMove>>,
-    /// Whether every voter was able to lead. If not, the leaders may have to move again once the
-    /// other voters have recovered.
+    /// Whether every voter was able to lead, and the pass ran to its end. If not, the leaders may
+    /// have to move again later.
     pub(crate) is_complete: bool,
 }
+
+/// Decides immediately before each transfer whether leaders may still be moved.
+pub(crate) type MayMove<'a> = dyn Fn() -> bool + Sync + 'a;
 
 /// A group's client, and the progress that its leader reported.
 type Observed = (GroupClient, GroupProgress);
@@ -128,6 +131,7 @@ impl<'a> Leaders<'a> {
         &self,
         groups: Vec<GroupClient>,
         rest: &Rest,
+        may_move: &MayMove<'_>,
         deadline: Instant,
     ) -> Balanced {
         let peers = own_links(self.directory).into_keys();
@@ -161,6 +165,7 @@ impl<'a> Leaders<'a> {
             };
             let now = self.local_leader(group.name());
             let moved_by_itself = now.is_some_and(|now| now != step.from);
+            ended.fetch_or(!may_move(), Ordering::Relaxed);
             if moved_by_itself || ended.load(Ordering::Relaxed) || Instant::now() >= deadline {
                 return Ok(LeaderMove::Kept {
                     leader: now.or(leader),
@@ -175,6 +180,7 @@ impl<'a> Leaders<'a> {
             moved.map(LeaderMove::Moved)
         })
         .await;
+        let is_complete = is_complete && !ended.into_inner();
         Balanced { moves, is_complete }
     }
 

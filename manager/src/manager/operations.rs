@@ -92,7 +92,7 @@ impl RaftManager {
     /// started.
     pub async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
         self.leaders()
-            .balance(self.directory().all(), &Rest::new(), deadline)
+            .balance(self.directory().all(), &Rest::new(), &|| true, deadline)
             .await
             .moves
     }

@@ -11,7 +11,7 @@ use quicraft_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::Controller;
-use crate::leaders::{Leaders, Rest};
+use crate::leaders::{Leaders, MayMove, Rest};
 use crate::{LeaderMove, MetaState};
 
 /// The longest pause between two passes, and the timeout of a pass.
@@ -32,23 +32,30 @@ impl Controller {
             .await
             .map(|it| Arc::clone(&it))
         {
+            let is_calm = self.watch_for_changes(&state);
+            let changed = async {
+                while is_calm() {
+                    sleep(cluster.config().watch_interval).await;
+                }
+            };
             let passes = async {
-                self.make_passes(&state, &rest).await;
+                self.make_passes(&state, &rest, &is_calm).await;
                 pending().await
             };
             tokio::select! {
                 biased;
-                () = self.changed(&state) => {}
+                () = changed => {}
                 () = passes => {}
             }
         }
     }
 
-    /// Waits until the cluster state is no longer `state`, or the observations have changed.
-    async fn changed(&self, state: &Arc<MetaState>) {
+    /// Returns a function that tells whether the cluster state is still `state`, and the observations
+    /// are still those of now.
+    fn watch_for_changes(&self, state: &Arc<MetaState>) -> impl Fn() -> bool + Sync {
         let (cluster, transport) = (&self.cluster, self.cluster.transport());
         // The number of links that were ever established also reveals a quick restart of a peer.
-        let links = || {
+        let links = move || {
             let nodes = state.admitted().flat_map(|it| NodeId::new(it.record.node));
             let peers = nodes.filter(|&it| it != transport.node_id());
             peers
@@ -56,20 +63,19 @@ impl Controller {
                 .sum::<u64>()
         };
         let before = (cluster.peers().table(), links());
-        while Arc::ptr_eq(state, &cluster.meta.state())
-            && before.0.is_like(&cluster.peers().table())
-            && before.1 == links()
-        {
-            sleep(cluster.config().watch_interval).await;
+        move || {
+            Arc::ptr_eq(state, &cluster.meta.state())
+                && before.0.is_like(&cluster.peers().table())
+                && before.1 == links()
         }
     }
 
-    async fn make_passes(&self, state: &MetaState, rest: &Rest) {
+    async fn make_passes(&self, state: &MetaState, rest: &Rest, is_calm: &MayMove<'_>) {
         let config = self.cluster.config();
         let mut pause = config.rebalance_delay.max(config.watch_interval);
         loop {
             rest.wait(Instant::now() + pause).await;
-            if self.balance(state, rest).await {
+            if self.balance(state, rest, is_calm).await {
                 return;
             }
             pause = PAUSE_MAX.min(pause * 2);
@@ -78,13 +84,16 @@ impl Controller {
 
     /// Balances the leaders of all groups except `meta`. Returns whether they were already even,
     /// over all voters.
-    async fn balance(&self, state: &MetaState, rest: &Rest) -> bool {
+    ///
+    /// No leader moves unless the cluster still `is_calm`. A node that has just returned has the whole
+    /// log within a moment, but needs a few seconds to find out that it is behind in applying it.
+    async fn balance(&self, state: &MetaState, rest: &Rest, is_calm: &MayMove<'_>) -> bool {
         let (directory, deadline) = (&self.cluster.directory, Instant::now() + PAUSE_MAX);
         let mut groups = directory.all();
         groups.retain(|it| state.meta.as_ref() != Some(it.name()));
         groups.retain(|it| !self.cluster.progress.is_unused(state, it.name()));
         let balanced = Leaders::new(directory)
-            .balance(groups, rest, deadline)
+            .balance(groups, rest, is_calm, deadline)
             .await;
         let mut results = balanced.moves.iter().map(|it| &it.result);
         balanced.is_complete && results.all(|it| matches!(it, Ok(LeaderMove::Kept { .. })))
