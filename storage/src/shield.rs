@@ -1,12 +1,14 @@
 //! Runs application code on an async worker, without letting it stall the runtime.
 //!
 //! Most calls take microseconds, so moving each one to another thread would multiply its cost. But
-//! any call may turn out to be slow, and two rules then keep the other tasks running:
+//! any call may turn out to be slow, and three rules then keep the other tasks running:
 //!
 //! - One worker never runs such code. A call that would occupy the last worker first passes that
 //!   worker's tasks to a new thread.
 //! - A watchdog wakes a second worker. tokio leaves idle workers asleep while a single task runs, so
 //!   nothing would poll the sockets and timers.
+//! - The worker's LIFO slot is emptied first. tokio keeps the most recently woken task there, where no
+//!   other worker can steal it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -59,7 +61,7 @@ struct Occupation<'a>(&'a Worker);
 
 impl<'a> Occupation<'a> {
     /// Occupies `worker`, unless `limit` workers are already occupied.
-    fn new(worker: &'a Arc<Worker>, runtime: Handle, limit: usize) -> Option<Self> {
+    fn new(worker: &'a Arc<Worker>, runtime: &Handle, limit: usize) -> Option<Self> {
         let increment = |count| (count < limit).then_some(count + 1);
         let counted = OCCUPIED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment);
         counted.ok()?;
@@ -67,8 +69,10 @@ impl<'a> Occupation<'a> {
         worker.is_occupied.store(true, Ordering::SeqCst);
         if !worker.is_watched.swap(true, Ordering::SeqCst) {
             let (worker, handle) = (Arc::clone(worker), runtime.clone());
-            drop(spawn_blocking_on(&runtime, move || worker.watch(&handle)));
+            drop(spawn_blocking_on(runtime, move || worker.watch(&handle)));
         }
+        // The new task takes the LIFO slot, and moves any task in it to the run queue.
+        drop(runtime.spawn(async {}));
         Some(Self(worker))
     }
 }
@@ -83,6 +87,8 @@ impl Drop for Occupation<'_> {
 /// Calls `work` on this thread. The runtime's other tasks keep running however long that takes,
 /// provided that the runtime has several workers.
 ///
+/// A task that `work` itself wakes may have to wait until `work` returns.
+///
 /// This must be called from a spawned task, and not from a `LocalSet`.
 pub(crate) fn shield<T>(work: impl FnOnce() -> T) -> T {
     let runtime = Handle::current();
@@ -90,7 +96,7 @@ pub(crate) fn shield<T>(work: impl FnOnce() -> T) -> T {
     if spare == 0 {
         return work();
     }
-    WORKER.with(|worker| match Occupation::new(worker, runtime, spare) {
+    WORKER.with(|worker| match Occupation::new(worker, &runtime, spare) {
         Some(_occupation) => work(),
         None => block_in_place(work),
     })
@@ -128,6 +134,19 @@ mod tests {
         let outcome = fired.recv_timeout(LIMIT);
         drop(releases);
         outcome.unwrap();
+    }
+
+    #[test]
+    fn task_that_was_woken_just_before_a_call_runs_during_it() {
+        // With this many workers, concurrent tests cannot make the call move to another thread.
+        let runtime = Builder::new_multi_thread().worker_threads(32).build();
+        let runtime = runtime.unwrap();
+        let call = runtime.spawn(async {
+            let (run, has_run) = mpsc::channel();
+            tokio::spawn(async move { run.send(()) });
+            shield(|| has_run.recv_timeout(LIMIT))
+        });
+        runtime.block_on(call).unwrap().unwrap();
     }
 
     #[test]

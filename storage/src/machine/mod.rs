@@ -12,7 +12,7 @@ use std::{fmt, io, mem};
 
 use bytes::BytesMut;
 use futures_util::{Stream, StreamExt as _};
-use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::type_config::alias::{
     DefaultEntryOf, EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
 };
@@ -324,10 +324,17 @@ where
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         };
         if !(self.0.may_block || applied.was_slow || batch.iter().flatten().any(is_slow)) {
-            return shield(|| self.apply_batch(&mut applied, batch));
+            // A caller that is woken now could not run while a later command blocks this worker.
+            let mut responses = Vec::new();
+            let defer = |responder, response| responses.push((responder, response));
+            let result = shield(|| self.apply_batch(&mut applied, batch, defer));
+            for (responder, response) in responses {
+                responder.send(response);
+            }
+            return result;
         }
         let this = self.clone();
-        let apply = move || this.apply_batch(&mut applied, batch);
+        let apply = move || this.apply_batch(&mut applied, batch, ApplyResponder::send);
         self.0.snapshots.runner().run_unsynced(apply).await
     }
 
@@ -335,6 +342,7 @@ where
         &self,
         applied: &mut Applied<C, S>,
         batch: Vec<io::Result<EntryResponder<C>>>,
+        mut respond: impl FnMut(ApplyResponder<C>, C::R),
     ) -> io::Result<()> {
         self.check()?;
         let started = Instant::now();
@@ -361,7 +369,7 @@ where
             };
             applied.position.last_log_id = Some(entry.log_id);
             if let Some(responder) = responder {
-                responder.send(response);
+                respond(responder, response);
             }
         }
         let committed = catch_panic(|| self.commit(applied, false));
