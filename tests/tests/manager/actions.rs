@@ -119,6 +119,10 @@ async fn action_that_does_not_finish_times_out_at_its_deadline() {
 #[tokio::test(start_paused = true)]
 async fn action_runs_on_all_selected_nodes() {
     let mut cluster = ManagedCluster::of(3, 2).await;
+    // A follower of a formed group may not have applied the leader's first entry yet.
+    for node in 1..=3 {
+        cluster.read(node).await.unwrap();
+    }
     let manager = cluster.manager(1).clone();
     let snapshots = async |nodes| {
         let acted = manager.act_everywhere(nodes, only(0), GroupAction::Snapshot, after(SECOND));
