@@ -324,7 +324,8 @@ where
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         };
         if !(self.0.may_block || applied.was_slow || batch.iter().flatten().any(is_slow)) {
-            // A caller that is woken now could not run while a later command blocks this worker.
+            // Respond only after the batch. A caller's task that was woken earlier would be stuck on
+            // this worker if a later command blocked it.
             let mut responses = Vec::new();
             let defer = |responder, response| responses.push((responder, response));
             let result = shield(|| self.apply_batch(&mut applied, batch, defer));

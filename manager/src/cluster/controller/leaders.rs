@@ -50,8 +50,8 @@ impl Controller {
         }
     }
 
-    /// Returns a function that tells whether the cluster state is still `state`, and the observations
-    /// are still those of now.
+    /// Records the current observations. The returned function checks that they have not changed, and
+    /// that the cluster state is still `state`.
     fn watch_for_changes(&self, state: &Arc<MetaState>) -> impl Fn() -> bool + Sync {
         let (cluster, transport) = (&self.cluster, self.cluster.transport());
         // The number of links that were ever established also reveals a quick restart of a peer.
