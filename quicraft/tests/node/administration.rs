@@ -94,6 +94,8 @@ async fn shards_can_be_added_in_a_later_release() {
     for _ in 0..2 {
         cluster.node(1).create_shards("more").await.unwrap();
     }
+    // A restarted node confirms its list of members in the background.
+    eventually(|| cluster.node(1).lowest_release().is_some()).await;
     assert_eq!(cluster.node(1).lowest_release(), Some(2));
     for shard in cluster.node(2).shards::<Counters>("more").unwrap().iter() {
         assert_eq!(shard.propose("a".to_owned()).await.unwrap(), 1);
