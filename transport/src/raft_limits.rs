@@ -141,10 +141,10 @@ pub const APPEND_COMMIT_DELAY_MAX: Duration = Duration::from_millis(100);
 pub const APPEND_COMMIT_WINDOW: Duration = Duration::from_millis(1);
 
 /// The number of append requests with entries that a node must receive within
-/// [`APPEND_COMMIT_DELAY_MAX`] to count as being under load. Below 200 requests a second, commit
+/// [`APPEND_COMMIT_DELAY_MAX`] to count as being under load. Below 100 requests a second, commit
 /// updates need only a few percent of a core.
 #[doc(hidden)]
-pub const APPEND_LOAD_REQUESTS: usize = 20;
+pub const APPEND_LOAD_REQUESTS: usize = 10;
 
 /// If an append request has at least this many entries, the sender assumes that many clients are
 /// writing concurrently. It then waits longer before it sends the next request, so that more writes

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::limits::{HEARTBEAT_INTERVAL, STALL_MAX};
+use super::limits::{HEARTBEAT_INTERVAL, STALL_MAX, WAKING_TICK};
 use super::{PeerView, is_quorum};
 
 /// A voter or learner, as its leader sees it.
@@ -78,6 +78,8 @@ pub(crate) struct Leading<A> {
     /// The last activity, and when it was first seen.
     activity: Option<(A, Instant)>,
     last_heartbeat: Option<Instant>,
+    /// The time of the first heartbeat after a request has woken the group.
+    waking: Option<Instant>,
     /// How long the leader has sent heartbeats without a response from a quorum. This is counted in
     /// heartbeat intervals, so a pause of the whole process does not add to it.
     stalled: Duration,
@@ -90,8 +92,17 @@ impl<A: Clone + PartialEq> Leading<A> {
             elected: now,
             activity: None,
             last_heartbeat: None,
+            waking: None,
             stalled: Duration::ZERO,
         }
+    }
+
+    /// Records that a request has woken the group at `now`. The request contacts the followers itself,
+    /// so one heartbeat after its end is enough. `epoch` is the time of the node's first tick.
+    pub(crate) fn wake_for_request(&mut self, now: Instant, epoch: Instant) {
+        let since_tick = (now - epoch).as_nanos() % WAKING_TICK.as_nanos();
+        let since_tick = Duration::from_nanos(u64::try_from(since_tick).unwrap_or(0));
+        self.waking = Some(now + (2 * WAKING_TICK).saturating_sub(since_tick));
     }
 
     /// Decides what to do at `now`.
@@ -122,8 +133,14 @@ impl<A: Clone + PartialEq> Leading<A> {
         let timeout = group.timeout();
         let is_heard = group.is_quorum(|it| silence(it) < interval + timeout);
 
-        let due = self.last_heartbeat.map_or(now, |last| last + interval);
+        let periodic = self.last_heartbeat.map_or(now, |last| last + interval);
+        let due = self.waking.unwrap_or(periodic);
         let heartbeat = !sleeps && due <= now;
+        if heartbeat || sleeps {
+            self.waking = None;
+        }
+        // The responses to a heartbeat may let the group sleep, so check them soon.
+        let pause = interval.min(WAKING_TICK);
         if sleeps || is_heard || !has_quorum {
             self.stalled = Duration::ZERO;
         } else if heartbeat {
@@ -137,7 +154,7 @@ impl<A: Clone + PartialEq> Leading<A> {
         Plan {
             heartbeat,
             serves: has_quorum && !transfer_failed && self.stalled <= STALL_MAX + timeout,
-            next: (!sleeps).then(|| if heartbeat { now + interval } else { due }),
+            next: (!sleeps).then(|| if heartbeat { now + pause } else { due }),
         }
     }
 }
@@ -207,6 +224,23 @@ mod tests {
                     return (heartbeats, plan);
                 }
             }
+        }
+    }
+
+    #[test]
+    fn rare_write_needs_one_heartbeat_at_a_tick_that_all_groups_share() {
+        for offset in [0, 1, 39] {
+            let mut rig = Rig::new();
+            assert_eq!(rig.run(MINUTE, &[2, 3]).1, ASLEEP);
+            let epoch = rig.now;
+            rig.run(offset * MS, &[2, 3]);
+            rig.group.activity += 1;
+            rig.leading.wake_for_request(rig.now, epoch);
+            let (heartbeats, plan) = rig.run(5 * MS, &[2, 3]);
+            assert_eq!((heartbeats, plan.next), (0, Some(epoch + 2 * WAKING_TICK)));
+            // The write is applied.
+            rig.group.activity += 1;
+            assert_eq!(rig.run(4 * WAKING_TICK, &[2, 3]), (1, ASLEEP));
         }
     }
 

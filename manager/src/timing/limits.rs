@@ -59,6 +59,11 @@ pub(super) const PEER_ROLES_MAX: usize = 1 << 20;
 /// heartbeats only confirm that the followers are up to date.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The interval of the ticks at which the groups that requests have woken send their first
+/// heartbeats, which then share a frame. A group waits between one and two intervals, so its heartbeat
+/// carries the commit index of a write before a separate commit update would be due.
+pub(super) const WAKING_TICK: Duration = Duration::from_millis(40);
+
 /// How much longer than the failure timeout a leader may wait for a quorum of live nodes, before it
 /// asks to be replaced. This catches a leader whose node responds while its Raft is stuck.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(2);
@@ -94,4 +99,5 @@ pub(super) const VOTE_TIMEOUT_MS: u64 = 20_000;
 pub(super) const ENDLESS_LEASE_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
 /// The longest time after an acknowledgement in which a heartbeat is skipped, in milliseconds.
-pub(super) const HEARTBEAT_SKIP_MAX_MS: u64 = 250;
+/// It is shorter than [`WAKING_TICK`], so that the heartbeat after a single write is sent.
+pub(super) const HEARTBEAT_SKIP_MAX_MS: u64 = 39;

@@ -42,6 +42,7 @@ pub(crate) struct Probes {
     peers: Mutex<BTreeMap<u64, Weak<PeerProbe>>>,
     /// The earliest time at which another idle group may start an election.
     next_election: Mutex<Instant>,
+    started: Instant,
 }
 
 /// The liveness and roles of one peer. The peer is probed until this value is dropped.
@@ -71,6 +72,7 @@ impl Probes {
             groups: Mutex::default(),
             peers: Mutex::default(),
             next_election: Mutex::new(Instant::now()),
+            started: Instant::now(),
         }
     }
 
@@ -163,6 +165,11 @@ impl Probes {
         let probed = lock(&probe.0);
         let view = probed.view(group);
         (view.is_present() && view.role.is_some()).then(|| probed.detector.silence())
+    }
+
+    /// Returns the time from which all groups of this node count their ticks.
+    pub(crate) const fn started(&self) -> Instant {
+        self.started
     }
 
     /// Reserves the next free time at which an idle group may start an election.

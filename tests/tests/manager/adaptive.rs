@@ -1,7 +1,8 @@
 //! Adaptive timing: timeouts that follow the network, and idle groups that sleep.
 
-use quicraft_transport::TransportConfig;
 use quicraft_transport::openraft_010::RaftTiming;
+use quicraft_transport::openraft_010::limits::APPEND_COMMIT_DELAY_MAX;
+use quicraft_transport::{Lane, TransportConfig};
 
 use super::*;
 
@@ -106,6 +107,43 @@ async fn first_request_to_a_sleeping_group_takes_one_round_trip() {
     let direct = group.raft().client_write(Command::new("direct"));
     timeout(80 * MS, direct).await.unwrap().unwrap();
     assert!(!group.sample().asleep);
+}
+
+/// Group 0 keeps the followers under load, while group 1 is written once.
+#[tokio::test(start_paused = true)]
+async fn write_to_a_sleeping_group_needs_one_append_for_each_follower() {
+    const BUSY_WRITES: u64 = 50;
+    let cluster = sleeping(2, 2 * MS).await;
+    let leader = cluster.leader().await;
+    cluster.transfer(leader, &orders(1), leader).await;
+    let followers = Vec::from_iter((1..=3).filter(|&node| node != leader));
+    let appends = || {
+        let lanes = followers.iter().map(|&it| cluster.node(it).link(leader));
+        let lanes = lanes.flat_map(|link| link.lanes);
+        let appends = lanes.filter(|it| it.lane == Lane::Append);
+        appends.map(|it| it.served).sum::<u64>()
+    };
+    let load = async || {
+        for _ in 0..BUSY_WRITES {
+            write(&cluster, leader).await;
+            sleep(2 * MS).await;
+        }
+    };
+    let (rare, follower) = (
+        cluster.replica_of(leader, 1),
+        cluster.replica_of(followers[0], 1),
+    );
+    all_asleep(&cluster).await;
+    load().await;
+    let before = appends();
+    let rare_write = async {
+        rare.propose(Command::new("rare"), once()).await.unwrap();
+        follower.machine.wait_for(1).await;
+    };
+    let ((), (_, took)) = join!(load(), timed(rare_write));
+    assert_eq!(appends() - before, 2 * (BUSY_WRITES + 1));
+    assert_below(took, APPEND_COMMIT_DELAY_MAX);
+    all_asleep(&cluster).await;
 }
 
 #[tokio::test(start_paused = true)]

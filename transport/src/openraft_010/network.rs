@@ -22,7 +22,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
-use openraft::{OptionalSend, RPCTypes, RaftTypeConfig};
+use openraft::{LogIdOptionExt as _, OptionalSend, RPCTypes, RaftTypeConfig};
 
 use super::NodeState;
 use super::append::{AppendContext, AppendResult, Outage, pipeline};
@@ -140,6 +140,11 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
             return reply.unwrap_or_else(|| Err(ended()));
         }
         let implied = self.client.ids.is_fixed().then_some(&ends.own);
+        // A follower commits only the entries that it knows to match the leader's.
+        let committed = request
+            .leader_commit
+            .index()
+            .min(request.prev_log_id.index());
         let beating = async {
             let (prev, mut bytes) = (request.prev_log_id.clone(), BytesMut::with_capacity(32));
             encode_heartbeat(request, implied, &mut bytes).map_err(|error| route.wire(error))?;
@@ -149,6 +154,10 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
             Ok::<_, CallFailure>(reply.map_err(|error| route.wire(error))?)
         };
         let beaten = beating.await;
+        if let (Ok(Ok(_)), Some(index)) = (&beaten, committed) {
+            let logs = &NodeState::of(&self.client.handle).own_logs;
+            logs.record_announced(route.group, route.target, index);
+        }
         beaten.map_err(|failure| self.failed(Purpose::Append, failure))
     }
 

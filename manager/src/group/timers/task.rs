@@ -98,6 +98,8 @@ struct Task {
     /// The hash of this node's vote, and its state, at the previous step.
     seen: Option<(u64, ServerState)>,
     leading: Option<Leading<Activity>>,
+    /// The number of changes in peers when this leader fell asleep, for as long as it sleeps.
+    asleep_after: Option<u64>,
     following: Following,
     elections: ElectionClock,
 }
@@ -112,6 +114,7 @@ impl Task {
             announced: Role::Absent,
             seen: None,
             leading: None,
+            asleep_after: None,
             following: Following::default(),
             elections: ElectionClock::default(),
         }
@@ -132,7 +135,7 @@ impl Task {
         let seen = self.seen.replace((vote, server.state));
         let is_new = seen != Some((vote, server.state));
         if is_new {
-            self.leading = None;
+            (self.leading, self.asleep_after) = (None, None);
             *lock(&self.timers.transferring_since) = None;
         }
         let (next, role) = if server.state == ServerState::Leader {
@@ -223,14 +226,9 @@ impl Task {
                 caught_up: matched(&metrics, id) == last,
             }
         });
-        let signals = &timers.signals;
+        let (signals, peer_changes) = (&timers.signals, timers.signals.peer_changes());
         let group = Replication {
-            activity: (
-                last,
-                applied,
-                signals.last_request(),
-                signals.peer_changes(),
-            ),
+            activity: (last, applied, signals.last_request(), peer_changes),
             all_applied: applied == last,
             transferring_for: lock(&timers.transferring_since).map(|since| since.elapsed()),
             last_election: self.elections.last(),
@@ -243,7 +241,12 @@ impl Task {
         timers.confirmed.store(is_confirmed, Ordering::SeqCst);
         let fixed_interval = Duration::from_millis(timers.fixed.heartbeat_interval);
         let start = || Leading::new(now, fixed_interval);
-        let plan = self.leading.get_or_insert_with(start).step(now, &group);
+        let leading = self.leading.get_or_insert_with(start);
+        if self.asleep_after == Some(peer_changes) {
+            leading.wake_for_request(now, timers.probes.started());
+        }
+        let plan = leading.step(now, &group);
+        self.asleep_after = plan.next.is_none().then_some(peer_changes);
         self.following = Following::default();
         let next = Next {
             action: plan.heartbeat.then_some(Action::Heartbeat),

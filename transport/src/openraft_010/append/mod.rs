@@ -191,7 +191,11 @@ where
             in_flight.note_made(&request);
         }
         if let Some(pacing) = &mut pacing {
+            let is_needless = in_flight.is_empty() && pacing.is_needless(&request, route.target);
             pacing.record(&request);
+            if is_needless {
+                continue;
+            }
         }
         if !outage.hold().await {
             return Err(RaftCallError::StillAway(route, APPEND_HOLD_LIMIT).into());

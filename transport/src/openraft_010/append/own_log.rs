@@ -3,7 +3,7 @@
 //! of the log.
 
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -33,10 +33,14 @@ pub(super) struct Expedited {
     pub(super) within: Duration,
 }
 
+/// The commit index that each follower has learned from its last heartbeat, by node ID.
+type Announced = Arc<Mutex<BTreeMap<u64, u64>>>;
+
 /// Follows the start, the end and the commit index of one local Raft's log.
 pub(crate) struct OwnLog<C: RaftTypeConfig> {
     metrics: Metrics<C>,
     expedited: watch::Receiver<Expedited>,
+    announced: Announced,
     are_writes_batched: bool,
 }
 
@@ -61,6 +65,11 @@ impl<C: RaftTypeConfig> OwnLog<C> {
             last: metrics.last_log.index(),
             committed: metrics.local_committed.index(),
         }
+    }
+
+    /// Returns whether a heartbeat has told `follower` that the entry at `index` is committed.
+    pub(super) fn has_announced(&self, follower: u64, index: u64) -> bool {
+        lock(&self.announced).get(&follower) >= Some(&index)
     }
 
     pub(super) fn expedited(&self) -> Expedited {
@@ -99,6 +108,7 @@ impl OwnLogs {
             group,
             metrics: Box::new(metrics),
             expedited: watch::Sender::default(),
+            announced: Announced::default(),
             are_writes_batched: AtomicBool::new(false),
         });
         lock(&self.0).insert(group, Arc::downgrade(&listing));
@@ -111,8 +121,17 @@ impl OwnLogs {
         Some(OwnLog {
             metrics: listing.metrics::<C>()?.clone(),
             expedited: listing.expedited.subscribe(),
+            announced: Arc::clone(&listing.announced),
             are_writes_batched: listing.are_writes_batched.load(Ordering::Relaxed),
         })
+    }
+
+    /// Records that `follower` has accepted a heartbeat of `group` with the commit index `index`.
+    pub(crate) fn record_announced(&self, group: GroupId, follower: u64, index: u64) {
+        let listing = lock(&self.0).get(&group).and_then(Weak::upgrade);
+        if let Some(listing) = listing {
+            lock(&listing.announced).insert(follower, index);
+        }
     }
 }
 
@@ -124,6 +143,7 @@ pub(crate) struct Listing {
     /// The type is erased, because the groups of a transport can have different type configs.
     metrics: Box<dyn Any + Send + Sync>,
     expedited: watch::Sender<Expedited>,
+    announced: Announced,
     are_writes_batched: AtomicBool,
 }
 

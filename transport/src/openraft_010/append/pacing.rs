@@ -8,6 +8,8 @@
 //! - A commit update costs almost as much as a request with entries. A follower under load can let
 //!   the commit index wait for the next entries.
 //!
+//! If a heartbeat has carried the commit index in the meantime, the update is not sent at all.
+//!
 //! New entries end the wait. A stream that cannot follow the leader's log is slower, but just as
 //! safe.
 
@@ -80,6 +82,17 @@ impl<C: RaftTypeConfig> Pacing<C> {
             sent: Sent::default(),
             timer: Box::pin(sleep(APPEND_COMMIT_DELAY_MAX)),
         }
+    }
+
+    /// Returns whether `request` is a commit update that would tell `follower` nothing new. The
+    /// first request of a stream is always needed, because openraft waits for its response.
+    pub(super) fn is_needless(&self, request: &AppendEntriesRequest<C>, follower: u64) -> bool {
+        let (end, committed) = (self.sent.end, request.leader_commit.index());
+        request.entries.is_empty()
+            && end.last.is_some()
+            && end.last == request.prev_log_id.index()
+            && committed > end.committed
+            && committed.is_some_and(|index| self.log.has_announced(follower, index))
     }
 
     /// Records a request that is about to be sent.
