@@ -5,6 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
+use quicraft_manager::backup::SyncingFile;
 use tokio::fs::File;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, Stdout};
 
@@ -19,7 +20,7 @@ pub(crate) struct Output {
 }
 
 enum Stream {
-    File(File),
+    File(SyncingFile),
     Standard(Stdout),
 }
 
@@ -36,7 +37,8 @@ impl Output {
             let mut part = path.as_os_str().to_owned();
             part.push(".part");
             let file = create_locked(path, part.as_ref()).map_err(|it| output.error(it))?;
-            (output.stream, output.part) = (Stream::File(File::from_std(file)), Some(part.into()));
+            output.part = Some(part.into());
+            output.stream = Stream::File(SyncingFile::new(file).map_err(|it| output.error(it))?);
         } else if io::stdout().is_terminal() {
             let reason = "standard output is a terminal; redirect it, or name a file";
             return Err(output.error(io::Error::other(reason)));
@@ -61,7 +63,7 @@ impl Output {
     pub(crate) async fn finish(mut self) -> Result<(), FileError> {
         let finished = async {
             self.writer().flush().await?;
-            let (Stream::File(file), Some(part)) = (&self.stream, &self.part) else {
+            let (Stream::File(file), Some(part)) = (&mut self.stream, &self.part) else {
                 return Ok(());
             };
             file.sync_all().await?;

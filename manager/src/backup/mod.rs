@@ -45,6 +45,7 @@ mod error;
 mod frame;
 mod limits;
 mod reader;
+mod syncing_file;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -58,4 +59,6 @@ pub use frame::FORMAT_VERSION;
 pub(crate) use limits::{LEADER_WAIT, SNAPSHOT_RETRY};
 pub(crate) use reader::Reader;
 pub use reader::{BackupFile, verify};
+#[doc(hidden)]
+pub use syncing_file::SyncingFile;
 pub(crate) use writer::Writer;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quicraft_manager::backup::{BackupFile, BackupSummary};
+use quicraft_manager::backup::{BackupFile, BackupSummary, SyncingFile};
 use quicraft_manager::recovery::{Recovery, RecoveryReport, StoppedGroup, StoppedNode};
 use quicraft_manager::{ClusterSpec, FactoryError, GroupName};
 use quicraft_storage::{Storage, StorageError};
@@ -269,7 +269,7 @@ async fn close<T>(storage: &Storage, result: Result<T, impl Into<Error>>) -> Res
 
 /// A file that gets its name only when it is complete. Dropping it removes the partial file.
 struct Output {
-    file: File,
+    file: SyncingFile,
     path: PathBuf,
     partial: PathBuf,
 }
@@ -283,15 +283,16 @@ impl Output {
         // The file holds all of the application's data.
         #[cfg(unix)]
         options.mode(0o600);
-        let file = options.write(true).create_new(true).open(&partial).await;
+        options.write(true).create_new(true);
+        let file = async { SyncingFile::new(options.open(&partial).await?.into_std().await) };
         Ok(Self {
-            file: file.map_err(Error::io("create", path))?,
+            file: file.await.map_err(Error::io("create", path))?,
             path: path.to_owned(),
             partial: partial.into(),
         })
     }
 
-    async fn finish(self) -> Result<(), Error> {
+    async fn finish(mut self) -> Result<(), Error> {
         let finished = async {
             self.file.sync_all().await?;
             fs::rename(&self.partial, &self.path).await?;

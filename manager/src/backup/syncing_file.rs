@@ -1,0 +1,104 @@
+//! A file that is synced while it is being written.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use quicraft_storage::limits::SNAPSHOT_SYNC_BYTES;
+use quicraft_transport::task::spawn_blocking;
+use tokio::fs::File;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use tokio::task::JoinHandle;
+
+/// A file for a backup, which is synced after every 16 MiB. One sync of gigabytes at the end would
+/// delay the log's syncs on the same disk for seconds.
+#[derive(Debug)]
+pub struct SyncingFile {
+    file: File,
+    /// A second handle of the file, because tokio cannot poll for a sync.
+    handle: Arc<std::fs::File>,
+    unsynced: u64,
+    sync: Option<JoinHandle<io::Result<()>>>,
+}
+
+impl SyncingFile {
+    /// Wraps a file that is open for writing.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot open another handle of the file.
+    pub fn new(file: std::fs::File) -> io::Result<Self> {
+        Ok(Self {
+            handle: Arc::new(file.try_clone()?),
+            file: File::from_std(file),
+            unsynced: 0,
+            sync: None,
+        })
+    }
+
+    /// Flushes the file, and syncs its data and metadata.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a write or a sync has failed. The file is then incomplete.
+    pub async fn sync_all(&mut self) -> io::Result<()> {
+        self.flush().await?;
+        self.file.sync_all().await
+    }
+
+    fn poll_sync_if_due(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.unsynced >= SNAPSHOT_SYNC_BYTES {
+            ready!(Pin::new(&mut self.file).poll_flush(context))?;
+            let handle = Arc::clone(&self.handle);
+            self.sync = Some(spawn_blocking(move || handle.sync_data()));
+            self.unsynced = 0;
+        }
+        let Some(sync) = &mut self.sync else {
+            return Poll::Ready(Ok(()));
+        };
+        let synced = ready!(Pin::new(sync).poll(context));
+        self.sync = None;
+        Poll::Ready(synced?)
+    }
+}
+
+impl AsyncWrite for SyncingFile {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_sync_if_due(context))?;
+        let written = ready!(Pin::new(&mut self.file).poll_write(context, bytes))?;
+        self.unsynced += written as u64;
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_sync_if_due(context))?;
+        Pin::new(&mut self.file).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(context)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    /// Linux accepts writes to `/dev/null`, but refuses to sync it.
+    #[tokio::test]
+    async fn file_is_synced_at_the_limit_and_a_failed_sync_is_reported() {
+        let null = std::fs::File::options().write(true).open("/dev/null");
+        let mut file = SyncingFile::new(null.unwrap()).unwrap();
+        let almost = vec![0; usize::try_from(SNAPSHOT_SYNC_BYTES).unwrap() - 1];
+        file.write_all(&almost).await.unwrap();
+        file.flush().await.unwrap();
+        file.write_all(&[0]).await.unwrap();
+        let error = file.write_all(&[0]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
+    }
+}
