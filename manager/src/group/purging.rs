@@ -129,13 +129,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 let metrics = raft.now.borrow_watched();
                 metrics.snapshot.next_index()..metrics.last_applied.next_index()
             };
-            // A snapshot that is being copied stays longer, so that the copy can resume.
-            let (config, is_held) = (
-                &raft.origin.config,
-                raft.copies.as_ref().is_some_and(Copies::is_active),
-            );
-            let held = config.catch_up_bytes_max * u64::from(is_held);
-            let is_due = sizes.bytes(new) > config.log_bytes_max.max(held);
+            let config = &raft.origin.config;
+            let limit = match &raft.copies {
+                Some(copies) => copies.log_limit(config.log_bytes_max, config.catch_up_bytes_max),
+                None => config.log_bytes_max,
+            };
+            let is_due = sizes.bytes(new) > limit;
             if is_due && raft.trigger().snapshot().await.is_err() {
                 return;
             }

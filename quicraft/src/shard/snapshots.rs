@@ -105,8 +105,8 @@ impl Schedule<'_> {
         loop {
             applied_bytes.changed().await.ok()?;
             let applied = *applied_bytes.borrow_and_update();
-            let held = self.held_bytes_max * u64::from(self.machine.copies().is_active());
-            if applied - covered >= self.machine.snapshot_bytes().max(held) {
+            let (copies, usual) = (self.machine.copies(), self.machine.snapshot_bytes());
+            if applied - covered >= copies.log_limit(usual, self.held_bytes_max) {
                 covered = applied;
                 self.trigger().await?;
             }

@@ -72,6 +72,15 @@ impl Copies {
         self.first_needed(|_, _| true).is_some()
     }
 
+    /// Returns the size in bytes that the log may reach before a new snapshot is due. That is `usual`,
+    /// or up to `held` while a copy [is active](Self::is_active), so that the copy can resume.
+    pub fn log_limit(&self, usual: u64, held: u64) -> u64 {
+        match self.is_active() {
+            true => usual.max(held),
+            false => usual,
+        }
+    }
+
     /// Returns whether a snapshot for a copy is being written, or has not been read yet.
     pub fn is_preparing(&self) -> bool {
         let is_early = |holder, _: &Hold| matches!(holder, Holder::Writer | Holder::FirstReader);
