@@ -225,7 +225,8 @@ impl TestCluster {
     }
 
     /// Waits for the snapshots that follow a release marker. The next upgrade then loads no earlier
-    /// snapshot, and replays the commands that the test has proposed since.
+    /// snapshot, and replays the commands that the test has proposed since. The wait may time out
+    /// without harm, because a replica that the test has cut off never receives the marker.
     fn finish_switch(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let stored = self.live_nodes().flat_map(|node| {
