@@ -38,8 +38,10 @@ def is_met(case, runs):
         return None
 
 
-def table(results):
-    lines = ["| Case | `kv` | etcd | Target | Met | CPU |", "| --- | --- | --- | --- | --- | ---: |"]
+def table(results, with_targets: bool = True):
+    """Formats the results. The documentation shows only the measurements, without the targets."""
+    columns = ["Case", "`kv`", "etcd", *(["Target", "Met"] if with_targets else [])]
+    lines = [f"| {' | '.join(columns)} | CPU |", f"|{' --- |' * len(columns)} ---: |"]
     settings = set()
     for case in CASES:
         if result := results.get(case.name):
@@ -47,7 +49,7 @@ def table(results):
             cpu = max((run.get("cpu_percent", 0) for of_system in runs.values() for run in of_system), default=0)
             met = {True: "yes", False: "**no**", None: "unknown"}[result["met"]]
             cells = [case.title, cell(case, runs.get("kv")), cell(case, runs.get("etcd")), case.target, met]
-            lines.append(f"| {' | '.join(cells)} | {cpu:.0f}% |")
+            lines.append(f"| {' | '.join(cells[:len(columns)])} | {cpu:.0f}% |")
             settings.add(result["setting"])
     return "\n".join([*lines, "", *sorted(settings)])
 
