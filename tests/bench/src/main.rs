@@ -61,7 +61,7 @@ enum Command {
     All(suite::Options),
     /// Write the results of `all` into docs/performance.md and the README.
     Plot(pages::Options),
-    /// Compare `kv` with etcd, if installed: throughput, memory, disk usage and restart time.
+    /// Compare `notes` with etcd, if installed: throughput, memory, disk usage and restart time.
     Etcd(etcd::Options),
     /// Measure `kv` with 1 to 4,096 groups: start-up, idle cost, throughput and failover.
     Groups(groups::Options),

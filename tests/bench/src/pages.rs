@@ -26,11 +26,11 @@ pub(crate) struct Options {
 const HEADLINES: &str = "\
 | Benchmark | Quicraft | Compared with |
 | --- | ---: | --- |
-| Durable `kv` writes per second, 64 clients, 1 group | {etcd/medians/kv_1/writes_64/per_second} \
+| Durable writes per second with `notes`, 64 clients, 1 shard \
+| {etcd/medians/notes_1/writes_64/per_second} | {etcd/medians/etcd/writes_64/per_second} with etcd |
+| The same with 16 shards | {etcd/medians/notes_16/writes_64/per_second} \
 | {etcd/medians/etcd/writes_64/per_second} with etcd |
-| The same with 16 groups | {etcd/medians/kv_16/writes_64/per_second} \
-| {etcd/medians/etcd/writes_64/per_second} with etcd |
-| The same with 256 groups | {etcd/medians/kv_256/writes_64/per_second} \
+| The same with 256 shards | {etcd/medians/notes_256/writes_64/per_second} \
 | {etcd/medians/etcd/writes_64/per_second} with etcd |
 | `Group::propose` calls per second, 64 clients, 1 in-memory group \
 | {cluster/medians/propose/64/1/writes_per_second} \

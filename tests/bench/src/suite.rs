@@ -6,21 +6,24 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::{Failure, LIMIT};
+use crate::Failure;
+
+/// The timeout for one benchmark. It is reached only if something hangs.
+const LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// Each benchmark's name, its options for the published figures, and its options for `--quick`. The
-/// published figures take about 7 minutes on two idle cores.
+/// published figures take about 12 minutes on two idle cores.
 pub(crate) const PLAN: [(&str, &str, &str); 12] = [
     (
         "etcd",
-        "--groups 1,16,256 --clients 64,256 --seconds 1 --rounds 5",
+        "--groups 1,16,256 --clients 64,256 --seconds 3 --rounds 5",
         "--groups 1,16,256 --clients 64,256 --seconds 0.1 --rounds 1 --stored 256",
     ),
     (

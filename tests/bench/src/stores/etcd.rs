@@ -1,5 +1,4 @@
-//! A three-node etcd cluster, and a gRPC client with hand-encoded messages that rotates through the
-//! nodes.
+//! A three-node etcd cluster, and a gRPC client with hand-encoded messages.
 
 use std::fs;
 use std::path::Path;
@@ -14,12 +13,14 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 use tonic::codegen::http::header::{CONTENT_TYPE, TE};
 
-use super::Client;
 use super::http2::Http2;
+use super::{Client, Routing, text_value};
 use crate::Failure;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -113,7 +114,7 @@ impl EtcdCluster {
                     return Err(format!("an etcd node exited: {status}").into());
                 }
             }
-            let written = async { self.client(1).await?.write(0).await };
+            let written = async { self.client(1, Routing::Spread).await?.write(0).await };
             match written.await {
                 Ok(()) => return Ok(()),
                 Err(error) if started.elapsed() > START => {
@@ -126,9 +127,17 @@ impl EtcdCluster {
     }
 
     /// Creates a client for `requests` concurrent requests.
-    pub(crate) async fn client(&self, requests: usize) -> Result<EtcdClient, Failure> {
+    pub(crate) async fn client(
+        &self,
+        requests: usize,
+        routing: Routing,
+    ) -> Result<EtcdClient, Failure> {
+        let members = match routing {
+            Routing::Spread => &self.members,
+            Routing::Leaders => std::slice::from_ref(self.leader().await?),
+        };
         let mut nodes = Vec::new();
-        for member in &self.members {
+        for member in members {
             let url = format!("http://127.0.0.1:{}", member.clients);
             nodes.push(Http2::connect(&url, requests).await?);
         }
@@ -136,6 +145,20 @@ impl EtcdCluster {
             nodes: nodes.into(),
             workload: self.workload,
         })
+    }
+
+    async fn leader(&self) -> Result<&Member, Failure> {
+        for member in &self.members {
+            // Without TLS, etcd uses HTTP/2 only for gRPC.
+            let mut stream = TcpStream::connect(("127.0.0.1", member.clients)).await?;
+            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+            let mut page = String::new();
+            stream.read_to_string(&mut page).await?;
+            if page.lines().any(|line| line == "etcd_server_is_leader 1") {
+                return Ok(member);
+            }
+        }
+        Err("etcd has no leader".into())
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
@@ -214,7 +237,10 @@ impl EtcdClient {
 
 impl Client for EtcdClient {
     async fn write(&self, number: u64) -> Result<(), Failure> {
-        let (key, value) = (self.workload.key(number), self.workload.value(number));
+        let (key, value) = (
+            self.workload.key(number),
+            text_value(&self.workload, number),
+        );
         let body = message([key.as_bytes(), &value]);
         self.call(number, PUT, &body).await.map(drop)
     }

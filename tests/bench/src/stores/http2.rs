@@ -1,4 +1,4 @@
-//! A plaintext HTTP/2 client. Both stores use it, so client overhead does not affect the
+//! A plaintext HTTP/2 client. All stores use it, so client overhead does not affect the
 //! comparison.
 
 use bytes::{Bytes, BytesMut};
@@ -26,6 +26,24 @@ pub(super) struct Response {
     pub(super) status: StatusCode,
     pub(super) body: Bytes,
     pub(super) trailers: Option<HeaderMap>,
+}
+
+impl Response {
+    /// Returns an error with the body and the request's `key`, unless the status is 200.
+    pub(super) fn expect_ok(self, key: &str) -> Result<(), Failure> {
+        if self.status == StatusCode::OK {
+            return Ok(());
+        }
+        let message = String::from_utf8_lossy(&self.body);
+        Err(format!("{} for {key}: {message}", self.status).into())
+    }
+}
+
+/// Requests `path` from the server at `url`, over a new connection.
+pub(super) async fn get(url: &str, path: &str) -> Result<Response, Failure> {
+    let node = Http2::connect(url, 1).await?;
+    let request = node.request("GET", path).body(())?;
+    node.send(0, request, Bytes::new()).await
 }
 
 impl Http2 {

@@ -1,7 +1,6 @@
 //! A three-node `kv` cluster whose nodes are child processes of this executable.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use tokio::time::sleep;
 use tonic::codegen::http::StatusCode;
 
 use super::Client;
-use super::http2::{Http2, Response};
+use super::http2::{Http2, get};
 use crate::Failure;
 
 /// How long the nodes may take to become ready.
@@ -109,33 +108,22 @@ impl KvCluster {
         Ok(killed)
     }
 
-    /// Creates a client for `requests` concurrent requests, which rotate through the nodes.
-    pub(crate) async fn client(&self, requests: usize) -> Result<KvClient, Failure> {
-        let mut nodes = Vec::new();
-        for url in self.nodes.urls() {
-            nodes.push(Http2::connect(&url, requests).await?);
-        }
-        Ok(KvClient {
-            nodes: nodes.into(),
-            leaders: Arc::default(),
-            workload: *self.clients.workload(),
-        })
-    }
-
-    /// Creates a client like [`Self::client`], which sends each write to the group's leader.
+    /// Creates a client for `requests` concurrent requests, which sends each write to the group's
+    /// leader.
     pub(crate) async fn client_of_leaders(&self, requests: usize) -> Result<KvClient, Failure> {
-        let (client, mut leaders) = (self.client(requests).await?, BTreeMap::new());
-        for (index, node) in client.nodes.iter().enumerate() {
+        let (mut nodes, mut leaders) = (Vec::new(), BTreeMap::new());
+        for (index, url) in self.nodes.urls().iter().enumerate() {
+            let node = Http2::connect(url, requests).await?;
             for group in self.clients.status(index).await?.led() {
                 leaders.insert(group, node.clone());
             }
+            nodes.push(node);
         }
-        let leaders = Arc::new(leaders);
-        Ok(KvClient { leaders, ..client })
-    }
-
-    pub(crate) fn directory(&self) -> &Path {
-        self.nodes.folder()
+        Ok(KvClient {
+            nodes: nodes.into(),
+            leaders: Arc::new(leaders),
+            workload: *self.clients.workload(),
+        })
     }
 
     pub(crate) async fn stop(mut self) -> Result<(), Failure> {
@@ -146,16 +134,10 @@ impl KvCluster {
     }
 }
 
-async fn get(url: &str, path: &str) -> Result<Response, Failure> {
-    let node = Http2::connect(url, 1).await?;
-    let request = node.request("GET", path).body(())?;
-    node.send(0, request, Bytes::new()).await
-}
-
 #[derive(Clone)]
 pub(crate) struct KvClient {
     nodes: Arc<[Http2]>,
-    /// The connection to each group's leader by group ID, if writes are sent there.
+    /// The connection to each group's leader, by group ID.
     leaders: Arc<BTreeMap<u64, Http2>>,
     workload: Workload,
 }
@@ -175,12 +157,7 @@ impl KvClient {
         body: Bytes,
     ) -> Result<(), Failure> {
         let request = node.request(method, &format!("/kv/{key}")).body(())?;
-        let response = node.send(number, request, body).await?;
-        if response.status == StatusCode::OK {
-            return Ok(());
-        }
-        let message = String::from_utf8_lossy(&response.body);
-        Err(format!("{} for {key}: {message}", response.status).into())
+        node.send(number, request, body).await?.expect_ok(key)
     }
 }
 

@@ -1,13 +1,19 @@
-//! Runs `kv` and etcd as three processes on loopback, and puts them under load.
+//! Runs `notes`, `kv` and etcd as three processes on loopback, and puts them under load.
 
 pub(crate) mod etcd;
 mod http2;
 pub(crate) mod kv;
+pub(crate) mod notes;
+
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use quicraft_drills::workload::Workload;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval};
 
 use crate::Failure;
-use crate::load::{self, Measured, Timing};
+use crate::load::{self, Latencies, Measured, Timing};
 
 /// The number of concurrent writes in [`preload`].
 pub(crate) const PRELOADING_CLIENTS: usize = 256;
@@ -26,13 +32,36 @@ pub(crate) enum Operation {
     Read,
 }
 
-impl Operation {
-    pub(crate) const fn key(self) -> &'static str {
-        match self {
-            Self::Write => "writes",
-            Self::Read => "reads",
-        }
+/// The nodes to which a client sends its requests.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Routing {
+    /// All nodes in turn, as a load balancer does.
+    Spread,
+    /// The leader that is responsible for the key.
+    Leaders,
+}
+
+/// Returns the value of write `number` as lowercase letters, because a note must be text.
+fn text_value(workload: &Workload, number: u64) -> Vec<u8> {
+    let bytes = workload.value(number).into_iter();
+    bytes.map(|byte| b'a' + byte % 26).collect()
+}
+
+/// Writes each of `numbers`, starting one write every `period` whether or not the earlier ones have
+/// finished.
+pub(crate) async fn write_steadily(
+    client: impl Client,
+    numbers: impl Iterator<Item = u64>,
+    period: Duration,
+) -> Result<Latencies, Failure> {
+    let (mut ticks, mut writes) = (interval(period), JoinSet::new());
+    for number in numbers {
+        ticks.tick().await;
+        let (client, started) = (client.clone(), Instant::now());
+        writes.spawn(async move { client.write(number).await.map(|()| started.elapsed()) });
     }
+    let latencies: Result<Vec<_>, _> = writes.join_all().await.into_iter().collect();
+    Latencies::new(latencies?)
 }
 
 /// Writes the first `keys` keys.
