@@ -291,9 +291,13 @@ impl Node {
             voters: vec![BTreeSet::from_iter(0..NODES as u64)],
             followers: followers.collect(),
         };
+        let was_asleep = self.leading.is_some() && self.timer.is_none();
         let leading = self
             .leading
             .get_or_insert_with(|| Leading::new(now, TIMEOUT));
+        if was_asleep && self.peer_changed != Some(now) {
+            leading.wake_for_request(now, now);
+        }
         let (plan, vote) = (leading.step(now, &group), self.hashed_vote());
         (self.timer, self.following) = (plan.next, Following::default());
         let role = match plan.serves {
