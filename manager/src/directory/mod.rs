@@ -10,7 +10,7 @@ use quicraft_transport::GroupId;
 pub(crate) use self::progress::{Declared, Phase, Progress};
 use crate::forward::{GroupClient, Members, TimedOut, reaches};
 use crate::local_groups::LocalGroups;
-use crate::{GroupName, MetaState, OperationError};
+use crate::{GroupName, GroupRecord, MetaState, OperationError};
 
 /// The place where a manager keeps its cluster, between the cluster's start and its shutdown.
 pub(crate) trait ClusterSlot: Send + Sync {
@@ -126,12 +126,41 @@ impl Directory {
         // This is called whenever no leader is known, because the group may have moved.
         let members = move || {
             let state = meta.state();
-            let record = state.groups.get(&group).into_iter();
-            let mut voters: Vec<_> = record.flat_map(|it| &it.voters).copied().collect();
-            // A call to a node that has just died would wait for a dial to fail.
-            voters.sort_by_key(|&node| !reaches(&transport, node));
-            voters
+            let record = state.groups.get(&group);
+            record.map_or_else(Vec::new, |it| {
+                possible_leaders(it, |node| reaches(&transport, node))
+            })
         };
         Ok(self.client(name.clone(), id, members))
+    }
+}
+
+/// Returns the nodes that may lead `group`, in the order in which to ask them.
+///
+/// The record lists the desired roles. While a group's only vote is moving, its leader is therefore
+/// listed as a learner, and the desired voter may not be a member yet.
+fn possible_leaders(group: &GroupRecord, is_reachable: impl Fn(u64) -> bool) -> Vec<u64> {
+    let learners = group.learners.iter().filter(|&&node| is_reachable(node));
+    let mut nodes = Vec::from_iter(group.voters.iter().chain(learners).copied());
+    // A call to a node that has just died would wait for a dial to fail.
+    nodes.sort_by_key(|&node| !is_reachable(node));
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reachable_learners_are_asked_after_the_reachable_voters() {
+        let group = GroupRecord {
+            id: 2,
+            voters: [3, 4].into(),
+            learners: [1, 2].into(),
+            founder: 1,
+            founded: true,
+        };
+        assert_eq!(possible_leaders(&group, |_| true), [3, 4, 1, 2]);
+        assert_eq!(possible_leaders(&group, |node| node % 2 == 0), [4, 2, 3]);
     }
 }
