@@ -370,13 +370,17 @@ async fn frames_that_arrive_together_are_acknowledged_only_if_accepted() {
     let replies: Vec<_> = replies.iter().map(matched).collect();
     assert_eq!(replies, [conflict(log_id(3, 1, 4), Vec::new())]);
 
+    // The rejected frames would otherwise count towards the follower's load.
+    tokio::time::advance(2 * APPEND_COMMIT_DELAY_MAX).await;
     let replies = follower.append_stream(1, run_of_frames(0, 17)).await;
-    // This many frames put the follower under load, so the later responses also allow a delay.
-    let acknowledged = replies.iter().map(|reply| match matched(reply) {
-        AppendReply::Matched(id) | AppendReply::MatchedWithDelay(id, _) => id,
-        other => panic!("{other:?}"),
+    let each = (0..17).map(|index| {
+        let id = Some(log_id(3, 1, index));
+        match index + 1 < APPEND_LOAD_REQUESTS as u64 {
+            true => AppendReply::Matched(id),
+            false => AppendReply::MatchedWithDelay(id, 1),
+        }
     });
-    assert!(acknowledged.eq((0..17).map(|index| Some(log_id(3, 1, index)))));
+    assert!(replies.iter().map(matched).eq(each));
 }
 
 /// Protocol rule R8: a follower lets its commit updates wait only while it is under load.
