@@ -6,7 +6,6 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use quicraft_manager::backup::SyncingFile;
-use tokio::fs::File;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, Stdout};
 
 use super::{FileError, is_standard_stream};
@@ -61,23 +60,13 @@ impl Output {
 
     /// Flushes the output. A file is also synced, and gets its final name.
     pub(crate) async fn finish(mut self) -> Result<(), FileError> {
-        let finished = async {
-            self.writer().flush().await?;
-            let (Stream::File(file), Some(part)) = (&mut self.stream, &self.part) else {
-                return Ok(());
-            };
-            file.sync_all().await?;
-            fs::rename(part, &self.path)?;
-            self.part = None;
-            // A directory can be synced only on systems that can open it as a file.
-            if cfg!(unix) {
-                let parent = self.path.parent().filter(|it| !it.as_os_str().is_empty());
-                let parent = File::open(parent.unwrap_or_else(|| Path::new("."))).await?;
-                parent.sync_all().await?;
-            }
-            Ok(())
+        let finished = match (&mut self.stream, &self.part) {
+            (Stream::File(file), Some(part)) => file.persist(part, &self.path).await,
+            _ => self.writer().flush().await,
         };
-        finished.await.map_err(|error| self.error(error))
+        finished.map_err(|error| self.error(error))?;
+        self.part = None;
+        Ok(())
     }
 }
 

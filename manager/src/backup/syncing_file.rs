@@ -1,13 +1,14 @@
 //! A file that is synced while it is being written.
 
 use std::io;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use quicraft_storage::limits::SNAPSHOT_SYNC_BYTES;
 use quicraft_transport::task::spawn_blocking;
-use tokio::fs::File;
+use tokio::fs::{self, File};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
@@ -37,14 +38,22 @@ impl SyncingFile {
         })
     }
 
-    /// Flushes the file, and syncs its data and metadata.
+    /// Syncs the complete file, renames it from `partial` to `path`, and syncs the directory.
     ///
     /// # Errors
     ///
-    /// Returns an error if a write or a sync has failed. The file is then incomplete.
-    pub async fn sync_all(&mut self) -> io::Result<()> {
+    /// Returns an error if a write, a sync or the rename has failed.
+    pub async fn persist(&mut self, partial: &Path, path: &Path) -> io::Result<()> {
         self.flush().await?;
-        self.file.sync_all().await
+        self.file.sync_all().await?;
+        fs::rename(partial, path).await?;
+        // A directory can be synced only on systems that can open it as a file.
+        if cfg!(unix) {
+            let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+            let parent = File::open(parent.unwrap_or_else(|| Path::new("."))).await?;
+            parent.sync_all().await?;
+        }
+        Ok(())
     }
 
     fn poll_sync_if_due(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -10,7 +10,7 @@ use quicraft_manager::backup::{BackupFile, BackupSummary, SyncingFile};
 use quicraft_manager::recovery::{Recovery, RecoveryReport, StoppedGroup, StoppedNode};
 use quicraft_manager::{ClusterSpec, FactoryError, GroupName};
 use quicraft_storage::{Storage, StorageError};
-use tokio::fs::{self, File};
+use tokio::fs::File;
 
 use super::start::Checked;
 use super::{Node, NodeBuilder};
@@ -283,28 +283,19 @@ impl Output {
         // The file holds all of the application's data.
         #[cfg(unix)]
         options.mode(0o600);
-        options.write(true).create_new(true);
-        let file = async { SyncingFile::new(options.open(&partial).await?.into_std().await) };
+        let file = options.write(true).create_new(true).open(&partial).await;
+        let file = file.map_err(Error::io("create", path))?.into_std().await;
+        let file = SyncingFile::new(file).inspect_err(|_| drop(std::fs::remove_file(&partial)));
         Ok(Self {
-            file: file.await.map_err(Error::io("create", path))?,
+            file: file.map_err(Error::io("create", path))?,
             path: path.to_owned(),
             partial: partial.into(),
         })
     }
 
     async fn finish(mut self) -> Result<(), Error> {
-        let finished = async {
-            self.file.sync_all().await?;
-            fs::rename(&self.partial, &self.path).await?;
-            // A directory can be synced only on systems that can open it as a file.
-            if cfg!(unix) {
-                let parent = self.path.parent().filter(|it| !it.as_os_str().is_empty());
-                let parent = File::open(parent.unwrap_or_else(|| Path::new("."))).await?;
-                parent.sync_all().await?;
-            }
-            Ok(())
-        };
-        finished.await.map_err(Error::io("write", &self.path))
+        let finished = self.file.persist(&self.partial, &self.path).await;
+        finished.map_err(Error::io("write", &self.path))
     }
 }
 
