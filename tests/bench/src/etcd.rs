@@ -91,24 +91,25 @@ impl Cluster {
         match self {
             Self::Notes(it) => {
                 let (client, before) = (it.client(1, Routing::Spread).await?, it.appends().await?);
-                let mut figures = rate.measure(client, &it.pids()).await?;
+                let mut figures = rate.measure(client, &it.nodes.pids()).await?;
                 let writes = f64::from(rate.warm_up + rate.measured);
                 figures.push(("appends", (it.appends().await? - before) / writes));
                 Ok(figures)
             }
             Self::Etcd(it) => {
                 let client = it.client(1, Routing::Spread).await?;
-                rate.measure(client, &it.pids()).await
+                rate.measure(client, &it.nodes.pids()).await
             }
         }
     }
 
     /// Measures memory and disk usage, and the time from killing all nodes to the next write.
     async fn footprint(&mut self) -> Result<[(&'static str, f64); 3], Failure> {
-        let (memory, disk) = match self {
-            Self::Notes(it) => (memory_mib(&it.pids())?, disk_mib(it.directory())?),
-            Self::Etcd(it) => (memory_mib(&it.pids())?, disk_mib(it.directory())?),
+        let nodes = match self {
+            Self::Notes(it) => &it.nodes,
+            Self::Etcd(it) => &it.nodes,
         };
+        let (memory, disk) = (memory_mib(&nodes.pids())?, disk_mib(nodes.directory())?);
         let killed = match self {
             Self::Notes(it) => it.restart().await?,
             Self::Etcd(it) => it.restart().await?,

@@ -78,7 +78,7 @@ pub(crate) async fn run(options: Options) -> Result<Report, Failure> {
         }
         if has_etcd {
             let cluster = EtcdCluster::start(&options.etcd, VALUE_BYTES).await?;
-            samples.add("etcd", &idle(&cluster.pids(), timing.measured).await?)?;
+            samples.add("etcd", &idle(&cluster.nodes.pids(), timing.measured).await?)?;
         }
     }
     let mut cases: Vec<_> = options.groups.iter().map(u64::to_string).collect();

@@ -2,12 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quicraft_drills::ports::Ports;
 use quicraft_drills::workload::Workload;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -15,20 +13,21 @@ use rcgen::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
-use tokio::time::sleep;
+use tokio::process::Command;
+use tokio::time::timeout;
 use tonic::codegen::http::header::{CONTENT_TYPE, TE};
 
 use super::http2::Http2;
+use super::processes::{Member, Processes};
 use super::{Client, Routing, text_value};
 use crate::Failure;
+use crate::peers::CALL_LIMIT;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// Timeout for the cluster to form.
 const START: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(20);
 
 /// Returns the version of etcd, or `None` if `program` cannot be run.
 pub(crate) async fn version(program: &str) -> Option<String> {
@@ -37,93 +36,58 @@ pub(crate) async fn version(program: &str) -> Option<String> {
     Some(text.lines().next()?.rsplit(' ').next()?.to_owned())
 }
 
-/// The peer and client ports of a node.
-struct Member {
-    peers: u16,
-    clients: u16,
-}
-
 /// The running nodes. Dropping this kills them.
 pub(crate) struct EtcdCluster {
     program: String,
-    directory: tempfile::TempDir,
-    members: Vec<Member>,
-    children: Vec<Child>,
+    pub(crate) nodes: Processes,
     workload: Workload,
 }
 
 impl EtcdCluster {
     pub(crate) async fn start(program: &str, value_bytes: usize) -> Result<Self, Failure> {
-        let directory = tempfile::tempdir()?;
-        write_certificates(directory.path())?;
-        let mut ports = Ports::default();
-        let members = (0..3).map(|_| {
-            Ok(Member {
-                peers: ports.take()?,
-                clients: ports.take()?,
-            })
-        });
-        let members: Vec<_> = members.collect::<Result<_, Failure>>()?;
         let mut cluster = Self {
             program: program.to_owned(),
-            directory,
-            members,
-            children: Vec::new(),
+            nodes: Processes::new()?,
             workload: Workload::new(1, 1, value_bytes),
         };
-        cluster.start_all()?;
-        cluster.written().await?;
+        write_certificates(cluster.nodes.directory())?;
+        cluster.start_all().await?;
         Ok(cluster)
     }
 
-    fn start_all(&mut self) -> Result<(), Failure> {
-        let path = |name: &str| self.directory.path().join(name);
-        let all: Vec<_> = (1..)
-            .zip(&self.members)
+    /// Starts the nodes, and waits until the cluster accepts a write.
+    async fn start_all(&mut self) -> Result<(), Failure> {
+        self.nodes.start(self.commands())?;
+        let write = async |members: &[Member]| {
+            let client = EtcdClient::connect(members, 1, self.workload).await?;
+            client.write(0).await
+        };
+        self.nodes.retry(START, write).await
+    }
+
+    fn commands(&self) -> Vec<Command> {
+        let path = |name: &str| self.nodes.directory().join(name);
+        let members = || (1..).zip(&self.nodes.members);
+        let all: Vec<_> = members()
             .map(|(id, member)| format!("node-{id}=https://127.0.0.1:{}", member.peers))
             .collect();
-        for (id, member) in (1..).zip(&self.members) {
+        let commands = members().map(|(id, member)| {
             let peers = format!("https://127.0.0.1:{}", member.peers);
-            let clients = format!("http://127.0.0.1:{}", member.clients);
-            let log = path(&format!("log-{id}"));
-            let log = fs::File::options().create(true).append(true).open(log)?;
             let mut command = Command::new(&self.program);
             command.args(["--name", &format!("node-{id}"), "--data-dir"]);
             command.arg(path(&format!("data-{id}")));
             command.args(["--listen-peer-urls", &peers]);
             command.args(["--initial-advertise-peer-urls", &peers]);
-            command.args(["--listen-client-urls", &clients]);
-            command.args(["--advertise-client-urls", &clients]);
+            command.args(["--listen-client-urls", &member.url()]);
+            command.args(["--advertise-client-urls", &member.url()]);
             command.args(["--initial-cluster", &all.join(",")]);
             command.args(["--log-level", "warn", "--peer-client-cert-auth"]);
             command.arg("--peer-trusted-ca-file").arg(path("ca.crt"));
             command.arg("--peer-cert-file").arg(path("node.crt"));
             command.arg("--peer-key-file").arg(path("node.key"));
-            command.stdout(Stdio::null()).stderr(log).kill_on_drop(true);
-            self.children.push(command.spawn()?);
-        }
-        Ok(())
-    }
-
-    /// Waits until the cluster accepts a write.
-    async fn written(&mut self) -> Result<(), Failure> {
-        let started = Instant::now();
-        loop {
-            for child in &mut self.children {
-                if let Some(status) = child.try_wait()? {
-                    return Err(format!("an etcd node exited: {status}").into());
-                }
-            }
-            let written = async { self.client(1, Routing::Spread).await?.write(0).await };
-            match written.await {
-                Ok(()) => return Ok(()),
-                Err(error) if started.elapsed() > START => {
-                    let log = fs::read_to_string(self.directory.path().join("log-1"))?;
-                    return Err(format!("etcd accepts no writes: {error}; its log:\n{log}").into());
-                }
-                Err(_) => sleep(POLL).await,
-            }
-        }
+            command
+        });
+        commands.collect()
     }
 
     /// Creates a client for `requests` concurrent requests.
@@ -133,22 +97,14 @@ impl EtcdCluster {
         routing: Routing,
     ) -> Result<EtcdClient, Failure> {
         let members = match routing {
-            Routing::Spread => &self.members,
-            Routing::Leaders => std::slice::from_ref(self.leader().await?),
+            Routing::Spread => &self.nodes.members,
+            Routing::Leaders => std::slice::from_ref(timeout(CALL_LIMIT, self.leader()).await??),
         };
-        let mut nodes = Vec::new();
-        for member in members {
-            let url = format!("http://127.0.0.1:{}", member.clients);
-            nodes.push(Http2::connect(&url, requests).await?);
-        }
-        Ok(EtcdClient {
-            nodes: nodes.into(),
-            workload: self.workload,
-        })
+        EtcdClient::connect(members, requests, self.workload).await
     }
 
     async fn leader(&self) -> Result<&Member, Failure> {
-        for member in &self.members {
+        for member in &self.nodes.members {
             // Without TLS, etcd uses HTTP/2 only for gRPC.
             let mut stream = TcpStream::connect(("127.0.0.1", member.clients)).await?;
             stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
@@ -161,23 +117,11 @@ impl EtcdCluster {
         Err("etcd has no leader".into())
     }
 
-    pub(crate) fn pids(&self) -> Vec<u32> {
-        self.children.iter().filter_map(Child::id).collect()
-    }
-
-    pub(crate) fn directory(&self) -> &Path {
-        self.directory.path()
-    }
-
     /// Kills all nodes, starts them again and waits for a write. Returns the time at which the last
     /// node had exited.
     pub(crate) async fn restart(&mut self) -> Result<Instant, Failure> {
-        for mut child in self.children.drain(..) {
-            child.kill().await?;
-        }
-        let killed = Instant::now();
-        self.start_all()?;
-        self.written().await?;
+        let killed = self.nodes.kill().await?;
+        self.start_all().await?;
         Ok(killed)
     }
 }
@@ -213,6 +157,15 @@ pub(crate) struct EtcdClient {
 }
 
 impl EtcdClient {
+    async fn connect(
+        members: &[Member],
+        requests: usize,
+        workload: Workload,
+    ) -> Result<Self, Failure> {
+        let nodes = Http2::connect_all(members, requests).await?;
+        Ok(Self { nodes, workload })
+    }
+
     async fn call(&self, number: u64, method: &str, message: &[u8]) -> Result<Bytes, Failure> {
         let node = &self.nodes[usize::try_from(number)? % self.nodes.len()];
         let request = node.request("POST", method);

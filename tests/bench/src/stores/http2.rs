@@ -1,12 +1,15 @@
 //! A plaintext HTTP/2 client. All stores use it, so client overhead does not affect the
 //! comparison.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use h2::client::SendRequest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::codegen::http::{HeaderMap, Request, StatusCode, request};
 
+use super::processes::Member;
 use crate::Failure;
 use crate::peers::CALL_LIMIT;
 
@@ -63,6 +66,18 @@ impl Http2 {
             url: url.to_owned(),
             connections,
         })
+    }
+
+    /// Connects to each of `members` as [`Self::connect`] does.
+    pub(super) async fn connect_all(
+        members: &[Member],
+        requests: usize,
+    ) -> Result<Arc<[Self]>, Failure> {
+        let mut nodes = Vec::new();
+        for member in members {
+            nodes.push(Self::connect(&member.url(), requests).await?);
+        }
+        Ok(nodes.into())
     }
 
     /// Returns a request builder for `path`.

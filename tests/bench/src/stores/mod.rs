@@ -4,6 +4,7 @@ pub(crate) mod etcd;
 mod http2;
 pub(crate) mod kv;
 pub(crate) mod notes;
+mod processes;
 
 use std::time::Duration;
 

@@ -2,27 +2,24 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quicraft_certs::{Authority, ClusterName, NodeId};
-use quicraft_drills::ports::Ports;
 use quicraft_drills::workload::Workload;
 use quicraft_manager::ShardFamily;
 use serde::Deserialize;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::time::sleep;
-use tonic::codegen::http::StatusCode;
 
 use super::http2::{Http2, get};
+use super::processes::{Member, Processes};
 use super::{Client, Routing, text_value};
 use crate::Failure;
 
 /// How long the cluster may take to accept a write, or to become ready.
 const START: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(20);
 
 /// A node copies its links' counters to its metrics once per second.
 const METRICS_AGE_MAX: Duration = Duration::from_millis(1_200);
@@ -36,24 +33,10 @@ pub(crate) fn default_program() -> Result<PathBuf, Failure> {
     }
 }
 
-/// The peer and client ports of a node.
-struct Member {
-    peers: u16,
-    clients: u16,
-}
-
-impl Member {
-    fn url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.clients)
-    }
-}
-
 /// The running nodes. Dropping this kills them.
 pub(crate) struct NotesCluster {
     program: PathBuf,
-    directory: tempfile::TempDir,
-    members: Vec<Member>,
-    children: Vec<Child>,
+    pub(crate) nodes: Processes,
     shards: ShardFamily,
     workload: Workload,
 }
@@ -65,74 +48,38 @@ impl NotesCluster {
         shards: u32,
         value_bytes: usize,
     ) -> Result<Self, Failure> {
-        let directory = tempfile::tempdir()?;
-        let authority = Authority::new(ClusterName::new("notes.test")?)?;
-        let (mut ports, mut members) = (Ports::default(), Vec::new());
-        for id in 1..=3 {
-            let credentials = directory.path().join(format!("credentials-{id}"));
-            fs::create_dir(&credentials)?;
-            authority.issue(NodeId::new(id)?)?.write(&credentials)?;
-            let (peers, clients) = (ports.take()?, ports.take()?);
-            members.push(Member { peers, clients });
-        }
         let mut cluster = Self {
             program: program.to_owned(),
-            directory,
-            members,
-            children: Vec::new(),
+            nodes: Processes::new()?,
             shards: ShardFamily::new("notes", shards)?,
             workload: Workload::new(1, 1, value_bytes),
         };
-        cluster.start_all()?;
-        cluster.retry(Self::check_ready).await?;
+        let authority = Authority::new(ClusterName::new("notes.test")?)?;
+        for id in 1..=3 {
+            let credentials = cluster.nodes.directory().join(format!("credentials-{id}"));
+            fs::create_dir(&credentials)?;
+            authority.issue(NodeId::new(id)?)?.write(&credentials)?;
+        }
+        cluster.nodes.start(cluster.commands())?;
+        cluster.nodes.retry(START, check_ready).await?;
         Ok(cluster)
     }
 
-    fn start_all(&mut self) -> Result<(), Failure> {
-        let all: Vec<_> = (1..)
-            .zip(&self.members)
+    fn commands(&self) -> Vec<Command> {
+        let members = || (1..).zip(&self.nodes.members);
+        let all: Vec<_> = members()
             .map(|(id, member)| format!("--member={id}=127.0.0.1:{}", member.peers))
             .collect();
-        for (id, member) in (1..).zip(&self.members) {
-            let path = |name: &str| self.directory.path().join(format!("{name}-{id}"));
-            let mut log = fs::File::options();
-            let log = log.create(true).append(true).open(path("log"))?;
+        let commands = members().map(|(id, member)| {
+            let path = |name: &str| self.nodes.directory().join(format!("{name}-{id}"));
             let mut command = Command::new(&self.program);
             command.arg("--data").arg(path("data")).args(&all);
             command.arg("--credentials").arg(path("credentials"));
             command.arg(format!("--http=127.0.0.1:{}", member.clients));
             command.arg(format!("--shards={}", self.shards.shards()));
-            command.stdout(Stdio::null()).stderr(log).kill_on_drop(true);
-            self.children.push(command.spawn()?);
-        }
-        Ok(())
-    }
-
-    async fn check_ready(&self) -> Result<(), Failure> {
-        for member in &self.members {
-            let response = get(&member.url(), "/readyz").await?;
-            if response.status != StatusCode::OK {
-                return Err(String::from_utf8_lossy(&response.body).into());
-            }
-        }
-        Ok(())
-    }
-
-    /// Repeats `attempt` until it succeeds, a node exits, or [`START`] has passed.
-    async fn retry(
-        &mut self,
-        attempt: impl AsyncFn(&Self) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let started = Instant::now();
-        while let Err(error) = attempt(self).await {
-            let has_exited = |child: &mut Child| !matches!(child.try_wait(), Ok(None));
-            if self.children.iter_mut().any(has_exited) || started.elapsed() > START {
-                let log = fs::read_to_string(self.directory.path().join("log-1"))?;
-                return Err(format!("notes did not start: {error}; node 1 logged:\n{log}").into());
-            }
-            sleep(POLL).await;
-        }
-        Ok(())
+            command
+        });
+        commands.collect()
     }
 
     /// Creates a client for `requests` concurrent requests.
@@ -141,16 +88,12 @@ impl NotesCluster {
         requests: usize,
         routing: Routing,
     ) -> Result<NotesClient, Failure> {
-        let mut nodes = Vec::new();
-        for member in &self.members {
-            nodes.push(Http2::connect(&member.url(), requests).await?);
-        }
         let leaders = match routing {
             Routing::Spread => None,
             Routing::Leaders => Some(self.leaders().await?.into()),
         };
         Ok(NotesClient {
-            nodes: nodes.into(),
+            nodes: Http2::connect_all(&self.nodes.members, requests).await?,
             leaders,
             shards: self.shards.clone(),
             workload: self.workload,
@@ -169,7 +112,7 @@ impl NotesCluster {
             leader: Option<usize>,
         }
 
-        let status = get(&self.members[0].url(), "/admin/status").await?;
+        let status = get(&self.nodes.members[0].url(), "/admin/status").await?;
         let Status { groups } = serde_json::from_slice(&status.body)?;
         let leader_of = |shard| {
             let name = format!("notes/{shard}");
@@ -184,7 +127,7 @@ impl NotesCluster {
     pub(crate) async fn appends(&self) -> Result<f64, Failure> {
         sleep(METRICS_AGE_MAX).await;
         let mut total = 0.0;
-        for member in &self.members {
+        for member in &self.nodes.members {
             let page = get(&member.url(), "/metrics").await?.body;
             for line in str::from_utf8(&page)?.lines() {
                 if let Some((series, value)) = line.rsplit_once(' ')
@@ -198,26 +141,30 @@ impl NotesCluster {
         Ok(total)
     }
 
-    pub(crate) fn pids(&self) -> Vec<u32> {
-        self.children.iter().filter_map(Child::id).collect()
-    }
-
-    pub(crate) fn directory(&self) -> &Path {
-        self.directory.path()
-    }
-
     /// Kills all nodes, starts them again and waits for a write. Returns the time at which the last
     /// node had exited.
     pub(crate) async fn restart(&mut self) -> Result<Instant, Failure> {
-        for mut child in self.children.drain(..) {
-            child.kill().await?;
-        }
-        let killed = Instant::now();
-        self.start_all()?;
-        let write = async |it: &Self| it.client(1, Routing::Spread).await?.write(0).await;
-        self.retry(write).await?;
+        let killed = self.nodes.kill().await?;
+        self.nodes.start(self.commands())?;
+        let write = async |members: &[Member]| {
+            let client = NotesClient {
+                nodes: Http2::connect_all(members, 1).await?,
+                leaders: None,
+                shards: self.shards.clone(),
+                workload: self.workload,
+            };
+            client.write(0).await
+        };
+        self.nodes.retry(START, write).await?;
         Ok(killed)
     }
+}
+
+async fn check_ready(members: &[Member]) -> Result<(), Failure> {
+    for member in members {
+        get(&member.url(), "/readyz").await?.expect_ok("/readyz")?;
+    }
+    Ok(())
 }
 
 #[derive(Clone)]
