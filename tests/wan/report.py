@@ -38,7 +38,7 @@ def is_met(case, runs):
         return None
 
 
-def table(results, with_targets: bool = True):
+def table(results: dict, with_targets: bool = True) -> str:
     """Formats the results. The documentation shows only the measurements, without the targets."""
     columns = ["Case", "`kv`", "etcd", *(["Target", "Met"] if with_targets else [])]
     lines = [f"| {' | '.join(columns)} | CPU |", f"|{' --- |' * len(columns)} ---: |"]
