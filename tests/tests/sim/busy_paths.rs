@@ -1,5 +1,7 @@
 //! Other traffic still gets through a slow path that one end saturates with appends.
 
+use std::cell::Cell;
+
 use futures_util::join;
 use tokio::sync::oneshot;
 
@@ -68,6 +70,45 @@ async fn calls_progress_during_appends() {
         }
     };
     during_appends(one, 2, calls).await;
+}
+
+/// Saturates the path from `from` to `to` with 128 append streams, and counts the bytes that `to` has
+/// acknowledged.
+async fn append_in_many_groups(from: &SimNode, to: u64, appended: &Cell<u64>) -> Vec<()> {
+    let entry = &Bytes::from(vec![7; 8 << 10]);
+    join_all((0..128).map(|_| async move {
+        let (mut sender, mut receiver) = from.peer(to).append_stream(ECHO, STORE, LIMIT);
+        loop {
+            sender.send(entry.clone()).await.unwrap();
+            receiver.next().await.unwrap().unwrap();
+            appended.set(appended.get() + entry.len() as u64);
+        }
+    }))
+    .await
+}
+
+/// Protocol rule L1: neither small calls nor the appends of many groups crowd out the other. The
+/// appends compete with the requests of node 1, and with the responses to those of node 2.
+#[tokio::test(start_paused = true)]
+async fn small_calls_and_many_append_streams_share_the_path() {
+    const SECONDS: u64 = 8;
+    for (caller, callee) in [(1, 2), (2, 1)] {
+        let (cluster, appended, called) = (start().await, Cell::new(0), &Cell::new(0));
+        let caller = cluster.node(caller);
+        let calls = join_all((0..256).map(|_| async move {
+            loop {
+                let call = caller.call(callee, CallLane::Call, ECHO, 0, vec![7; 4 << 10], LIMIT);
+                let bytes = call.await.unwrap().len();
+                called.set(called.get() + bytes as u64);
+            }
+        }));
+        let appends = append_in_many_groups(cluster.node(1), 2, &appended);
+        let both = async { join!(calls, appends) };
+        let ended: Result<(Vec<()>, _), _> = timeout(Duration::from_secs(SECONDS), both).await;
+        ended.expect_err("the load never ends");
+        let percent = [called, &appended].map(|it| 100 * it.get() / (SECONDS * BYTES_PER_SECOND));
+        assert!(percent.iter().all(|&it| it >= 15), "{percent:?}");
+    }
 }
 
 /// Protocol rule L1: a snapshot shares bandwidth with continuous appends. Otherwise the follower

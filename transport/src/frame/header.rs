@@ -15,9 +15,12 @@ const FLAG_TRACE: u16 = 0x0001;
 /// Protocol rule L1: the QUIC stream priority of the Control stream. quinn sends higher-priority
 /// streams first.
 ///
-/// All other streams keep the default priority of 0 and take turns packet by packet. No stream gets
+/// Most other streams keep the default priority of 0 and take turns packet by packet. No stream gets
 /// a negative priority, because it would starve whenever log replication saturates a slow path.
-pub(crate) const CONTROL_PRIORITY: i32 = 1;
+pub(crate) const CONTROL_PRIORITY: i32 = 2;
+
+/// Protocol rule L1: the priority of the stream that small calls share, while it is raised.
+pub(crate) const SHARED_CALLS_PRIORITY: i32 = 1;
 
 /// A class of traffic on a link. Each lane has its own QUIC streams and its own limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

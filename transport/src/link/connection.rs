@@ -31,6 +31,7 @@ use crate::link::io::budget::{Budget, Growth};
 use crate::link::io::call_queue::CallQueue;
 use crate::link::io::partial_frames::PartialFrames;
 use crate::link::io::stream::{FrameReader, write_frames};
+use crate::link::io::turns::APPEND_STREAMS_FEW;
 use crate::link::lanes::call::state::Calls;
 use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
@@ -162,6 +163,12 @@ impl Connection {
     }
 
     // --- Streams ---------------------------------------------------------------------------------
+
+    /// Returns whether this node has opened so many append streams that they could crowd out its calls
+    /// and responses.
+    pub(crate) fn has_many_append_streams(&self) -> bool {
+        APPEND_STREAMS_MAX - self.append_streams.available_permits() > APPEND_STREAMS_FEW
+    }
 
     /// Creates a frame reader for `stream`.
     pub(crate) fn reader(&self, stream: RecvStream) -> FrameReader {

@@ -8,3 +8,4 @@ pub(crate) mod partial_frames;
 pub(crate) mod pending_calls;
 pub(crate) mod send_queue;
 pub(crate) mod stream;
+pub(crate) mod turns;

@@ -15,6 +15,7 @@ use tokio::task::yield_now;
 use crate::frame::{Frame, Lane};
 use crate::link::io::budget::BudgetShare;
 use crate::link::io::stream::write_frames;
+use crate::link::io::turns::Turns;
 use crate::link::lock::lock;
 use crate::link::stats::Counters;
 use crate::task::yield_once;
@@ -168,7 +169,8 @@ impl SendQueue {
     ///
     /// Before each write, the `next` callback is given the number of queued frames. It returns how
     /// long to yield for more frames, and the maximum number of frames in the batch. The `depart`
-    /// callback is given each batch just before it is written, and may remove frames.
+    /// callback is given each batch just before it is written, and may remove frames. While
+    /// `is_crowded` returns `true`, the stream's priority is raised in [`Turns`].
     ///
     /// This method is not cancel safe. A dropped write may have written part of a frame, so the
     /// stream must be reset.
@@ -179,9 +181,13 @@ impl SendQueue {
         stream: &mut SendStream,
         next: impl Fn(usize) -> (Join, usize),
         mut depart: impl FnMut(&mut VecDeque<Queued>),
+        is_crowded: impl Fn() -> bool,
     ) -> Result<(), WriteError> {
-        let mut batch = VecDeque::new();
-        while self.gather(&mut batch, &next).await {
+        let (mut batch, mut turns) = (VecDeque::new(), Turns::default());
+        while turns
+            .during(stream, &is_crowded, self.gather(&mut batch, &next))
+            .await
+        {
             depart(&mut batch);
             if !batch.is_empty() {
                 let frames = batch.iter().map(|queued| &queued.frame);

@@ -63,8 +63,16 @@ pub(crate) async fn write_loop(link: Arc<Connection>, mut stream: SendStream) {
     } = &link.control;
     let depart = |frames: &mut VecDeque<_>| pending.depart(frames);
     let next = |_| (Join::Ready, CONTROL_WRITE_FRAMES_MAX);
+    let writing = send_queue.write(
+        link.counters(),
+        Lane::Control,
+        &mut stream,
+        next,
+        depart,
+        || false,
+    );
     let written = tokio::select! {
-        written = send_queue.write(link.counters(), Lane::Control, &mut stream, next, depart) => written,
+        written = writing => written,
         // The connection owns the send queue, so waiting on an idle queue would leak both.
         _ = link.quic.closed() => return,
     };

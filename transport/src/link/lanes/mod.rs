@@ -5,7 +5,8 @@
 //! priority while higher-priority data is waiting, which is always the case on a path that cannot
 //! keep up with the log. With different priorities, calls and snapshots would starve on such a
 //! path. The cost is that up to four snapshots compete with log replication. Use
-//! `snapshot_bytes_per_second` to limit them on a slow path.
+//! `snapshot_bytes_per_second` to limit them on a slow path. The `io::turns` module describes the one
+//! exception.
 
 pub(crate) mod answer;
 pub(crate) mod append;

@@ -52,7 +52,7 @@ async fn serve_stream(link: Arc<Connection>, mut send: SendStream, recv: RecvStr
     }
     match header.lane {
         Lane::Append => append::receiver::serve(link, header, reader, send).await,
-        Lane::Call => call::server::serve(link, reader, send).await,
+        Lane::Call => call::server::serve(link, header, reader, send).await,
         Lane::Snapshot => snapshot::receiver::serve(link, header, reader, send).await,
         // The Control lane only uses the handshake's stream.
         Lane::Control => reader.stop(StreamCode::Malformed),

@@ -3,7 +3,7 @@
 //!
 //! Small calls share one stream (see the `shared_stream` module). A large call borrows a dedicated
 //! stream from a pool, so that it does not delay other calls. Large calls always leave part of the
-//! lane's byte budget for small calls. The server side treats both kinds of stream alike.
+//! lane's byte budget for small calls. The same server code handles both kinds of stream.
 
 use bytes::Bytes;
 use quinn::WriteError;

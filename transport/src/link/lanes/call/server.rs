@@ -49,15 +49,28 @@ enum End {
 ///   flight.
 type Answered = (Frame, OwnedSemaphorePermit, Option<BudgetShare>);
 
-/// Serves the calls of one stream.
-pub(crate) async fn serve(link: Arc<Connection>, mut reader: FrameReader, mut send: SendStream) {
+/// Serves the calls of one stream, which begins with the header `first`.
+pub(crate) async fn serve(
+    link: Arc<Connection>,
+    first: FrameHeader,
+    mut reader: FrameReader,
+    mut send: SendStream,
+) {
     let send_queue = SendQueue::new(CALL_ANSWERS_MAX, usize::MAX);
     let stopped = send.stopped();
     let end = {
         // Inline responses are already queued. Wait for more only if handler tasks are running.
         let joining = || Join::all_if(!link.calls.running.is_empty());
         let next = |_| (joining(), CALL_WRITE_FRAMES_MAX);
-        let writing = send_queue.write(link.counters(), Lane::Call, &mut send, next, |_| {});
+        let is_crowded = || !is_large(&first) && link.has_many_append_streams();
+        let writing = send_queue.write(
+            link.counters(),
+            Lane::Call,
+            &mut send,
+            next,
+            |_| {},
+            is_crowded,
+        );
         tokio::pin!(writing);
         let mut calls = ServedCalls::new(&link, &send_queue);
         let end = tokio::select! {

@@ -89,7 +89,8 @@ async fn share(link: &Connection, send: &mut SendStream, reader: &mut FrameReade
         // again.
         (Join::all_if(in_flight > here), frames_of_write(in_flight))
     };
-    let writing = send_queue.write(link.counters(), Lane::Call, send, next, depart);
+    let is_crowded = || link.has_many_append_streams();
+    let writing = send_queue.write(link.counters(), Lane::Call, send, next, depart, is_crowded);
     tokio::select! {
         reason = read_answers(link, reader) => reason,
         written = writing => match written {

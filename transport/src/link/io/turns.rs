@@ -1,0 +1,65 @@
+//! Gives the stream that small calls share a useful part of a saturated path.
+//!
+//! Streams of equal priority take turns packet by packet. Each group has its own append stream, but
+//! the small calls of all groups share one. Next to a hundred busy groups, they would get a hundredth
+//! of the path, and forwarded requests would time out. A permanently higher priority would let calls
+//! starve the log instead. The shared stream therefore goes first for half of the time (rule L1).
+
+use std::pin::pin;
+use std::time::Duration;
+
+use quinn::SendStream;
+use tokio::time::{Instant, timeout_at};
+
+use crate::frame::SHARED_CALLS_PRIORITY;
+
+/// The number of append streams up to which equal priorities leave enough for the calls.
+pub(crate) const APPEND_STREAMS_FEW: usize = 16;
+
+/// The length of a turn. quinn applies a new priority only after the stream's next packet, so a turn
+/// should be longer than one packet of every stream takes.
+const TURN: Duration = Duration::from_millis(100);
+
+/// Raises and lowers the priority of one stream.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    is_raised: bool,
+    /// The end of the current turn, or `None` while the link is not crowded.
+    until: Option<Instant>,
+}
+
+impl Turns {
+    /// Runs `future`. Meanwhile, `stream` goes first in every other turn if the link `is_crowded`.
+    ///
+    /// This method is cancel safe if `future` is.
+    pub(crate) async fn during<T>(
+        &mut self,
+        stream: &SendStream,
+        is_crowded: impl Fn() -> bool,
+        future: impl Future<Output = T>,
+    ) -> T {
+        let mut future = pin!(future);
+        loop {
+            let is_over = self.until.is_none_or(|it| it <= Instant::now());
+            if is_over && (self.is_raised || is_crowded()) {
+                self.is_raised = !self.is_raised;
+                self.until = Some(Instant::now() + TURN);
+                let priority = if self.is_raised {
+                    SHARED_CALLS_PRIORITY
+                } else {
+                    0
+                };
+                // If the stream has ended, the next write reports that.
+                drop(stream.set_priority(priority));
+            } else if is_over {
+                self.until = None;
+            }
+            let Some(until) = self.until else {
+                return future.await;
+            };
+            if let Ok(output) = timeout_at(until, &mut future).await {
+                return output;
+            }
+        }
+    }
+}
