@@ -28,6 +28,9 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(5);
 /// The time after the faults within which the membership must match what was requested.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The additional time for leaders to become even. The controller pauses for twenty times as long as
+/// its latest transfer took, and a transfer during the faults may have taken its whole timeout of 5 s.
+const BALANCE_PAUSE_MAX: Duration = Duration::from_secs(20 * 5);
 /// How much longer clients may run to reach the minimum number of requests.
 const EXTRA_LOAD_MAX: Duration = Duration::from_secs(60);
 /// The time allowed for all tasks to end. quinn keeps a closed connection for three probe timeouts,
@@ -286,17 +289,20 @@ impl Simulation {
 
     /// Waits until all membership changes are complete.
     async fn members(&self, injector: &mut Injector, observer: &mut Observer) {
-        let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
+        const STEP: Duration = Duration::from_secs(2);
+        let (deadline, mut paused) = (Instant::now() + MEMBERSHIP_TIMEOUT, Duration::ZERO);
         while !injector.settle() {
-            if Instant::now() >= deadline {
+            if injector.awaits_only_leaders() {
+                paused = BALANCE_PAUSE_MAX.min(paused + STEP);
+            }
+            if Instant::now() >= deadline + paused {
                 observer.violate(format_args!(
                     "a membership change did not complete: {}",
                     injector.unsettled()
                 ));
                 break;
             }
-            let now = Instant::now();
-            watch(injector, observer, now + Duration::from_secs(2)).await;
+            watch(injector, observer, Instant::now() + STEP).await;
         }
         injector.leave();
     }

@@ -170,6 +170,7 @@ impl Injector {
     /// all vote in every group, no node is damaged, and the scratch group is deleted. Earlier
     /// requests must also have finished, because they could still remove a node.
     pub(in crate::simulation) fn settle(&mut self) -> bool {
+        self.awaits_only_leaders = false;
         let busy = self.cluster.nodes().any(Node::is_busy);
         let has_scratch = |node: &&Node| {
             let state = node.cluster_state();

@@ -65,6 +65,7 @@ pub(super) struct Injector {
     stateless: Option<u64>,
     /// Whether the replicas have been spread evenly since the faults ended.
     has_balanced: bool,
+    awaits_only_leaders: bool,
     /// The nodes whose operations the operator has tried to cancel.
     given_up: BTreeSet<u64>,
     tolerance: Tolerance,
@@ -84,6 +85,7 @@ impl Injector {
             releases: Releases::default(),
             stateless: None,
             has_balanced: false,
+            awaits_only_leaders: false,
             given_up: BTreeSet::new(),
             tolerance: Tolerance::default(),
             is_rebuilt: false,

@@ -45,17 +45,30 @@ impl Injector {
             self.pause_rebalancing(1, false);
         } else if state.replication_factor(&self.groups[0]) != Some(factor) {
             self.set_replicas(1, factor);
-        } else if self.is_balanced(factor) {
-            return std::mem::replace(&mut self.has_balanced, true);
+        } else if self.are_replicas_even(factor) {
+            if self.is_even(led_groups) {
+                return std::mem::replace(&mut self.has_balanced, true);
+            }
+            self.awaits_only_leaders = true;
         }
         false
     }
 
+    /// Returns whether the latest call of [`Self::settle`] found nothing amiss except uneven leaders.
+    pub(crate) const fn awaits_only_leaders(&self) -> bool {
+        self.awaits_only_leaders
+    }
+
+    fn running_members(&self) -> impl Iterator<Item = &Node> {
+        self.cluster
+            .nodes()
+            .filter(|it| self.members.contains(&it.id))
+    }
+
     /// Returns whether each group runs on exactly `factor` members, or on all of them, and whether
-    /// the members hold and lead the same number of groups, give or take one.
-    fn is_balanced(&self, factor: usize) -> bool {
-        let is_member = |node: &&Node| self.members.contains(&node.id);
-        let members: Vec<_> = self.cluster.nodes().filter(is_member).collect();
+    /// the replicas are spread evenly.
+    fn are_replicas_even(&self, factor: usize) -> bool {
+        let members: Vec<_> = self.running_members().collect();
         let is_placed = self.groups.iter().all(|name| {
             let replicas = members
                 .iter()
@@ -64,21 +77,21 @@ impl Injector {
             hosts.len() == factor.min(self.members.len())
                 && replicas.into_iter().all(|it| it.1.voters() == hosts)
         });
-        let is_even = |count: fn(&Node) -> usize| {
-            let counts = members.iter().map(|node| count(node));
-            counts.clone().max() <= counts.min().map(|least| least + 1)
-        };
         is_placed
             && members
                 .iter()
                 .all(|it| it.manager.rebalancing().is_ok_and(|it| it.is_done()))
-            && is_even(|node| node.opened.all().len())
-            && is_even(|node| {
-                node.opened
-                    .all()
-                    .iter()
-                    .filter(|it| it.1.leads(node.id))
-                    .count()
-            })
+            && self.is_even(|node| node.opened.all().len())
     }
+
+    /// Returns whether `count` is the same for all members, give or take one.
+    fn is_even(&self, count: fn(&Node) -> usize) -> bool {
+        let counts = || self.running_members().map(count);
+        counts().max() <= counts().min().map(|least| least + 1)
+    }
+}
+
+fn led_groups(node: &Node) -> usize {
+    let groups = node.opened.all();
+    groups.iter().filter(|it| it.1.leads(node.id)).count()
 }
