@@ -7,14 +7,21 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
 /// The handle of the Prometheus metrics recorder, or `None` if another global recorder was
 /// installed first.
 static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
-/// How often the recorder aggregates its buffered samples into summary metrics.
+/// How often the recorder aggregates its buffered samples.
 const UPKEEP: Duration = Duration::from_secs(1);
+
+/// The one distribution of which every group has its own, and the upper bounds of its buckets in
+/// seconds. The exporter's default is a summary, which takes hundreds of KiB for each series.
+const COMMAND_SECONDS: (&str, &[f64]) = (
+    "quicraft_command_seconds",
+    &[0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0],
+);
 
 /// Installs the recorder, and starts a thread that maintains it. Call this before you start the
 /// transport, because each metric is registered only once.
@@ -23,7 +30,7 @@ const UPKEEP: Duration = Duration::from_secs(1);
 /// That recorder then receives Quicraft's metrics. If you want one, install it before this call.
 pub fn start() {
     RECORDER.get_or_init(|| {
-        let recorder = PrometheusBuilder::new().install_recorder().ok()?;
+        let recorder = builder()?.install_recorder().ok()?;
         let (thread, handle) = (
             thread::Builder::new().name("metrics".into()),
             recorder.clone(),
@@ -38,13 +45,20 @@ pub fn start() {
     });
 }
 
+fn builder() -> Option<PrometheusBuilder> {
+    let (name, bounds) = COMMAND_SECONDS;
+    PrometheusBuilder::new()
+        .set_buckets_for_metric(Matcher::Full(name.into()), bounds)
+        .ok()
+}
+
 /// Renders the metrics recorded since [`start`], or returns `None` if our recorder is not
 /// installed.
 pub fn text() -> Option<String> {
     Some(RECORDER.get()?.as_ref()?.render())
 }
 
-/// Periodically aggregates the recorder's buffered samples into summary metrics.
+/// Periodically aggregates the recorder's buffered samples.
 ///
 /// The recorder buffers one sample per request. Without this thread, the buffer would grow without
 /// bound on a node whose metrics are never scraped.
@@ -53,5 +67,27 @@ fn keep_up(recorder: &PrometheusHandle) -> ! {
     loop {
         thread::sleep(UPKEEP);
         recorder.run_upkeep();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_latency_is_counted_in_buckets() {
+        let recorder = builder().unwrap().build_recorder();
+        metrics::with_local_recorder(&recorder, || {
+            metrics::histogram!("quicraft_command_seconds", "group" => "notes/0").record(0.02);
+        });
+        let text = recorder.handle().render();
+        for expected in [
+            r#"quicraft_command_seconds_bucket{group="notes/0",le="0.01"} 0"#,
+            r#"quicraft_command_seconds_bucket{group="notes/0",le="0.03"} 1"#,
+            r#"quicraft_command_seconds_sum{group="notes/0"} 0.02"#,
+            r#"quicraft_command_seconds_count{group="notes/0"} 1"#,
+        ] {
+            assert!(text.lines().any(|line| line == expected), "{text}");
+        }
     }
 }
