@@ -29,10 +29,10 @@ pub enum BackupError {
     /// The input does not start like a backup.
     #[error("the file is not a Quicraft backup")]
     NotABackup,
-    /// The backup has a format that this release cannot read.
+    /// The backup has a format that this version of Quicraft cannot read.
     #[error(
-        "the backup has format version {found}, but this release reads version {FORMAT_VERSION}; \
-         use the release that wrote it"
+        "the backup has format version {found}, but this version of Quicraft reads format \
+         {FORMAT_VERSION}; use the version that wrote it"
     )]
     Version {
         /// The version in the file.

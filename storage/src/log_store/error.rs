@@ -44,8 +44,8 @@ pub enum LogStoreError {
     },
     /// The directory was written in a newer format version.
     #[error(
-        "{} has format version {found}, but this release only reads up to version {VERSION}: use \
-         the release that wrote it",
+        "{} has format version {found}, but this version of Quicraft only reads up to format \
+         {VERSION}: use the version that wrote it",
         path.display()
     )]
     NewerFormat {

@@ -192,8 +192,8 @@ impl Contents {
             Some(version) => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "{} has format version {version}, but this release only reads version \
-                     {VERSION}: use the release that wrote it",
+                    "{} has format version {version}, but this version of Quicraft only reads \
+                     format {VERSION}: use the version that wrote it",
                     self.path.display()
                 ),
             )),
