@@ -13,7 +13,7 @@ use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
 use quicraft_transport::{CallError, GroupId, NodeId, RefusalCode, chance};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::route::{Route, Step};
 use super::window::{Admission, Exit};
@@ -438,14 +438,19 @@ impl GroupClient {
     }
 
     /// Waits so that a former leader has time to respond to a pending request. The wait is short,
-    /// unless `peer` responds to a liveness probe.
+    /// unless `peer` responds to a liveness probe or is otherwise known to be alive.
     async fn last_word(&self, peer: &Peer) {
         let until = Instant::now() + SIGN_OF_LIFE + 3 * peer.rtt().unwrap_or_default();
         // Every version responds to this request or refuses it immediately.
         let probe = Request::new(self.origin.id, method::PROGRESS, Bytes::new());
-        match peer.call(CallLane::Call, probe, until).await {
-            Ok(_) | Err(CallError::Refused { .. }) => sleep_until(until + LAST_WORD).await,
-            Err(_) => sleep_until(until).await,
+        let probed = peer.call(CallLane::Call, probe, until).await;
+        if matches!(probed, Ok(_) | Err(CallError::Refused { .. })) {
+            return sleep_until(until + LAST_WORD).await;
+        }
+        sleep_until(until).await;
+        // A busy node may be too late for the probe, although it gave up leadership by itself.
+        while self.guide.is_alive(peer.id().get()) && Instant::now() < until + LAST_WORD {
+            sleep(SIGN_OF_LIFE).await;
         }
     }
 

@@ -22,6 +22,10 @@ pub(crate) trait Guide: Send + Sync {
     /// Waits until this node believes that the leader is no longer `leader`. Never completes if the
     /// implementation cannot observe leader changes.
     fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()>;
+    /// Returns whether a failure detector watches a member, and has not declared it failed.
+    fn is_alive(&self, _node: u64) -> bool {
+        false
+    }
     /// Records whether a node served a request as the leader.
     fn note(&self, _node: u64, _served: bool) {}
     /// Records that a request's deadline has passed while it waited for a node.

@@ -315,6 +315,10 @@ where
         self.raft.wait_for_leader_change(leader).boxed()
     }
 
+    fn is_alive(&self, node: u64) -> bool {
+        self.raft.is_node_alive(node)
+    }
+
     fn serve(
         self: Arc<Self>,
         method: u16,

@@ -274,6 +274,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         Some(timers.is_alive::<C>(self.ids.number(leader), vote))
     }
 
+    /// Returns whether `node` responds to probes. Returns `false` with fixed timing, which has none.
+    pub(super) fn is_node_alive(&self, node: u64) -> bool {
+        self.timers
+            .adaptive()
+            .is_some_and(|it| it.is_node_alive(node))
+    }
+
     /// See [`Backlog::is_full`].
     pub(super) fn has_full_backlog(&self) -> bool {
         self.backlog.as_ref().is_some_and(Backlog::is_full)

@@ -183,6 +183,31 @@ async fn replaced_leader_has_one_second_to_report_an_outcome() {
     assert_matches!(late, Err(RequestError::Unknown { .. }));
 }
 
+/// The old leader is silent for longer than its liveness check takes, but not for long enough to count
+/// as failed.
+#[tokio::test(start_paused = true)]
+async fn briefly_silent_former_leader_still_reports_an_outcome() {
+    let cluster = configured(3, |it| it.timing = Timing::Adaptive).await;
+    let [leader, follower, other] = cluster.roles().await;
+    let index = cluster.write(follower, "a").await.log_id.index + 1;
+    for node in [leader, other] {
+        cluster.replica(node).log.set_flush_delay(300 * MS);
+    }
+    let wait = || cluster.replica(follower).raft().wait(Some(LIMIT));
+    let transfer = async {
+        wait().log_index_at_least(Some(index), "").await.unwrap();
+        cluster.transfer(follower, &orders(0), follower).await;
+    };
+    let silence = async {
+        wait().current_leader(follower, "").await.unwrap();
+        cluster.cut_one_way(leader, follower);
+        sleep(200 * MS).await;
+        cluster.heal();
+    };
+    let (proposed, ..) = join!(cluster.propose(follower, "b", once()), transfer, silence);
+    assert_eq!(proposed.unwrap().leader, leader);
+}
+
 #[tokio::test(start_paused = true)]
 async fn lost_response_is_retried_only_if_idempotent() {
     for is_idempotent in [false, true] {

@@ -180,6 +180,11 @@ impl AdaptiveTimers {
         tenure.holds_at(Instant::now())
     }
 
+    /// Returns whether `node` has responded to a probe within its failure timeout.
+    pub(super) fn is_node_alive(&self, node: u64) -> bool {
+        self.probes.view(node, self.group).alive
+    }
+
     /// Returns whether `node` is so much slower than the other nodes that it should not lead.
     pub(super) fn is_slow(&self, node: u64) -> bool {
         self.probes.is_slow(node)
