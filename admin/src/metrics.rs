@@ -16,8 +16,8 @@ static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 /// How often the recorder aggregates its buffered samples.
 const UPKEEP: Duration = Duration::from_secs(1);
 
-/// The one distribution of which every group has its own, and the upper bounds of its buckets in
-/// seconds. The exporter's default is a summary, which takes hundreds of KiB for each series.
+/// The name of the only histogram with a series for each group, and the upper bounds of its buckets in
+/// seconds. The exporter's default is a summary, which needs far more memory for each series.
 const COMMAND_SECONDS: (&str, &[f64]) = (
     "quicraft_command_seconds",
     &[0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0],

@@ -448,7 +448,7 @@ impl GroupClient {
             return sleep_until(until + LAST_WORD).await;
         }
         sleep_until(until).await;
-        // A busy node may be too late for the probe, although it gave up leadership by itself.
+        // A busy node may be alive and still miss the probe's short deadline.
         while self.guide.is_alive(peer.id().get()) && Instant::now() < until + LAST_WORD {
             sleep(SIGN_OF_LIFE).await;
         }

@@ -164,8 +164,8 @@ impl Connection {
 
     // --- Streams ---------------------------------------------------------------------------------
 
-    /// Returns whether this node has opened so many append streams that they could crowd out its calls
-    /// and responses.
+    /// Returns whether this node has more than [`APPEND_STREAMS_FEW`] append streams open, which
+    /// could crowd out its calls and responses.
     pub(crate) fn has_many_append_streams(&self) -> bool {
         APPEND_STREAMS_MAX - self.append_streams.available_permits() > APPEND_STREAMS_FEW
     }

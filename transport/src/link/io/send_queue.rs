@@ -170,7 +170,8 @@ impl SendQueue {
     /// Before each write, the `next` callback is given the number of queued frames. It returns how
     /// long to yield for more frames, and the maximum number of frames in the batch. The `depart`
     /// callback is given each batch just before it is written, and may remove frames. While
-    /// `is_crowded` returns `true`, the stream's priority is raised in [`Turns`].
+    /// `is_crowded` returns `true`, the stream has a higher priority for half of the time (see
+    /// [`Turns`]).
     ///
     /// This method is not cancel safe. A dropped write may have written part of a frame, so the
     /// stream must be reset.
