@@ -70,8 +70,12 @@ impl Generator {
         self.step(Duration::ZERO, Step::SetClocksBack(milliseconds));
     }
 
-    /// Crashes all nodes together, and starts them one by one in any order.
+    /// Crashes all nodes together, and starts them one by one in any order. If clocks may be wrong,
+    /// one of them loses its time in the outage.
     pub(super) fn staggered_start(&mut self) {
+        if self.features.has_wrong_clocks {
+            self.wrong_clock();
+        }
         let down = self.milliseconds(0, 3_000);
         for node in 1..=self.nodes {
             let (lasts, tail) = (down + self.milliseconds(0, 7_000), self.tail());
