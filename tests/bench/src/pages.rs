@@ -88,8 +88,8 @@ fn replace(file: &Path, name: &str, text: &str) -> Result<(), Failure> {
 fn machine(results: &Results) -> String {
     let it = &results.machine;
     format!(
-        "{} cores ({}), {:.0} GiB, Linux {}, {}, commit {}; load average at start {}.",
-        it.cores, it.processor, it.memory_gib, it.kernel, it.rustc, it.commit, it.load
+        "{} cores ({}), {:.0} GiB, Linux {}, {}; load average at start {}.",
+        it.cores, it.processor, it.memory_gib, it.kernel, it.rustc, it.load
     )
 }
 
