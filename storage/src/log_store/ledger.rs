@@ -51,6 +51,8 @@ pub(super) struct Ledger {
     journal: Journal,
     watermark: Watermark,
     usage: Usage,
+    /// The memory of all groups' maps from log index to location, in bytes.
+    index_bytes: usize,
     size: metrics::Gauge,
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
@@ -74,7 +76,9 @@ impl Ledger {
             return Err(LogStoreError::MissingLog { folder });
         }
         let journal = recovered.resume(disk, options.ahead_bytes())?;
+        let groups = recovered.groups.values();
         let mut ledger = Self {
+            index_bytes: groups.map(|written| written.places.memory()).sum(),
             shared: Arc::new(Shared::new(recovered.groups, recovered.segments)),
             watermark: Watermark::open(&**disk, journal.synced())?,
             watch: disk.watch(),
@@ -177,9 +181,11 @@ impl Ledger {
 
     fn apply(&mut self, queued: &Queued, places: &mut impl Iterator<Item = Place>) {
         let mut state = lock(&queued.group.state);
+        self.index_bytes -= state.written.places.memory();
         for (record, place) in queued.records.iter().zip(places) {
             state.written.apply(record, place, &mut self.usage);
         }
+        self.index_bytes += state.written.places.memory();
         state.tail.written(queued.append);
         if let Some(oldest) = state.tail.oldest()
             && !state.is_evictable
@@ -198,7 +204,9 @@ impl Ledger {
 
     /// Evicts the oldest written entries until the cache is within its limit.
     fn evict(&mut self) {
-        let (held, most) = (&self.shared.held, self.options.cache_bytes);
+        let (held, limit) = (&self.shared.held, self.options.cache_bytes);
+        // The index cannot be evicted, and a long log must not leave replication without a cache.
+        let most = limit - self.index_bytes.min(limit / 2);
         while held.load(Ordering::Relaxed) > most
             && let Some((_, group)) = self.evictable.pop_first()
         {

@@ -16,7 +16,8 @@ pub struct LogStoreOptions {
     pub segment_bytes: u64,
     /// The size in bytes of the cache of recent entries, shared by all groups, which lets
     /// replication avoid most disk reads. Defaults to 64 MiB. Each entry counts for its encoded size
-    /// plus [`CACHED_ENTRY_OVERHEAD`](super::limits::CACHED_ENTRY_OVERHEAD).
+    /// plus [`CACHED_ENTRY_OVERHEAD`](super::limits::CACHED_ENTRY_OVERHEAD). The log's index, which
+    /// takes 12 to 24 bytes for each stored entry, counts for up to half of the limit.
     ///
     /// At the limit, the oldest entries are evicted. Entries that have not been written yet stay in
     /// memory regardless of this setting, up to [`QUEUE_BYTES`](super::limits::QUEUE_BYTES).

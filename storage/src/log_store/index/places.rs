@@ -79,6 +79,11 @@ impl Places {
         self.places.range(slots).map(|it| u64::from(it.size)).sum()
     }
 
+    /// Returns the memory that the map takes, in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        self.places.capacity() * size_of::<Place>()
+    }
+
     /// Returns the first and the last log index in the map, or `None` if the map is empty.
     pub(crate) fn ends(&self) -> Option<(u64, u64)> {
         let first = self.places.iter().position(Place::exists)?;

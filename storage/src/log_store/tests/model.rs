@@ -22,12 +22,15 @@ use crate::disk::simulated::Simulated;
 
 pub(super) const GROUPS: u64 = 4;
 
+/// The memory of the indexes of two short logs, in bytes.
+pub(super) const INDEX_BYTES: usize = 2 * 4 * 12;
+
 /// Returns options with a tiny cache and the given segment size, so that tests can span many
 /// segments.
 pub(super) fn small(segment_bytes: u64) -> LogStoreOptions {
     LogStoreOptions {
         segment_bytes,
-        cache_bytes: 100 + 2 * crate::log_store::limits::CACHED_ENTRY_OVERHEAD,
+        cache_bytes: 100 + 2 * crate::log_store::limits::CACHED_ENTRY_OVERHEAD + INDEX_BYTES,
         must_exist: false,
     }
 }

@@ -10,11 +10,12 @@ use tokio::sync::mpsc;
 use super::super::LogStoreError;
 use super::super::format::{HEAD_BYTES, HEADER_BYTES, Kind};
 use super::super::ledger::{Ledger, TRIM_DELAY};
+use super::super::limits::CACHED_ENTRY_OVERHEAD;
 use super::super::options::LogStoreOptions;
 use super::super::queue::{Done, Message, Queued};
 use super::super::shared::{Shared, lock};
 use super::super::writer::Writer;
-use super::model::{open, queued, read, segments, small};
+use super::model::{INDEX_BYTES, open, queued, read, segments, small};
 use crate::disk::Disk as _;
 use crate::disk::simulated::Simulated;
 
@@ -246,7 +247,23 @@ fn cache_evicts_oldest_entries_above_its_limit() {
     assert!(!is_held(1, 0) && is_held(2, 0) && is_held(2, 1));
     hold(&shared, &mut ledger, 1, 1, 4);
     assert!(is_held(1, 1) && !is_held(2, 0) && is_held(2, 1));
-    assert_eq!(shared.held.load(Ordering::Relaxed), small(0).cache_bytes);
+    let held = shared.held.load(Ordering::Relaxed);
+    assert_eq!(held + INDEX_BYTES, small(0).cache_bytes);
+}
+
+#[test]
+fn index_takes_up_to_half_of_the_cache_until_it_is_purged() {
+    let disk = Arc::new(Simulated::default());
+    let (mut ledger, shared) = open(&disk, small(1 << 20)).unwrap();
+    let cached = || shared.held.load(Ordering::Relaxed) / (50 + CACHED_ENTRY_OVERHEAD);
+    for index in 0..100 {
+        hold(&shared, &mut ledger, 1, index, index + 1);
+    }
+    assert_eq!(cached(), 1);
+    let purge = queued(&shared, 1, 0, vec![(Kind::Purge, 98, Bytes::new())]);
+    ledger.write(&[purge]).unwrap();
+    hold(&shared, &mut ledger, 1, 100, 101);
+    assert_eq!(cached(), 2);
 }
 
 #[test]
