@@ -422,8 +422,9 @@ where
         meta: &SnapshotMetaOf<C>,
         snapshot: SnapshotData,
     ) -> io::Result<()> {
+        // The large futures are boxed, because openraft keeps room for this one in every group.
         let (metadata, draft) = (encode::<C>(meta)?, snapshot.into_draft(&self.0.snapshots));
-        let draft = draft.await?;
+        let draft = Box::pin(draft).await?;
         let is_durable = self.0.durability.is_some();
         let installed = self.restore(meta.clone(), move |load| match is_durable {
             // Loading destroys the old state, so a crash in the middle must find the file.
@@ -431,7 +432,7 @@ where
             // The snapshot is kept only if it loads. Otherwise the group could never start again.
             false => draft.commit(&metadata, load).map(drop),
         });
-        installed.await?;
+        Box::pin(installed).await?;
         if is_durable {
             let _turn = self.0.snapshot_turn.lock().await;
             self.replace_file_with_sync().await?;
