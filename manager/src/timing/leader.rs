@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::limits::{HEARTBEAT_INTERVAL, STALL_MAX, WAKING_TICK};
+use super::limits::{HEARTBEAT_INTERVAL, STALL_MAX, WAKING_TICK, WAKING_TIME};
 use super::{PeerView, is_quorum};
 
 /// A voter or learner, as its leader sees it.
@@ -78,7 +78,7 @@ pub(crate) struct Leading<A> {
     /// The last activity, and when it was first seen.
     activity: Option<(A, Instant)>,
     last_heartbeat: Option<Instant>,
-    /// The time of the first heartbeat after a request has woken the group.
+    /// The time of the first heartbeat after a request has woken the group, until it sleeps again.
     waking: Option<Instant>,
     /// How long the leader has sent heartbeats without a response from a quorum. This is counted in
     /// heartbeat intervals, so a pause of the whole process does not add to it.
@@ -133,14 +133,20 @@ impl<A: Clone + PartialEq> Leading<A> {
         let timeout = group.timeout();
         let is_heard = group.is_quorum(|it| silence(it) < interval + timeout);
 
-        let periodic = self.last_heartbeat.map_or(now, |last| last + interval);
-        let due = self.waking.unwrap_or(periodic);
-        let heartbeat = !sleeps && due <= now;
-        if heartbeat || sleeps {
-            self.waking = None;
-        }
         // The responses to a heartbeat may let the group sleep, so check them soon.
         let pause = interval.min(WAKING_TICK);
+        // A second request makes openraft skip the heartbeat, or makes the heartbeat outdated.
+        let needs_another = |it: &Follower| !is_settled(it) && silence(it) < 2 * WAKING_TICK;
+        let repeats = is_heard && group.followers.iter().any(needs_another);
+        let due = match (self.waking, self.last_heartbeat) {
+            (Some(first), last) if last < Some(first) => first,
+            (Some(first), Some(last)) if repeats && last < first + WAKING_TIME => last + pause,
+            (_, last) => last.map_or(now, |last| last + interval),
+        };
+        let heartbeat = !sleeps && due <= now;
+        if sleeps {
+            self.waking = None;
+        }
         if sleeps || is_heard || !has_quorum {
             self.stalled = Duration::ZERO;
         } else if heartbeat {
@@ -242,6 +248,40 @@ mod tests {
             rig.group.activity += 1;
             assert_eq!(rig.run(4 * WAKING_TICK, &[2, 3]), (1, ASLEEP));
         }
+    }
+
+    /// Returns a group that a write has woken, 1 ms before its first heartbeat.
+    fn woken() -> Rig {
+        let mut rig = Rig::new();
+        rig.run(MINUTE, &[2, 3]);
+        rig.group.activity += 1;
+        rig.leading.wake_for_request(rig.now, rig.now);
+        assert_eq!(rig.run(2 * WAKING_TICK - MS, &[2, 3]).0, 0);
+        rig
+    }
+
+    /// Makes a write that both followers acknowledge, and lets one tick pass in which they
+    /// acknowledge no heartbeat. Returns the number of heartbeats.
+    fn write(rig: &mut Rig) -> u32 {
+        rig.group.activity += 1;
+        for follower in &mut rig.group.followers {
+            follower.since_acked = Some(MS);
+        }
+        rig.run(WAKING_TICK, &[]).0
+    }
+
+    #[test]
+    fn heartbeat_that_closely_follows_a_second_write_is_repeated_at_the_next_tick() {
+        let mut rig = woken();
+        assert_eq!(write(&mut rig), 1);
+        assert_eq!(rig.run(2 * WAKING_TICK, &[2, 3]), (1, ASLEEP));
+    }
+
+    #[test]
+    fn heartbeat_is_not_repeated_for_distant_followers_or_for_long() {
+        assert_eq!(woken().run(10 * WAKING_TICK, &[]).0, 1);
+        let mut rig = woken();
+        assert_eq!((0..10).map(|_| write(&mut rig)).sum::<u32>(), 4);
     }
 
     const MINUTE: Duration = Duration::from_secs(60);

@@ -64,6 +64,10 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// carries the commit index of a write before a separate commit update would be due.
 pub(super) const WAKING_TICK: Duration = Duration::from_millis(40);
 
+/// How long a woken group repeats its first heartbeat at every tick while more requests arrive. After
+/// that time, the group counts as busy.
+pub(super) const WAKING_TIME: Duration = WAKING_TICK.saturating_mul(3);
+
 /// How much longer than the failure timeout a leader may wait for a quorum of live nodes, before it
 /// asks to be replaced. This catches a leader whose node responds while its Raft is stuck.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(2);
