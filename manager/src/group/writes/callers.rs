@@ -59,6 +59,11 @@ impl<R> Callers<R> {
         self.0.push_back(Some(caller));
     }
 
+    /// Returns the number of commands that have no response yet.
+    pub(super) fn len(&self) -> u64 {
+        self.0.len() as u64
+    }
+
     /// Fails every caller with `error`.
     pub(super) fn fail(self, error: &MemberError) {
         for caller in self.0.into_iter().flatten() {

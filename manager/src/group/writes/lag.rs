@@ -16,35 +16,49 @@ use crate::group::LocalRaft;
 /// The interval at which proposals without an outcome are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The time per entry, in microseconds, up to which a state machine counts as fast again.
+const FAST_MICROS: u64 = 100;
+
 /// Waits until the proposals that were just submitted have no longer needed the network for a whole
-/// [`CHECK_INTERVAL`], because they are committed or because this leader cannot commit. Returns the
-/// number of entries that had to be applied for them.
-pub(super) async fn until_parked<C, SM>(raft: &LocalRaft<C, SM>) -> u64
+/// [`CHECK_INTERVAL`], because they are committed or because this leader cannot commit.
+pub(super) async fn until_parked<C, SM>(raft: &LocalRaft<C, SM>)
 where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
     sleep(CHECK_INTERVAL).await;
     let last = raft.now.borrow_watched().last_log_index;
-    let entries = unapplied(raft);
     loop {
         let is_committed = raft.now.borrow_watched().local_committed.index() >= last;
         let leads = raft.named_leader() == Some(raft.origin.me());
         let can_commit = leads && raft.timers.check_quorum().is_ok();
         sleep(CHECK_INTERVAL).await;
         if is_committed || !can_commit {
-            return entries;
+            return;
         }
     }
 }
 
-/// Returns the number of entries in the log that are not applied yet.
-pub(super) fn unapplied<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
-    raft: &LocalRaft<C, SM>,
-) -> u64 {
-    let metrics = raft.now.borrow_watched();
-    let end = metrics.last_log_index.map_or(0, |it| it + 1);
-    end.saturating_sub(metrics.last_applied.next_index())
+/// The index after the last entry whose response this node has seen. openraft's metrics show the
+/// progress of the state machine only between its calls, each of which may take seconds.
+#[derive(Debug, Default)]
+pub(super) struct Applied(AtomicU64);
+
+impl Applied {
+    pub(super) fn record(&self, index: u64) {
+        self.0.fetch_max(index + 1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of entries in the log that are not applied yet.
+    pub(super) fn remaining<C, SM>(&self, raft: &LocalRaft<C, SM>) -> u64
+    where
+        C: RaftTypeConfig,
+        SM: RaftStateMachine<C>,
+    {
+        let (metrics, seen) = (raft.now.borrow_watched(), self.0.load(Ordering::Relaxed));
+        let end = metrics.last_log_index.map_or(0, |it| it + 1);
+        end.saturating_sub(metrics.last_applied.next_index().max(seen))
+    }
 }
 
 /// The time in microseconds that a slow state machine needs for each entry, or 0 for a fast one.
@@ -52,17 +66,20 @@ pub(super) fn unapplied<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
 pub(super) struct EntryTime(AtomicU64);
 
 impl EntryTime {
-    /// Records a parked proposal that `took` this long to get through `entries` entries.
+    /// Records that the state machine `took` this long for `entries` entries, while proposals were
+    /// parked.
     pub(super) fn record_parked(&self, took: Duration, entries: u64) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.0.store(micros / entries.max(1), Ordering::Relaxed);
+        self.0.store(micros_each(took, entries), Ordering::Relaxed);
     }
 
-    /// Records a proposal that was not parked. The state machine may have become fast again.
-    pub(super) fn record_prompt(&self) {
-        let micros = self.0.load(Ordering::Relaxed);
-        if micros != 0 {
-            self.0.store(micros / 2, Ordering::Relaxed);
+    /// Works like `record_parked`, for proposals that were not parked. Their time may have been spent
+    /// in the network, so it can only show that the state machine has become faster.
+    pub(super) fn record_prompt(&self, took: Duration, entries: u64) {
+        let known = self.0.load(Ordering::Relaxed);
+        if known != 0 {
+            let micros = known.min(micros_each(took, entries));
+            let micros = if micros > FAST_MICROS { micros } else { 0 };
+            self.0.store(micros, Ordering::Relaxed);
         }
     }
 
@@ -72,6 +89,10 @@ impl EntryTime {
         let micros = self.0.load(Ordering::Relaxed);
         micros != 0 && Duration::from_micros(micros.saturating_mul(entries())) > left / 2
     }
+}
+
+fn micros_each(took: Duration, entries: u64) -> u64 {
+    u64::try_from(took.as_micros()).unwrap_or(u64::MAX) / entries.max(1)
 }
 
 #[cfg(test)]
@@ -85,8 +106,13 @@ mod tests {
         assert!(admits(u64::MAX));
         time.record_parked(Duration::from_secs(1), 10);
         assert_eq!([50, 51].map(admits), [true, false]);
-        time.record_prompt();
-        assert_eq!([100, 101].map(admits), [true, false]);
+        // A short batch ends promptly even on a slow state machine.
+        for (millis, most) in [(150, 50), (50, 100), (50, 100)] {
+            time.record_prompt(Duration::from_millis(millis), 1);
+            assert_eq!([most, most + 1].map(admits), [true, false]);
+        }
+        time.record_prompt(Duration::from_millis(1), 10);
+        assert!(admits(u64::MAX));
         // An idle state machine always gets another chance.
         time.record_parked(100 * left, 1);
         assert_eq!([0, 1].map(admits), [true, false]);

@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::callers::{Callers, outcome};
 use self::cycle::{Batches, Member};
-use self::lag::{EntryTime, unapplied, until_parked};
+use self::lag::{Applied, EntryTime, until_parked};
 use self::patience::{PATIENCE_MAX, Patience, is_near};
 use self::queue::WriteQueue;
 use super::{LocalRaft, errors};
@@ -50,6 +50,7 @@ pub(super) struct Writer<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     cycles: Arc<Cycles>,
     queue: Mutex<WriteQueue<C::D, Written<C>>>,
     patience: Mutex<Patience>,
+    applied: Applied,
     entry_time: EntryTime,
     /// Whether this node was the leader for the last batch, and that batch had several proposals.
     is_busy: AtomicBool,
@@ -69,6 +70,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             cycles,
             queue: Mutex::new(WriteQueue::new()),
             patience: Mutex::default(),
+            applied: Applied::default(),
             entry_time: EntryTime::default(),
             is_busy: AtomicBool::new(false),
             stamping,
@@ -95,7 +97,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             let text = "its replica differs from the majority, so it is stepping down";
             return Err(MemberError::NotNow(text.to_owned()));
         }
-        let ahead = || unapplied(&self.raft) + lock(&self.queue).len() as u64;
+        let ahead = || self.applied.remaining(&self.raft) + lock(&self.queue).len() as u64;
         if self.entry_time.is_too_long(ahead, left) && self.leads() {
             return Err(behind());
         }
@@ -192,15 +194,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         if self.raft.has_full_backlog() && self.leads() {
             return Err(behind());
         }
-        let started = Instant::now();
+        let (started, entries) = (Instant::now(), self.applied.remaining(&self.raft) + 1);
         let mut written = pin!(timeout_at(deadline, self.raft.client_write(command)));
         let written = tokio::select! {
             biased;
             written = &mut written => {
-                self.entry_time.record_prompt();
+                self.entry_time.record_prompt(started.elapsed(), entries);
                 written
             }
-            entries = until_parked(&self.raft) => {
+            () = until_parked(&self.raft) => {
                 // Other groups need the permit for their own lone proposals.
                 drop(permit);
                 on_parked();
@@ -211,6 +213,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         };
         let written = written.map_err(|_| MemberError::late())?;
         let written = written.map_err(|error| errors::of_write(&self.raft, error))?;
+        self.applied.record(written.log_id.index);
         lock(&self.patience).end_lone(started.elapsed());
         Ok((written.log_id, written.data))
     }
@@ -226,11 +229,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
 
     /// Writes a batch and sends each caller the outcome of its command.
     async fn write_batch(self: Arc<Self>, commands: Vec<C::D>, mut callers: Callers<Written<C>>) {
-        let started = Instant::now();
+        let (started, count) = (Instant::now(), callers.len());
+        let entries = self.applied.remaining(&self.raft) + count;
         let results = Raft::client_write_many.call_with_default(&self.raft.raft, commands);
         let results = results.try_flatten_stream();
         let responses = results.map_ok(|result| match result {
-            Ok(written) => Ok((written.log_id, written.response)),
+            Ok(written) => {
+                self.applied.record(written.log_id.index);
+                Ok((written.log_id, written.response))
+            }
             Err(error) => Err(errors::of_write(&self.raft, RaftError::APIError(error))),
         });
         let mut responses = pin!(responses);
@@ -238,8 +245,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         // channels are dropped.
         tokio::select! {
             biased;
-            () = callers.respond(&mut responses) => self.entry_time.record_prompt(),
-            entries = until_parked(&self.raft) => {
+            () = callers.respond(&mut responses) => {
+                self.entry_time.record_prompt(started.elapsed(), entries);
+            }
+            () = until_parked(&self.raft) => {
+                // Parking lets more proposals in, so they need an estimate before this batch ends.
+                if callers.len() < count {
+                    self.entry_time.record_parked(started.elapsed(), entries - callers.len());
+                }
                 callers.park();
                 callers.respond(responses).await;
                 self.entry_time.record_parked(started.elapsed(), entries);
