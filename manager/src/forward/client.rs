@@ -304,13 +304,13 @@ impl GroupClient {
         let (origin, guide) = (&*self.origin, &*self.guide);
         let started = Instant::now();
         let mut route = Route::new(origin.backoff());
-        let (mut last, mut lost, mut was_refused) = (None, None, false);
+        let (mut last, mut lost) = (None, None);
         // A removed node still drives the rest of its own removal, so changes continue.
         let is_removed = || origin.is_removed() || guide.is_removed();
         let is_stopped = || origin.is_closed() || question.method != method::CHANGE && is_removed();
         while Instant::now() < question.deadline && !is_stopped() {
             let leader = guide.leader();
-            let node = match route.next(leader, || guide.others(), chance::random()) {
+            let node = match self.next_step(&mut route, leader, question) {
                 Step::Ask(node) => node,
                 Step::Wait(pause) => {
                     let until = question.deadline.min(Instant::now() + pause);
@@ -333,6 +333,7 @@ impl GroupClient {
                 Ok(result) => return Ok((node, result, lost.is_some())),
                 Err(error) => error,
             };
+            let was_refused = route.refused_by().is_some();
             route.missed(node, &error);
             if Instant::now() >= question.deadline {
                 guide.note_timeout(node);
@@ -343,7 +344,6 @@ impl GroupClient {
                 Some(refusal) => Some(format!("{refusal}; then {text}")),
                 None => Some(text),
             };
-            was_refused = matches!(error, MemberError::NotNow(_));
             match error {
                 MemberError::NotLeader(_)
                 | MemberError::NotHosted(_)
@@ -363,6 +363,32 @@ impl GroupClient {
             origin.no_leader(guide.leader(), started.elapsed(), last)
         };
         Err(reported(question.method, error, lost))
+    }
+
+    /// Returns the next step of a request. Unless another node has become the leader, a refused
+    /// proposal skips its retry while the group's gate is closed. It also skips a retry just before
+    /// its deadline, which would turn the refusal into an unknown outcome.
+    fn next_step<H>(
+        &self,
+        route: &mut Route,
+        leader: Option<u64>,
+        question: &Question<'_, H>,
+    ) -> Step {
+        let (others, random) = (|| self.guide.others(), chance::random());
+        let is_proposal = question.method == method::PROPOSE;
+        let Some(refused_by) = route.refused_by().filter(|_| is_proposal) else {
+            return route.next(leader, others, random);
+        };
+        let (gate, now) = (&self.origin.retries, Instant::now());
+        let is_late = question.deadline - now < self.origin.config.retry_min;
+        if leader.is_none_or(|it| it == refused_by) && (is_late || gate.is_closed(now)) {
+            return Step::Wait(route.pause(random));
+        }
+        let step = route.next(leader, others, random);
+        if let Step::Wait(pause) = step {
+            gate.record_refusal(now, pause);
+        }
+        step
     }
 
     /// Waits until a proposal may be sent to `node`. Returns `false` if another node has become the

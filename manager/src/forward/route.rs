@@ -39,6 +39,7 @@ pub(crate) struct Route {
     wait: bool,
     /// Whether the next attempt may skip the wait if a leader is known.
     again: bool,
+    refused_by: Option<u64>,
     backoff: Backoff,
 }
 
@@ -52,6 +53,7 @@ impl Route {
             strangers: 0,
             wait: false,
             again: false,
+            refused_by: None,
             backoff,
         }
     }
@@ -70,16 +72,28 @@ impl Route {
         let known = self.hint.take().or(leader);
         let again = std::mem::take(&mut self.again) && known.is_some();
         if std::mem::take(&mut self.wait) && !again {
-            return Step::Wait(self.backoff.next_wait(random));
+            return Step::Wait(self.pause(random));
         }
         match known.or_else(|| self.take_turn(&others())) {
             Some(node) => Step::Ask(node),
-            None => Step::Wait(self.backoff.next_wait(random)),
+            None => Step::Wait(self.pause(random)),
         }
+    }
+
+    /// Returns the time to wait before the next attempt, which then needs no further wait.
+    pub(crate) fn pause(&mut self, random: f64) -> Duration {
+        self.wait = false;
+        self.backoff.next_wait(random)
+    }
+
+    /// Returns the node that has refused the last attempt because it could not serve it for now.
+    pub(crate) const fn refused_by(&self) -> Option<u64> {
+        self.refused_by
     }
 
     /// Records that `node` did not serve the request, and why.
     pub(crate) fn missed(&mut self, node: u64, why: &MemberError) {
+        self.refused_by = matches!(why, MemberError::NotNow(_)).then_some(node);
         match why {
             MemberError::NotLeader(Some(leader)) if *leader != node && self.hints < HINTS_MAX => {
                 self.hints += 1;

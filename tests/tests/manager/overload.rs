@@ -2,6 +2,7 @@
 //! stop the cluster.
 
 use quicraft_tests::switch::megabits;
+use quicraft_transport::Lane;
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
@@ -114,6 +115,28 @@ async fn burst_that_the_path_carries_in_time_is_not_refused() {
     for written in join_all((0..180).map(|it| writes.one(&cluster, it))).await {
         written.unwrap();
     }
+}
+
+/// The state machine needs three times as long for the burst as its writes may take.
+#[tokio::test(start_paused = true)]
+async fn burst_for_a_slow_state_machine_is_refused_definitely_and_with_few_retries() {
+    let cluster = cluster(1, |_| {}).await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.replica(leader).machine.set_stall(10 * MS);
+    let calls = || {
+        let mut lanes = cluster.node(follower).link(leader).lanes.into_iter();
+        lanes.find(|it| it.lane == Lane::Call).unwrap().calls
+    };
+    let (groups, bytes, before) = (1, 1 << 10, calls());
+    let burst = (0..1_500).map(|it| Writes { groups, bytes }.one(&cluster, it));
+    let outcomes = JoinSet::from_iter(burst).join_all().await;
+    let errors = Vec::from_iter(outcomes.into_iter().filter_map(Result::err));
+    let unknown = errors.iter().filter(|it| it.is_unknown()).count();
+    let (served, calls) = (1_500 - errors.len(), calls() - before);
+    assert!(
+        served > 400 && unknown < 15 && calls < 6 * 500,
+        "{served} served, {unknown} unknown, {calls} calls for the follower's 500 writes"
+    );
 }
 
 /// A forwarded write takes 0.8 s on this path, although nothing is queueing.
