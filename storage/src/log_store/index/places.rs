@@ -51,6 +51,10 @@ impl Places {
             self.first -= 1;
         }
         while index - self.first >= self.places.len() as u64 {
+            // Doubling would leave up to half of a large map unused.
+            if self.places.len() == self.places.capacity() {
+                self.places.reserve_exact(self.places.len() / 8 + 4);
+            }
             self.places.push_back(Place::default());
         }
         let at = self.before(index);
@@ -139,6 +143,15 @@ mod tests {
             1 => index().prop_map(Step::RemoveFrom),
             1 => index().prop_map(Step::RemoveUpto),
         ]
+    }
+
+    #[test]
+    fn growing_map_needs_little_more_than_12_bytes_per_entry() {
+        let mut places = Places::default();
+        for index in 0..10_000 {
+            places.insert(index, Place::default());
+        }
+        assert!((120_000..140_000).contains(&places.memory()));
     }
 
     proptest! {
