@@ -381,6 +381,13 @@ impl Rebuild<'_> {
             GroupGoal::new(record, Some(GroupRole::Voter)).dry(),
             Instant::now(),
         );
+        let has_role = |state: &MetaState| {
+            state
+                .groups
+                .get(&name)
+                .and_then(|it| it.role(node))
+                .is_some()
+        };
         loop {
             let term = self.lead_from_source().await?;
             let trouble = cluster.peers().table().trouble(node, self.group.id().get());
@@ -397,6 +404,10 @@ impl Rebuild<'_> {
                 Ok(GroupStep::Promote | GroupStep::Done) => return Ok(term),
                 Ok(GroupStep::AwaitLag { .. }) => {
                     self.wait_for(format!("node {node} is receiving the copy"))
+                        .await?;
+                }
+                Ok(_) if !has_role(&cluster.meta.state()) => {
+                    self.wait_for(format!("node {node} has been removed from the group"))
                         .await?;
                 }
                 Ok(_) => self.change.add_as_learner(&name).await?,

@@ -195,7 +195,7 @@ impl MetaState {
     /// Ends the operations that the latest command has completed or made pointless.
     pub(in crate::meta) fn update_operations(&mut self) {
         let running = self.operations.running.iter();
-        let ended = running.filter_map(|it| Some((it.id, self.outcome_of(&it.intent)?)));
+        let ended = running.filter_map(|it| Some((it.id, self.outcome_of(it)?)));
         for (id, outcome) in Vec::from_iter(ended) {
             self.operations.close(id, outcome);
         }
@@ -204,11 +204,15 @@ impl MetaState {
             .retain(|id, _| !self.retired.contains(id));
     }
 
-    fn outcome_of(&self, intent: &Intent) -> Option<Outcome> {
+    fn outcome_of(&self, operation: &Operation) -> Option<Outcome> {
         let is = |node, standing| self.standing(node) == Some(standing);
-        let is_done = match intent {
-            Intent::Rebuild { group, .. } => {
-                return (!self.groups.contains_key(group)).then_some(Outcome::Cancelled);
+        let is_done = match &operation.intent {
+            // Outside the deletion, a missing role means that a later request has removed it.
+            Intent::Rebuild { group, node, .. } => {
+                let is_deleting = operation.stage == Stage::Deleting;
+                let group = self.groups.get(group);
+                let is_wanted = group.is_some_and(|it| is_deleting || it.role(*node).is_some());
+                return (!is_wanted).then_some(Outcome::Cancelled);
             }
             Intent::Add { .. } | Intent::Repair { .. } => false,
             &Intent::Remove { node } => is(node, NodeStanding::Removed),

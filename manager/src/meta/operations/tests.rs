@@ -201,6 +201,29 @@ fn group_has_one_rebuild_at_a_time_and_a_cancelled_one_restores_the_role() {
 }
 
 #[test]
+fn rebuild_is_cancelled_if_its_replica_is_removed() {
+    let copying = [
+        (Stage::Begun, Stage::Deleting),
+        (Stage::Deleting, Stage::Copying),
+    ];
+    for steps in [&copying[..0], &copying] {
+        let cluster = Cluster::new();
+        cluster.begin(rebuild(3)).unwrap();
+        for &(from, to) in steps {
+            cluster.advance(1, from, to);
+        }
+        assert_eq!(cluster.running().len(), 1);
+        let (node, groups, role) = (3, GroupSelection::Some([orders()].into()), None);
+        let mut state = MetaState::clone(&cluster.0.state());
+        state
+            .apply(&MetaCommand::Place { node, groups, role })
+            .unwrap();
+        assert_eq!(state.operations.outcome(1), Some(&Outcome::Cancelled));
+        assert_eq!(state.groups[&orders()].role(3), None);
+    }
+}
+
+#[test]
 fn family_is_created_completely_or_not_at_all() {
     let cluster = Cluster::new();
     let name = |shard| GroupName::parse(&format!("new/{shard}")).unwrap();
