@@ -5,7 +5,10 @@
 //! node can serve is therefore no reason to avoid this one. Trouble that only this node has is a
 //! reason, but only while most nodes have none, so that a load balancer is never left without nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::assess::Assessment;
 use crate::peers::{Table, Trouble};
@@ -116,6 +119,36 @@ impl Situation<'_> {
     }
 }
 
+/// The registered nodes to which some peer has no link, each with the time since which that is so.
+#[derive(Debug, Default)]
+pub(super) struct Missed(BTreeMap<u64, Instant>);
+
+impl Missed {
+    /// Returns the nodes whose new groups a starting node need not wait for. A bootstrap node is never
+    /// replaced once it has registered, so its new groups may be unable to start until it returns.
+    ///
+    /// A node must be missed for the time `grace`, because a report may be older than its start.
+    pub(super) fn update(
+        &mut self,
+        cluster: &MetaState,
+        table: &Table,
+        grace: Duration,
+    ) -> BTreeSet<u64> {
+        // With only the meta group, this node could serve nothing.
+        let serves = cluster.groups.values().filter(|it| it.founded).count() > 1;
+        let registered = cluster
+            .nodes
+            .iter()
+            .filter(|it| it.1.seated)
+            .map(|it| *it.0);
+        let missed = registered.filter(|&node| serves && table.is_reported_down(node));
+        let since = |node| self.0.get(&node).copied().unwrap_or_else(Instant::now);
+        self.0 = missed.map(|node| (node, since(node))).collect();
+        let lasting = self.0.iter().filter(|it| it.1.elapsed() >= grace);
+        lasting.map(|it| *it.0).collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -175,6 +208,26 @@ mod tests {
             !is_ready(&cluster, &both, false, fail),
             "a rolling restart must wait"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bootstrap_node_is_not_awaited_once_a_peer_has_missed_it_for_the_grace_period() {
+        let (mut cluster, grace) = (
+            MetaState::clone(&cluster(3, 7, 4).state()),
+            Duration::from_secs(3),
+        );
+        let table = Table::default().with(&[4], |it| {
+            Arc::make_mut(&mut it.condition).down = [2, 3].into()
+        });
+        cluster.nodes.get_mut(&2).unwrap().seated = true;
+        let mut missed = Missed::default();
+        assert!(missed.update(&cluster, &table, grace).is_empty());
+        tokio::time::sleep(grace).await;
+        assert_eq!(missed.update(&cluster, &table, grace), [2].into());
+        assert!(missed.update(&cluster, &Table::default(), grace).is_empty());
+        assert!(missed.update(&cluster, &table, grace).is_empty());
+        cluster.groups.retain(|name, _| name.shard().is_none());
+        assert!(missed.update(&cluster, &table, Duration::ZERO).is_empty());
     }
 
     #[test]

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::assess::{Assessment, Assessor};
-use self::confinement::{Situation, Verdict};
+use self::confinement::{Missed, Situation, Verdict};
 use self::gauges::HealthGauges;
 use self::probe::Response;
 use crate::directory::Directory;
@@ -70,6 +70,7 @@ struct State {
     current_until: Instant,
     /// When this node and all its groups were last found to be formed, unless a later check failed.
     formed_at: Option<Instant>,
+    missed: Missed,
 }
 
 impl Monitor {
@@ -93,6 +94,7 @@ impl Monitor {
                 is_impaired: true,
                 failed_at_start: BTreeSet::new(),
                 current_until: Instant::now(),
+                missed: Missed::default(),
                 formed_at: None,
             }),
         }
@@ -280,14 +282,8 @@ impl Monitor {
             let it = lock(&self.state);
             (it.formed_at, it.was_ready, it.has_served, it.is_impaired)
         };
-        // A new group has no clients before it is bootstrapped. If its bootstrap node fails first,
-        // that must not take the other nodes out of service.
         let cluster = self.directory.state();
-        let meta = cluster.as_ref().filter(|_| has_served);
-        let is_exempt = |name: &GroupName| {
-            let group = meta.and_then(|meta| meta.groups.get(name));
-            group.is_some_and(|group| !group.founded && group.founder != self.me)
-        };
+        let is_exempt = self.exempt_groups(cluster.as_deref(), has_served);
         let has_clients = |it: &GroupSample| {
             !is_exempt(&it.status.name) && !is_in_transit(cluster.as_deref(), self.me, it)
         };
@@ -302,7 +298,7 @@ impl Monitor {
         // One pending group that other nodes serve is enough to keep the node from becoming ready.
         let is_brief = !was_ready && was_impaired;
         let pending = match (&of_node, formed_at) {
-            (None, None) => pending_groups(&self.directory, is_exempt, is_brief),
+            (None, None) => pending_groups(&self.directory, &is_exempt, is_brief),
             _ => BTreeMap::new(),
         };
         let is_whole =
@@ -347,6 +343,30 @@ impl Monitor {
         local.peers.record(self.me, disk, condition);
         state.publish(local, groups, &health);
         health
+    }
+
+    /// Returns a test for the groups that do not affect this node's health.
+    ///
+    /// A new group has no clients before it is bootstrapped. If its bootstrap node fails first, that
+    /// must not take the other nodes out of service, or keep them out after a restart.
+    fn exempt_groups(
+        &self,
+        cluster: Option<&MetaState>,
+        has_served: bool,
+    ) -> impl Fn(&GroupName) -> bool {
+        let absent = cluster.filter(|_| !has_served).map(|cluster| {
+            let (table, grace) = (self.local().peers.table(), self.local().config.health_grace);
+            lock(&self.state).missed.update(cluster, &table, grace)
+        });
+        move |name| {
+            let group = cluster.and_then(|it| it.groups.get(name));
+            let new = group.filter(|it| !it.founded && it.founder != self.me);
+            new.is_some_and(|it| {
+                absent
+                    .as_ref()
+                    .is_none_or(|nodes| nodes.contains(&it.founder))
+            })
+        }
     }
 
     /// Returns the reason why this node as a whole cannot serve, if there is one, and whether that
