@@ -73,7 +73,7 @@ async fn accept(
     let (groups, role) = (only(group), None);
     state.check(&MetaCommand::Place { node, groups, role })?;
     // Without a record, this call is also how an interrupted rebuild gets its node back.
-    let role = state.groups.get(group).and_then(|it| it.role(node));
+    let role = state.role_in(group, node);
     let role = role.or_else(|| (!state.records_operations()).then_some(GroupRole::Voter));
     let role = role.ok_or_else(|| refused("the node has no replica of that group".into()))?;
     let client = cluster
@@ -381,13 +381,6 @@ impl Rebuild<'_> {
             GroupGoal::new(record, Some(GroupRole::Voter)).dry(),
             Instant::now(),
         );
-        let has_role = |state: &MetaState| {
-            state
-                .groups
-                .get(&name)
-                .and_then(|it| it.role(node))
-                .is_some()
-        };
         loop {
             let term = self.lead_from_source().await?;
             let trouble = cluster.peers().table().trouble(node, self.group.id().get());
@@ -406,7 +399,7 @@ impl Rebuild<'_> {
                     self.wait_for(format!("node {node} is receiving the copy"))
                         .await?;
                 }
-                Ok(_) if !has_role(&cluster.meta.state()) => {
+                Ok(_) if cluster.meta.state().role_in(&name, node).is_none() => {
                     self.wait_for(format!("node {node} has been removed from the group"))
                         .await?;
                 }

@@ -144,6 +144,11 @@ impl MetaState {
         nodes.filter(|entry| entry.standing != NodeStanding::Removed)
     }
 
+    /// Returns the desired role of `node` in `group`, if the group exists and the node has one.
+    pub(crate) fn role_in(&self, group: &GroupName, node: u64) -> Option<GroupRole> {
+        self.groups.get(group)?.role(node)
+    }
+
     /// Returns the groups that `node` is assigned to, with its desired role in each.
     pub fn groups_of(&self, node: u64) -> impl Iterator<Item = (&GroupName, GroupRole)> {
         let groups = self.groups.iter();
@@ -161,7 +166,7 @@ impl MetaState {
         let applied = self.apply_change(command);
         self.update_zones();
         self.update_replication();
-        self.update_operations();
+        self.update_operations(command);
         applied
     }
 

@@ -48,6 +48,14 @@ fn is_superseded(earlier: &Intent, later: &Intent) -> bool {
     }
 }
 
+/// Returns whether `command` removes `removed` from `group`.
+fn is_removal(command: &MetaCommand, group: &GroupName, removed: u64) -> bool {
+    matches!(
+        command,
+        MetaCommand::Place { node, groups, role: None } if *node == removed && groups.has(group)
+    )
+}
+
 impl MetaState {
     /// Applies an operation's command. The caller must discard the state if the command is refused.
     pub(in crate::meta) fn apply_operation(
@@ -192,10 +200,10 @@ impl MetaState {
         }
     }
 
-    /// Ends the operations that the latest command has completed or made pointless.
-    pub(in crate::meta) fn update_operations(&mut self) {
+    /// Ends the operations that the `latest` command has completed or made pointless.
+    pub(in crate::meta) fn update_operations(&mut self, latest: &MetaCommand) {
         let running = self.operations.running.iter();
-        let ended = running.filter_map(|it| Some((it.id, self.outcome_of(it)?)));
+        let ended = running.filter_map(|it| Some((it.id, self.outcome_of(it, latest)?)));
         for (id, outcome) in Vec::from_iter(ended) {
             self.operations.close(id, outcome);
         }
@@ -204,14 +212,17 @@ impl MetaState {
             .retain(|id, _| !self.retired.contains(id));
     }
 
-    fn outcome_of(&self, operation: &Operation) -> Option<Outcome> {
+    fn outcome_of(&self, operation: &Operation, latest: &MetaCommand) -> Option<Outcome> {
         let is = |node, standing| self.standing(node) == Some(standing);
         let is_done = match &operation.intent {
-            // Outside the deletion, a missing role means that a later request has removed it.
             Intent::Rebuild { group, node, .. } => {
-                let is_deleting = operation.stage == Stage::Deleting;
-                let group = self.groups.get(group);
-                let is_wanted = group.is_some_and(|it| is_deleting || it.role(*node).is_some());
+                let is_wanted = match operation.stage {
+                    // The node has no role in this stage, so only the command shows a removal.
+                    Stage::Deleting => {
+                        self.groups.contains_key(group) && !is_removal(latest, group, *node)
+                    }
+                    _ => self.role_in(group, *node).is_some(),
+                };
                 return (!is_wanted).then_some(Outcome::Cancelled);
             }
             Intent::Add { .. } | Intent::Repair { .. } => false,

@@ -206,7 +206,7 @@ fn rebuild_is_cancelled_if_its_replica_is_removed() {
         (Stage::Begun, Stage::Deleting),
         (Stage::Deleting, Stage::Copying),
     ];
-    for steps in [&copying[..0], &copying] {
+    for steps in [&copying[..0], &copying[..1], &copying] {
         let cluster = Cluster::new();
         cluster.begin(rebuild(3)).unwrap();
         for &(from, to) in steps {
