@@ -133,6 +133,7 @@ impl Missed {
         cluster: &MetaState,
         table: &Table,
         grace: Duration,
+        now: Instant,
     ) -> BTreeSet<u64> {
         // With only the meta group, this node could serve nothing.
         let serves = cluster.groups.values().filter(|it| it.founded).count() > 1;
@@ -142,9 +143,9 @@ impl Missed {
             .filter(|it| it.1.seated)
             .map(|it| *it.0);
         let missed = registered.filter(|&node| serves && table.is_reported_down(node));
-        let since = |node| self.0.get(&node).copied().unwrap_or_else(Instant::now);
+        let since = |node| self.0.get(&node).copied().unwrap_or(now);
         self.0 = missed.map(|node| (node, since(node))).collect();
-        let lasting = self.0.iter().filter(|it| it.1.elapsed() >= grace);
+        let lasting = self.0.iter().filter(|it| now - *it.1 >= grace);
         lasting.map(|it| *it.0).collect()
     }
 }
@@ -210,24 +211,24 @@ mod tests {
         );
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn bootstrap_node_is_not_awaited_once_a_peer_has_missed_it_for_the_grace_period() {
-        let (mut cluster, grace) = (
-            MetaState::clone(&cluster(3, 7, 4).state()),
-            Duration::from_secs(3),
-        );
+    #[test]
+    fn bootstrap_node_is_not_awaited_once_a_peer_has_missed_it_for_the_grace_period() {
+        let mut cluster = MetaState::clone(&cluster(3, 7, 4).state());
+        cluster.nodes.get_mut(&2).unwrap().seated = true;
         let table = Table::default().with(&[4], |it| {
             Arc::make_mut(&mut it.condition).down = [2, 3].into()
         });
-        cluster.nodes.get_mut(&2).unwrap().seated = true;
-        let mut missed = Missed::default();
-        assert!(missed.update(&cluster, &table, grace).is_empty());
-        tokio::time::sleep(grace).await;
-        assert_eq!(missed.update(&cluster, &table, grace), [2].into());
-        assert!(missed.update(&cluster, &Table::default(), grace).is_empty());
-        assert!(missed.update(&cluster, &table, grace).is_empty());
+        let (mut missed, start) = (Missed::default(), Instant::now());
+        let mut absent_at = |seconds, cluster: &MetaState, table: &Table| {
+            let now = start + Duration::from_secs(seconds);
+            Vec::from_iter(missed.update(cluster, table, Duration::from_secs(3), now))
+        };
+        assert!(absent_at(0, &cluster, &table).is_empty());
+        assert_eq!(absent_at(3, &cluster, &table), [2]);
+        assert!(absent_at(4, &cluster, &Table::default()).is_empty());
+        assert!(absent_at(5, &cluster, &table).is_empty());
         cluster.groups.retain(|name, _| name.shard().is_none());
-        assert!(missed.update(&cluster, &table, Duration::ZERO).is_empty());
+        assert!(absent_at(9, &cluster, &table).is_empty());
     }
 
     #[test]

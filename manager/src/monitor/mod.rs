@@ -354,18 +354,19 @@ impl Monitor {
         cluster: Option<&MetaState>,
         has_served: bool,
     ) -> impl Fn(&GroupName) -> bool {
-        let absent = cluster.filter(|_| !has_served).map(|cluster| {
-            let (table, grace) = (self.local().peers.table(), self.local().config.health_grace);
-            lock(&self.state).missed.update(cluster, &table, grace)
-        });
+        let has_new = |cluster: &&MetaState| cluster.groups.values().any(|it| !it.founded);
+        let absent = match cluster.filter(|_| !has_served).filter(has_new) {
+            Some(cluster) => {
+                let (table, grace) = (self.local().peers.table(), self.local().config.health_grace);
+                let missed = &mut lock(&self.state).missed;
+                missed.update(cluster, &table, grace, Instant::now())
+            }
+            None => BTreeSet::new(),
+        };
         move |name| {
             let group = cluster.and_then(|it| it.groups.get(name));
             let new = group.filter(|it| !it.founded && it.founder != self.me);
-            new.is_some_and(|it| {
-                absent
-                    .as_ref()
-                    .is_none_or(|nodes| nodes.contains(&it.founder))
-            })
+            new.is_some_and(|it| has_served || absent.contains(&it.founder))
         }
     }
 
