@@ -7,14 +7,14 @@
 //!   worker's tasks to a new thread.
 //! - A watchdog wakes a second worker. tokio leaves idle workers asleep while a single task runs, so
 //!   nothing would poll the sockets and timers.
-//! - The worker's LIFO slot is emptied first. tokio keeps the most recently woken task there, where no
-//!   other worker can steal it.
+//! - The worker first moves all its tasks to its run queue. No other worker can steal the most
+//!   recently woken task, or the tasks that have yielded or used up their cooperative budget.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use quicraft_transport::task::spawn_blocking_on;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 use tokio::task::block_in_place;
 
 use crate::limits::WATCHDOG_INTERVAL;
@@ -71,8 +71,6 @@ impl<'a> Occupation<'a> {
             let (worker, handle) = (Arc::clone(worker), runtime.clone());
             drop(spawn_blocking_on(runtime, move || worker.watch(&handle)));
         }
-        // The new task takes the LIFO slot, and moves any task in it to the run queue.
-        drop(runtime.spawn(async {}));
         Some(Self(worker))
     }
 }
@@ -82,6 +80,22 @@ impl Drop for Occupation<'_> {
         self.0.is_occupied.store(false, Ordering::Release);
         OCCUPIED.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// Moves all tasks that wait for this worker to its run queue, where other workers can steal them.
+///
+/// tokio does this only in `block_in_place`, which then asks the current runtime for a thread to take
+/// over the worker. Waking a thread for every call is too expensive, so the request goes to a runtime
+/// that has shut down. If tokio started the thread anyway, calls would be slower but still shielded.
+fn expose_tasks() {
+    static STOPPED: LazyLock<Option<Handle>> = LazyLock::new(|| {
+        let runtime = Builder::new_current_thread().build().ok()?;
+        let handle = runtime.handle().clone();
+        runtime.shutdown_background();
+        Some(handle)
+    });
+    let _entered = STOPPED.as_ref().map(Handle::enter);
+    block_in_place(|| {});
 }
 
 /// Calls `work` on this thread. The runtime's other tasks keep running however long that takes,
@@ -97,7 +111,10 @@ pub(crate) fn shield<T>(work: impl FnOnce() -> T) -> T {
         return work();
     }
     WORKER.with(|worker| match Occupation::new(worker, &runtime, spare) {
-        Some(_occupation) => work(),
+        Some(_occupation) => {
+            expose_tasks();
+            work()
+        }
         None => block_in_place(work),
     })
 }
@@ -107,7 +124,8 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
-    use tokio::runtime::Builder;
+    use tokio::sync::oneshot;
+    use tokio::task::yield_now;
     use tokio::time::sleep;
 
     use super::*;
@@ -136,17 +154,53 @@ mod tests {
         outcome.unwrap();
     }
 
-    #[test]
-    fn task_that_was_woken_just_before_a_call_runs_during_it() {
-        // With this many workers, concurrent tests cannot make the call move to another thread.
+    /// With this many workers, concurrent tests cannot make a call move to another thread.
+    fn on_one_of_many_workers<T: Send + 'static>(
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         let runtime = Builder::new_multi_thread().worker_threads(32).build();
         let runtime = runtime.unwrap();
-        let call = runtime.spawn(async {
+        runtime.block_on(runtime.spawn(task)).unwrap()
+    }
+
+    #[test]
+    fn task_that_was_woken_just_before_a_call_runs_during_it() {
+        let has_run = on_one_of_many_workers(async {
             let (run, has_run) = mpsc::channel();
             tokio::spawn(async move { run.send(()) });
             shield(|| has_run.recv_timeout(LIMIT))
         });
-        runtime.block_on(call).unwrap().unwrap();
+        has_run.unwrap();
+    }
+
+    #[test]
+    fn task_that_yielded_just_before_a_call_runs_during_it() {
+        let has_run = on_one_of_many_workers(async {
+            let ((begin, has_begun), (run, has_run)) = (oneshot::channel(), mpsc::channel());
+            tokio::spawn(async move {
+                begin.send(()).unwrap();
+                yield_now().await;
+                run.send(())
+            });
+            has_begun.await.unwrap();
+            shield(|| has_run.recv_timeout(LIMIT))
+        });
+        has_run.unwrap();
+    }
+
+    #[test]
+    fn fast_calls_start_no_thread_except_the_watchdog() {
+        let started = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&started);
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(32)
+            .on_thread_start(move || _ = count.fetch_add(1, Ordering::Relaxed))
+            .build()
+            .unwrap();
+        let calls = runtime.spawn(async { (0..1_000).for_each(|_| shield(|| {})) });
+        runtime.block_on(calls).unwrap();
+        drop(runtime);
+        assert_eq!(started.load(Ordering::Relaxed), 32 + 1);
     }
 
     #[test]

@@ -173,7 +173,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     ///
     /// # Panics
     ///
-    /// May panic inside a `LocalSet`.
+    /// Panics inside a `LocalSet`, if the runtime has several workers.
     ///
     /// # Cancel safety
     ///
