@@ -26,6 +26,9 @@ pub(crate) const WAITERS_MAX: usize = 100_000;
 const TURN: Duration = Duration::from_micros(250);
 const CLOCK_STRIDE: usize = 8;
 
+/// The number of conditions that are looked up together.
+const CHUNK: usize = 32;
+
 /// The time between the starts of two rounds, as a multiple of the first round's duration.
 const PACE: u32 = 32;
 
@@ -44,7 +47,8 @@ pub(crate) struct Waiters {
 
 #[derive(Default)]
 struct Checks {
-    by_number: BTreeMap<u64, Check>,
+    /// Each check has its own lock, so that a slow one blocks no task that adds or removes a check.
+    by_number: BTreeMap<u64, Arc<Mutex<Check>>>,
     next: u64,
 }
 
@@ -82,7 +86,7 @@ impl Waiters {
         }
         let number = checks.next;
         checks.next += 1;
-        checks.by_number.insert(number, check);
+        checks.by_number.insert(number, Arc::new(Mutex::new(check)));
         self.added.notify_one();
         Some(Waiting {
             waiters: Arc::clone(self),
@@ -139,21 +143,23 @@ impl Waiters {
 
     /// Runs the checks with the given `numbers` until `deadline`, and returns the number to
     /// continue with.
-    fn turn(&self, state: &ShardState, numbers: Range<u64>, deadline: Instant) -> Option<u64> {
-        let (mut checks, mut finished, mut next) = (self.checks(), Vec::new(), None);
-        for (count, (&number, check)) in checks.by_number.range_mut(numbers).enumerate() {
-            if count % CLOCK_STRIDE == 1 && Instant::now() >= deadline {
-                next = Some(number);
-                break;
-            }
-            if check(state) {
-                finished.push(number);
+    fn turn(&self, state: &ShardState, mut numbers: Range<u64>, deadline: Instant) -> Option<u64> {
+        let mut chunk = Vec::new();
+        loop {
+            let checks = self.checks();
+            let next = checks.by_number.range(numbers.clone()).take(CHUNK);
+            chunk.extend(next.map(|(&number, check)| (number, Arc::clone(check))));
+            drop(checks);
+            numbers.start = chunk.last()?.0 + 1;
+            for (count, (number, check)) in chunk.drain(..).enumerate() {
+                if count % CLOCK_STRIDE == 1 && Instant::now() >= deadline {
+                    return Some(number);
+                }
+                if check.lock().unwrap_or_else(PoisonError::into_inner)(state) {
+                    self.checks().by_number.remove(&number);
+                }
             }
         }
-        for number in finished {
-            checks.by_number.remove(&number);
-        }
-        next
     }
 }
 

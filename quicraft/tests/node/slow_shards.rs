@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
 use crate::{PATIENCE, eventually, transfer};
 
@@ -30,6 +31,12 @@ impl Drop for Hold {
     }
 }
 
+/// Blocks while the commands with `bit` are held up, but not for longer than a test may take.
+fn wait_while_held(bit: u8) {
+    let (held, released) = &HELD;
+    drop(released.wait_timeout_while(held.lock().unwrap(), 2 * PATIENCE, |it| *it & bit != 0));
+}
+
 /// Counts its commands. Each has the bit of its test, or 0 if it is never held up, and some ballast.
 #[derive(Default, Serialize, Deserialize)]
 struct Slow(u64);
@@ -39,10 +46,7 @@ impl StateMachine for Slow {
     type Response = u64;
 
     fn apply(&mut self, (bit, _): (u8, String)) -> u64 {
-        drop(
-            HELD.1
-                .wait_while(HELD.0.lock().unwrap(), |held| *held & bit != 0),
-        );
+        wait_while_held(bit);
         self.0 += 1;
         self.0
     }
@@ -114,6 +118,34 @@ async fn healthy_shard_serves_while_all_others_are_stuck() {
         outcome.unwrap().unwrap();
     }
     assert_eq!(shard(node, 4).read(|it| it.0).await.unwrap(), 601);
+    cluster.shutdown().await.unwrap();
+}
+
+/// A condition that blocks must not block the task of a caller that stops waiting.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiter_can_leave_while_the_condition_of_another_is_stuck() {
+    let cluster = cluster(1, 1 << 20).await;
+    let (shard, hold) = (shard(cluster.node(1), 0), Hold::new(4));
+    let (check, mut checks) = mpsc::unbounded_channel();
+    let wait = |bit| {
+        let (shard, check) = (shard.clone(), check.clone());
+        let find = move |state: &Slow| {
+            check.send((bit, state.0)).unwrap();
+            (state.0 > 1).then(|| wait_while_held(bit))
+        };
+        tokio::spawn(async move { shard.wait_for(find).await })
+    };
+    let stuck = wait(4);
+    while checks.recv().await != Some((4, 1)) {}
+    let leaving = wait(0);
+    while checks.recv().await != Some((0, 1)) {}
+    shard.propose((0, String::new())).await.unwrap();
+    while checks.recv().await != Some((4, 2)) {}
+    leaving.abort();
+    drop(leaving.await);
+    assert!(!stuck.is_finished());
+    drop(hold);
+    stuck.await.unwrap().unwrap();
     cluster.shutdown().await.unwrap();
 }
 
