@@ -62,7 +62,8 @@ pub struct TransportConfig {
     pub pin_first_key: bool,
     /// How long a link may receive no packets before it is considered lost (default 3 s). Must be
     /// at least three times `keep_alive` and at most one hour. If the two nodes are configured with
-    /// different values, the shorter timeout applies.
+    /// different values, the shorter timeout applies. QUIC extends it to three probe timeouts
+    /// (RFC 9000, section 10.1), so a link is lost later if round trips have just taken seconds.
     pub idle_timeout: Duration,
     /// The maximum interval between packets on a link (default 500 ms).
     pub keep_alive: Duration,
