@@ -126,11 +126,11 @@ async fn healthy_shard_serves_while_all_others_are_stuck() {
 async fn waiter_can_leave_while_the_condition_of_another_is_stuck() {
     let cluster = cluster(1, 1 << 20).await;
     let (shard, hold) = (shard(cluster.node(1), 0), Hold::new(4));
-    let (check, mut checks) = mpsc::unbounded_channel();
+    let (check, mut checks) = mpsc::channel(64);
     let wait = |bit| {
         let (shard, check) = (shard.clone(), check.clone());
         let find = move |state: &Slow| {
-            check.send((bit, state.0)).unwrap();
+            check.try_send((bit, state.0)).unwrap();
             (state.0 > 1).then(|| wait_while_held(bit))
         };
         tokio::spawn(async move { shard.wait_for(find).await })
