@@ -57,10 +57,13 @@ impl Retries {
     }
 
     /// Releases two waiting requests, because another request has received a final response.
+    ///
+    /// The newest go first. In a lasting overload, the oldest are always about to miss their deadlines,
+    /// so sending them would turn their refusals into unknown outcomes.
     pub(super) fn release(&self) {
         if self.waiting.load(Ordering::Relaxed) > 0 {
-            self.released.notify_one();
-            self.released.notify_one();
+            self.released.notify_last();
+            self.released.notify_last();
         }
     }
 
@@ -137,7 +140,7 @@ mod tests {
         assert_eq!(retried, Vec::from_iter(0..8));
         crowd.retries.release();
         let retried = crowd.retried_within(3 * CHECK_INTERVAL).await;
-        assert_eq!(retried, Vec::from_iter(0..10));
+        assert_eq!(retried, Vec::from_iter((0..8).chain([9, 10])));
     }
 
     #[tokio::test(start_paused = true)]
