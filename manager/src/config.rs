@@ -68,8 +68,7 @@ pub struct RaftManagerConfig {
     /// The maximum retry delay. The delay doubles after each attempt.
     ///
     /// Defaults to 250 ms, which is shorter than an election, so that a new leader is found soon.
-    /// The delay ends immediately when this node learns of a new leader. If more than eight proposals
-    /// or reads wait for one group, the newer ones wait until the group has served another.
+    /// The delay ends immediately when this node learns of a new leader.
     pub retry_max: Duration,
     /// The number of groups that bulk operations work on concurrently. Defaults to 32.
     pub parallelism: usize,

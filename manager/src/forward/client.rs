@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
-use futures_util::future::select;
 use quicraft_transport::link::{CallLane, Peer, Request};
 use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
 use quicraft_transport::{CallError, GroupId, NodeId, RefusalCode, chance};
@@ -17,7 +15,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::retries::Retries;
 use super::route::{Route, Step};
 use super::window::{Admission, Exit};
 use super::wire::parked_ticket;
@@ -165,8 +162,7 @@ impl GroupClient {
     ///
     /// This method is cancel safe.
     pub async fn query(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
-        let retries = Some(&self.origin.read_retries);
-        self.send_query(query, deadline, retries, |_| true).await
+        self.send_query(query, deadline, |_| true).await
     }
 
     /// Works like [`GroupClient::query`], for a query whose response the leader holds back on purpose.
@@ -180,22 +176,19 @@ impl GroupClient {
     ///
     /// This method is cancel safe.
     pub async fn long_poll(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
-        // A long poll that is accepted does not end soon, so it would release no others.
-        self.send_query(query, deadline, None, |_| false).await
+        self.send_query(query, deadline, |_| false).await
     }
 
     async fn send_query(
         &self,
         query: Bytes,
         deadline: Instant,
-        retries: Option<&Retries>,
         is_measured: fn(&Bytes) -> bool,
     ) -> Result<Bytes, RequestError> {
         let question = Question {
             method: method::QUERY,
             repeatable: true,
             deadline,
-            retries,
             here: None::<Nowhere>,
             body: &|_| Ok(query.clone()),
         };
@@ -215,7 +208,6 @@ impl GroupClient {
             // Each of these requests names a desired state, so sending it twice is harmless.
             repeatable: true,
             deadline,
-            retries: None,
             here: None::<Nowhere>,
             body: &|_| encoded(what).map_err(|error| MemberError::Unsendable(error.to_string())),
         };
@@ -265,8 +257,6 @@ pub(super) struct Question<'b, H> {
     /// Whether the request is safe to send twice.
     pub(super) repeatable: bool,
     pub(super) deadline: Instant,
-    /// The requests with which this one shares its retries, if there may be many of its kind.
-    pub(super) retries: Option<&'b Retries>,
     pub(super) here: Option<H>,
     /// The function that encodes the request body. Its argument is an encoder for application
     /// types, chosen so that the target node can decode the result.
@@ -295,9 +285,6 @@ impl GroupClient {
             Ok(_place) => self.answered(question, None).await,
             Err(error) => Err(error),
         };
-        if let (Ok(_), Some(retries)) = (&answered, question.retries) {
-            retries.release();
-        }
         match &answered {
             Ok((_, response, _)) if !is_measured(response) => measure.discard(),
             answered => measure.end(answered.as_ref().err()),
@@ -317,7 +304,7 @@ impl GroupClient {
         let (origin, guide) = (&*self.origin, &*self.guide);
         let started = Instant::now();
         let mut route = Route::new(origin.backoff());
-        let (mut last, mut lost, mut ticket) = (None, None, None);
+        let (mut last, mut lost) = (None, None);
         // A removed node still drives the rest of its own removal, so changes continue.
         let is_removed = || origin.is_removed() || guide.is_removed();
         let is_stopped = || origin.is_closed() || question.method != method::CHANGE && is_removed();
@@ -326,13 +313,8 @@ impl GroupClient {
             let node = match self.next_step(&mut route, leader, question) {
                 Step::Ask(node) => node,
                 Step::Wait(pause) => {
-                    let retries = question.retries.filter(|_| route.is_exhausted(leader));
-                    let paused = match retries {
-                        Some(retries) => retries.wait(&mut ticket, pause, is_stopped).boxed(),
-                        None => sleep(pause).boxed(),
-                    };
-                    let ended = select(guide.another_than(leader), paused);
-                    drop(timeout_at(question.deadline, ended).await);
+                    let until = question.deadline.min(Instant::now() + pause);
+                    drop(timeout_at(until, guide.another_than(leader)).await);
                     continue;
                 }
             };
@@ -370,44 +352,43 @@ impl GroupClient {
                 MemberError::Unknown(_) if question.repeatable => {
                     lost = Some(origin.error(node, error));
                 }
-                _ => {
-                    // The waiting requests may fail in the same way, and should find out soon.
-                    question.retries.into_iter().for_each(Retries::release);
-                    return Err(reported(question.method, origin.error(node, error), lost));
-                }
+                _ => return Err(reported(question.method, origin.error(node, error), lost)),
             }
         }
-        let error = match is_stopped() {
-            true => origin.stopped(),
-            false => self.timed_out(started, last),
+        let error = if is_stopped() {
+            origin.stopped()
+        } else {
+            let last = last.unwrap_or_else(|| "no leader is known".to_owned());
+            let last = origin.with_unreachable(last, guide.others());
+            origin.no_leader(guide.leader(), started.elapsed(), last)
         };
         Err(reported(question.method, error, lost))
     }
 
-    /// Returns the error for a request that no node has served. `last` describes its last attempt.
-    fn timed_out(&self, started: Instant, last: Option<String>) -> RequestError {
-        let (origin, guide) = (&*self.origin, &*self.guide);
-        let last = last.unwrap_or_else(|| "no leader is known".to_owned());
-        let last = origin.with_unreachable(last, guide.others());
-        origin.no_leader(guide.leader(), started.elapsed(), last)
-    }
-
-    /// Returns the next step of a request. A refused proposal is not sent to the same leader again just
-    /// before its deadline, which would turn the refusal into an unknown outcome.
+    /// Returns the next step of a request. Unless another node has become the leader, a refused
+    /// proposal skips its retry while the group's gate is closed. It also skips a retry just before
+    /// its deadline, which would turn the refusal into an unknown outcome.
     fn next_step<H>(
         &self,
         route: &mut Route,
         leader: Option<u64>,
         question: &Question<'_, H>,
     ) -> Step {
-        let is_same = |node| leader.is_none_or(|it| it == node);
-        if question.method == method::PROPOSE && route.refused_by().is_some_and(is_same) {
-            let left = question.deadline - Instant::now();
-            if left < self.origin.config.retry_min {
-                return Step::Wait(left);
-            }
+        let (others, random) = (|| self.guide.others(), chance::random());
+        let is_proposal = question.method == method::PROPOSE;
+        let Some(refused_by) = route.refused_by().filter(|_| is_proposal) else {
+            return route.next(leader, others, random);
+        };
+        let (gate, now) = (&self.origin.retries, Instant::now());
+        let is_late = question.deadline - now < self.origin.config.retry_min;
+        if leader.is_none_or(|it| it == refused_by) && (is_late || gate.is_closed(now)) {
+            return Step::Wait(route.pause(random));
         }
-        route.next(leader, || self.guide.others(), chance::random())
+        let step = route.next(leader, others, random);
+        if let Step::Wait(pause) = step {
+            gate.record_refusal(now, pause);
+        }
+        step
     }
 
     /// Waits until a proposal may be sent to `node`. Returns `false` if another node has become the

@@ -16,7 +16,7 @@ mod meter;
 mod origin;
 mod remote_group;
 mod request;
-mod retries;
+mod retry_gate;
 mod route;
 mod window;
 mod wire;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::MemberError;
 use super::meter::CommandMeter;
-use super::retries::Retries;
+use super::retry_gate::RetryGate;
 use super::window::{NoRoom, Windows};
 use crate::config::RaftManagerConfig;
 use crate::health::{Reason, nodes};
@@ -71,9 +71,7 @@ pub(crate) struct Origin {
     pub(crate) meter: CommandMeter,
     requests: Semaphore,
     pub(super) windows: Arc<Windows>,
-    pub(super) proposal_retries: Retries,
-    /// Reads are kept apart, because a group that refuses proposals may still serve them.
-    pub(super) read_retries: Retries,
+    pub(super) retries: RetryGate,
     /// Whether the application's proposals and reads are refused. Membership changes and leadership
     /// transfers are still allowed.
     refusing: AtomicBool,
@@ -98,8 +96,7 @@ impl Origin {
         Self {
             requests: Semaphore::new(config.requests_max),
             windows,
-            proposal_retries: Retries::default(),
-            read_retries: Retries::default(),
+            retries: RetryGate::default(),
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),

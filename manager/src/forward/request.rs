@@ -111,9 +111,6 @@ impl GroupClient {
     ) -> Result<Proposed<C>, RequestError> {
         let measure = self.origin.meter.begin(method::PROPOSE);
         let written = self.written(command, options, here).await;
-        if written.is_ok() {
-            self.origin.proposal_retries.release();
-        }
         measure.end(written.as_ref().err());
         let (leader, (log_id, response), was_repeated) = written?;
         Ok(Proposed {
@@ -160,7 +157,6 @@ impl GroupClient {
             method: method::PROPOSE,
             repeatable: options.idempotent,
             deadline: options.deadline,
-            retries: Some(&origin.proposal_retries),
             here: propose,
             body: &|encoder| checked.body(origin.handle.config(), encoder),
         };
@@ -183,7 +179,6 @@ impl GroupClient {
             method: method::READ_POINT,
             repeatable: true,
             deadline,
-            retries: Some(&self.origin.read_retries),
             here,
             body: &|_| Ok(Bytes::copy_from_slice(&[byte])),
         };

@@ -72,17 +72,18 @@ impl Route {
         let known = self.hint.take().or(leader);
         let again = std::mem::take(&mut self.again) && known.is_some();
         if std::mem::take(&mut self.wait) && !again {
-            return Step::Wait(self.backoff.next_wait(random));
+            return Step::Wait(self.pause(random));
         }
         match known.or_else(|| self.take_turn(&others())) {
             Some(node) => Step::Ask(node),
-            None => Step::Wait(self.backoff.next_wait(random)),
+            None => Step::Wait(self.pause(random)),
         }
     }
 
-    /// Returns whether the request has run out of nodes to try, given the known `leader`.
-    pub(crate) const fn is_exhausted(&self, leader: Option<u64>) -> bool {
-        leader.is_some() || self.refused_by.is_some() || self.turn > 0 && self.turn >= self.others
+    /// Returns the time to wait before the next attempt, which then needs no further wait.
+    pub(crate) fn pause(&mut self, random: f64) -> Duration {
+        self.wait = false;
+        self.backoff.next_wait(random)
     }
 
     /// Returns the node that has refused the last attempt because it could not serve it for now.
@@ -190,22 +191,6 @@ mod tests {
         }
         assert!(matches!(route.next(None, 0.5), Step::Wait(_)));
         assert_eq!(route.next(None, 0.5), Step::Ask(2));
-    }
-
-    #[test]
-    fn route_is_exhausted_once_every_member_was_tried_or_one_has_refused() {
-        let mut unanswered = route(&[2, 3]);
-        assert!(unanswered.0.is_exhausted(Some(2)));
-        for other in [2, 3] {
-            assert!(!unanswered.0.is_exhausted(None));
-            assert_eq!(unanswered.next(None, 0.5), Step::Ask(other));
-            unanswered.missed(other, MemberError::NotLeader(None));
-            assert!(matches!(unanswered.next(None, 0.5), Step::Wait(_)));
-        }
-        assert!(unanswered.0.is_exhausted(None));
-        let mut refused = route(&[2, 3]);
-        refused.missed(2, MemberError::NotNow("busy".to_owned()));
-        assert!(refused.0.is_exhausted(None));
     }
 
     #[test]

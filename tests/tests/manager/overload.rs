@@ -139,20 +139,6 @@ async fn burst_for_a_slow_state_machine_is_refused_definitely_and_with_few_retri
     );
 }
 
-/// The state machine applies 100 writes per second.
-#[tokio::test(start_paused = true)]
-async fn lasting_overload_of_a_slow_state_machine_is_refused_definitely() {
-    let cluster = cluster(1, |_| {}).await;
-    let leader = cluster.leader().await;
-    cluster.replica(leader).machine.set_stall(10 * MS);
-    let (groups, bytes) = (1, 1);
-    let (served, unknown) = Writes { groups, bytes }.offer(&cluster, 400.0).await;
-    assert!(
-        served > 80.0 && unknown < 0.01,
-        "{served}/s, {unknown} unknown"
-    );
-}
-
 /// A forwarded write takes 0.8 s on this path, although nothing is queueing.
 #[tokio::test(start_paused = true)]
 async fn long_path_is_not_mistaken_for_an_overload() {

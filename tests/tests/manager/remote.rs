@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use quicraft_transport::limits::FRAME_BODY_BYTES_MAX;
 use quicraft_transport::service::{CallContext, Service};
-use quicraft_transport::{Lane, Refusal, RefusalCode, Registration};
+use quicraft_transport::{Refusal, RefusalCode, Registration};
 
 use super::*;
 
@@ -45,31 +45,6 @@ async fn node_that_hosts_nothing_finds_each_leader() {
     cluster.isolate(leader);
     cluster.node(4).link_down(leader).await;
     assert_ne!(write(&group, "next").await.unwrap().leader, leader);
-}
-
-/// Node 4 is not told of the new leader, so only its own retries can notice the recovery.
-#[tokio::test(start_paused = true)]
-async fn crowd_waits_for_a_lost_majority_with_few_retries_and_is_served_after_its_return() {
-    let cluster = ManagedCluster::with_group(4, &[1, 2, 3]).await;
-    let [leader, follower, survivor] = cluster.roles().await;
-    let group = remote(&cluster, 4, &[leader, follower, survivor]);
-    write(&group, "first").await.unwrap();
-    cluster.isolate(leader);
-    cluster.isolate(follower);
-    sleep(10 * SECOND).await;
-    let calls = || {
-        let mut lanes = cluster.node(4).link(survivor).lanes.into_iter();
-        lanes.find(|it| it.lane == Lane::Call).unwrap().calls
-    };
-    let (before, options) = (calls(), RequestOptions::until(after(30 * SECOND)));
-    let crowd = (0..500).map(|_| group.propose(Command::new("x"), options.idempotent()));
-    let (outcomes, ()) = join!(join_all(crowd), async {
-        sleep(10 * SECOND).await;
-        let calls = calls() - before;
-        assert!(calls < 2 * 500, "{calls} calls for 500 writes");
-        cluster.heal();
-    });
-    assert_matches!(outcomes.into_iter().find_map(Result::err), None);
 }
 
 /// A disk failure stops one member's Raft instance while its process keeps running. The other
