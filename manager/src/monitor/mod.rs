@@ -361,7 +361,11 @@ impl Monitor {
                 let missed = &mut lock(&self.state).missed;
                 missed.update(cluster, &table, grace, Instant::now())
             }
-            None => BTreeSet::new(),
+            None => {
+                // Nodes are not watched meanwhile, so their grace period must start again.
+                lock(&self.state).missed = Missed::default();
+                BTreeSet::new()
+            }
         };
         move |name| {
             let group = cluster.and_then(|it| it.groups.get(name));
