@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -116,6 +116,10 @@ scale: ## Grow a cluster from 3 to 9 processes under load, shrink it, and check 
 interrupted: ## Kill the caller and the meta leader during 50 operations, under load.
 	cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes
 	tests/scale/interrupted target/release
+
+repair: ## Kill two of seven nodes for good, and repair the lost shards under load.
+	cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes
+	tests/scale/repair target/release
 
 # CASES selects cases, as in `make wan CASES="'values-*' zone"`.
 # `tests/wan/run --help` lists the cases and the other options.

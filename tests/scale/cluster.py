@@ -12,6 +12,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 CLIENTS, ROUND_SECONDS = 64, 3
 TIMEOUT_SECONDS = 300
@@ -177,6 +178,10 @@ class Cluster:
 
 def text(name, size):
     return str(name).encode().ljust(size, b".")
+
+
+def voters(group: Any) -> list[int]:
+    return [it["node"] for it in group["members"] if it["role"] in ("leader", "voter")]
 
 
 @contextlib.asynccontextmanager
