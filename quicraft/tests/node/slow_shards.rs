@@ -8,6 +8,7 @@ use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use crate::{PATIENCE, eventually, transfer};
 
@@ -135,12 +136,16 @@ async fn waiter_can_leave_while_the_condition_of_another_is_stuck() {
         };
         tokio::spawn(async move { shard.wait_for(find).await })
     };
+    let mut has_checked = async |expected| {
+        let checked = async { while checks.recv().await != Some(expected) {} };
+        timeout(PATIENCE, checked).await.unwrap();
+    };
     let stuck = wait(4);
-    while checks.recv().await != Some((4, 1)) {}
+    has_checked((4, 1)).await;
     let leaving = wait(0);
-    while checks.recv().await != Some((0, 1)) {}
+    has_checked((0, 1)).await;
     shard.propose((0, String::new())).await.unwrap();
-    while checks.recv().await != Some((4, 2)) {}
+    has_checked((4, 2)).await;
     leaving.abort();
     drop(leaving.await);
     assert!(!stuck.is_finished());
