@@ -110,15 +110,15 @@ plots: ## Rewrite the figures in the documentation from the last results of `mak
 	$(BENCH) plot target/bench
 
 scale: ## Grow a cluster from 3 to 9 processes under load, shrink it, and check the costs.
-	cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes
+	$(BUILD_NOTES)
 	tests/scale/run target/release
 
 interrupted: ## Kill the caller and the meta leader during 50 operations, under load.
-	cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes
+	$(BUILD_NOTES)
 	tests/scale/interrupted target/release
 
 repair: ## Kill two of seven nodes for good, and repair the lost shards under load.
-	cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes
+	$(BUILD_NOTES)
 	tests/scale/repair target/release
 
 # CASES selects cases, as in `make wan CASES="'values-*' zone"`.
