@@ -105,7 +105,8 @@ pub(crate) async fn create_family(
     await_bootstrap(cluster, &names, started, deadline).await
 }
 
-/// Records that the groups that `is_chosen` selects are deleted, and returns their number.
+/// Records that the groups that `is_chosen` selects are deleted, and waits until this node has applied
+/// that. Returns their number.
 pub(crate) async fn delete(
     cluster: &Cluster,
     is_chosen: impl Fn(&GroupName) -> bool,
@@ -119,16 +120,19 @@ pub(crate) async fn delete(
     let count = groups.len();
     if state.records_operations() && count > 1 {
         let retire = MetaCommand::Operation(OperationCommand::Retire(groups));
-        return cluster.record(retire, deadline).await.map(|_| count);
+        cluster.record(retire, deadline).await?;
+    } else {
+        // The last group goes last, because its number tells other nodes how many there are.
+        let last = Vec::from_iter(groups.pop());
+        for groups in [groups, last] {
+            let commands = groups
+                .into_iter()
+                .map(|(group, id)| MetaCommand::RemoveGroup { group, id });
+            record_all(cluster, commands.collect(), deadline).await?;
+        }
     }
-    // The last group goes last, because its number tells other nodes how many there are.
-    let last = Vec::from_iter(groups.pop());
-    for groups in [groups, last] {
-        let commands = groups
-            .into_iter()
-            .map(|(group, id)| MetaCommand::RemoveGroup { group, id });
-        record_all(cluster, commands.collect(), deadline).await?;
-    }
+    // The caller's next operation may check the local state.
+    cluster.current_state(deadline).await?;
     Ok(count)
 }
 

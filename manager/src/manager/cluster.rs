@@ -425,8 +425,8 @@ impl RaftManager {
     /// Permanently deletes a group from the whole cluster. Its group ID is never reused.
     ///
     /// Every node shuts down its replica and has its factory destroy the data. The call returns
-    /// once the deletion is recorded, before the nodes have done that. It deletes the group that
-    /// has this name when the call starts, never one that is created later.
+    /// before the nodes have done that, once [`RaftManager::cluster_state`] shows the deletion. It
+    /// deletes the group that has this name when the call starts, never one that is created later.
     ///
     /// # Errors
     ///

@@ -61,6 +61,18 @@ async fn invalid_group_requests_are_refused() {
     assert!(cluster.hosts(1).is_empty());
 }
 
+/// The leader of the meta group applies a deletion before its followers do.
+#[tokio::test(start_paused = true)]
+async fn deletion_is_visible_on_the_calling_node_when_the_call_returns() {
+    let cluster = ManagedCluster::of(3, 0).await;
+    for node in 1..=3 {
+        cluster.create(node, on(&[1])).await.unwrap();
+        cluster.delete(node).await;
+        let state = cluster.manager(node).cluster_state().unwrap();
+        assert!(!state.groups.contains_key(&orders(0)), "node {node}");
+    }
+}
+
 /// The response to a deletion is lost. Before the deletion is retried, another node creates a group
 /// with the same name and writes to it.
 #[tokio::test(start_paused = true)]
