@@ -105,7 +105,13 @@ class Cluster:
         """Yields a function that sends one request, and returns the status and the body."""
         reader, writer = await asyncio.open_connection("127.0.0.1", self.http[node])
 
-        async def request(method, name, body=b""):
+        async def request(method: str, name: object, body: bytes = b"") -> tuple[int, bytes]:
+            try:
+                return await asyncio.wait_for(exchange(method, name, body), TIMEOUT_SECONDS)
+            except asyncio.TimeoutError:
+                sys.exit(f"node {node} did not respond to {method} {name} within {TIMEOUT_SECONDS} s")
+
+        async def exchange(method: str, name: object, body: bytes) -> tuple[int, bytes]:
             head = f"{method} /notes/{name} HTTP/1.1\r\nhost: n\r\ncontent-length: {len(body)}\r\n\r\n"
             writer.write(head.encode() + body)
             head = await reader.readuntil(b"\r\n\r\n")
