@@ -313,8 +313,7 @@ impl GroupClient {
             let node = match self.next_step(&mut route, leader, question) {
                 Step::Ask(node) => node,
                 Step::Wait(pause) => {
-                    let until = question.deadline.min(Instant::now() + pause);
-                    drop(timeout_at(until, guide.another_than(leader)).await);
+                    drop(timeout_at(question.deadline, self.wait_to_retry(pause, leader)).await);
                     continue;
                 }
             };
@@ -330,7 +329,10 @@ impl GroupClient {
             leave(Exit::of(&answer));
             guide.note(node, answer.is_ok());
             let error = match answer {
-                Ok(result) => return Ok((node, result, lost.is_some())),
+                Ok(result) => {
+                    origin.record_served();
+                    return Ok((node, result, lost.is_some()));
+                }
                 Err(error) => error,
             };
             let was_refused = route.refused_by().is_some();
@@ -389,6 +391,15 @@ impl GroupClient {
             gate.record_refusal(now, pause);
         }
         step
+    }
+
+    /// Waits until a retry is due, or until the known leader is no longer `leader`.
+    async fn wait_to_retry(&self, pause: Duration, leader: Option<u64>) {
+        tokio::select! {
+            biased;
+            () = self.guide.another_than(leader) => {}
+            () = self.origin.retry_delay.wait(pause) => {}
+        }
     }
 
     /// Waits until a proposal may be sent to `node`. Returns `false` if another node has become the

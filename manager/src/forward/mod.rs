@@ -16,6 +16,7 @@ mod meter;
 mod origin;
 mod remote_group;
 mod request;
+mod retry_delay;
 mod retry_gate;
 mod route;
 mod window;

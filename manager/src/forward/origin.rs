@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::MemberError;
 use super::meter::CommandMeter;
+use super::retry_delay::RetryDelay;
 use super::retry_gate::RetryGate;
 use super::window::{NoRoom, Windows};
 use crate::config::RaftManagerConfig;
@@ -72,6 +73,7 @@ pub(crate) struct Origin {
     requests: Semaphore,
     pub(super) windows: Arc<Windows>,
     pub(super) retries: RetryGate,
+    pub(super) retry_delay: RetryDelay,
     /// Whether the application's proposals and reads are refused. Membership changes and leadership
     /// transfers are still allowed.
     refusing: AtomicBool,
@@ -97,6 +99,7 @@ impl Origin {
             requests: Semaphore::new(config.requests_max),
             windows,
             retries: RetryGate::default(),
+            retry_delay: RetryDelay::default(),
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),
@@ -214,6 +217,14 @@ impl Origin {
 
     pub(crate) fn backoff(&self) -> Backoff {
         Backoff::new(self.config.retry_min, self.config.retry_max)
+    }
+
+    /// Records that the leader has served a request. An overloaded leader also serves some, so this
+    /// counts as a recovery only if no proposal was refused recently.
+    pub(super) fn record_served(&self) {
+        let (gate, period) = (&self.retries, self.config.retry_max);
+        let has_recovered = || gate.has_been_open_for(period, Instant::now());
+        self.retry_delay.end_if(has_recovered);
     }
 
     /// Returns the ID and last known address of `node`, for use in an error.

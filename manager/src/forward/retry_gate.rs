@@ -26,6 +26,10 @@ impl RetryGate {
     pub(super) fn is_closed(&self, now: Instant) -> bool {
         Some(now) < *lock(&self.0)
     }
+
+    pub(super) fn has_been_open_for(&self, period: Duration, now: Instant) -> bool {
+        lock(&self.0).is_none_or(|opened| opened + period <= now)
+    }
 }
 
 #[cfg(test)]
@@ -42,5 +46,14 @@ mod tests {
         gate.record_refusal(start + MS, 20 * MS);
         let is_closed = [99, 100].map(|millis| gate.is_closed(start + millis * MS));
         assert_eq!(is_closed, [true, false]);
+    }
+
+    #[test]
+    fn open_period_starts_when_the_gate_opens() {
+        let (gate, start) = (RetryGate::default(), Instant::now());
+        let is_open = |millis: u32| gate.has_been_open_for(50 * MS, start + millis * MS);
+        assert!(is_open(0));
+        gate.record_refusal(start, 200 * MS);
+        assert_eq!([0, 149, 150].map(is_open), [false, false, true]);
     }
 }

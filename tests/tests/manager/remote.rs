@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use quicraft_transport::limits::FRAME_BODY_BYTES_MAX;
 use quicraft_transport::service::{CallContext, Service};
-use quicraft_transport::{Refusal, RefusalCode, Registration};
+use quicraft_transport::{Lane, Refusal, RefusalCode, Registration};
 
 use super::*;
 
@@ -45,6 +45,36 @@ async fn node_that_hosts_nothing_finds_each_leader() {
     cluster.isolate(leader);
     cluster.node(4).link_down(leader).await;
     assert_ne!(write(&group, "next").await.unwrap().leader, leader);
+}
+
+/// Node 4 is not told of the new leader, so only its own retries can notice the recovery.
+#[tokio::test(start_paused = true)]
+async fn many_requests_for_a_group_without_a_majority_retry_rarely_and_are_served_later() {
+    let cluster = ManagedCluster::with_group(4, &[1, 2, 3]).await;
+    let [leader, follower, survivor] = cluster.roles().await;
+    let group = remote(&cluster, 4, &[leader, follower, survivor]);
+    write(&group, "first").await.unwrap();
+    cluster.isolate(leader);
+    cluster.isolate(follower);
+    sleep(10 * SECOND).await;
+    let calls = || {
+        let mut lanes = cluster.node(4).link(survivor).lanes.into_iter();
+        lanes.find(|it| it.lane == Lane::Call).unwrap().calls
+    };
+    let (before, options) = (calls(), RequestOptions::until(after(30 * SECOND)));
+    let write = async |_| {
+        let written = group.propose(Command::new("x"), options.idempotent());
+        written.await.unwrap();
+        Instant::now()
+    };
+    let (mut served, ()) = join!(join_all((0..300).map(write)), async {
+        sleep(10 * SECOND).await;
+        let calls = calls() - before;
+        assert!(calls < 5 * 300, "{calls} calls for 300 writes");
+        cluster.heal();
+    });
+    served.sort();
+    assert_below(served[299] - served[0], SECOND);
 }
 
 /// A disk failure stops one member's Raft instance while its process keeps running. The other
