@@ -61,16 +61,18 @@ async fn invalid_group_requests_are_refused() {
     assert!(cluster.hosts(1).is_empty());
 }
 
-/// The leader of the meta group applies a deletion before its followers do.
+/// A follower with a slow state machine applies the second deletion long after the leader has.
 #[tokio::test(start_paused = true)]
 async fn deletion_is_visible_on_the_calling_node_when_the_call_returns() {
-    let cluster = ManagedCluster::of(3, 0).await;
-    for node in 1..=3 {
-        cluster.create(node, on(&[1])).await.unwrap();
-        cluster.delete(node).await;
-        let state = cluster.manager(node).cluster_state().unwrap();
-        assert!(!state.groups.contains_key(&orders(0)), "node {node}");
-    }
+    let cluster = ManagedCluster::of(3, 2).await;
+    cluster.transfer(1, &meta_name(), 1).await;
+    cluster.node(2).meta.set_stall(500 * MS);
+    let manager = cluster.manager(2);
+    let delete = async |group| {
+        manager.delete_group(&group, soon()).await.unwrap();
+        assert!(!manager.cluster_state().unwrap().groups.contains_key(&group));
+    };
+    join!(delete(orders(0)), delete(orders(1)));
 }
 
 /// The response to a deletion is lost. Before the deletion is retried, another node creates a group
