@@ -38,7 +38,7 @@ impl RetryDelay {
         }
     }
 
-    /// Ends the extra delays if `has_recovered` returns `true`. It is called only if a request waits.
+    /// Ends the extra delays if any request is waiting and `has_recovered` returns `true`.
     pub(super) fn end_if(&self, has_recovered: impl FnOnce() -> bool) {
         if self.waiting.load(Ordering::Relaxed) > 0 && has_recovered() {
             self.recovered.notify_waiters();
@@ -65,7 +65,7 @@ mod tests {
 
     const PAUSE: Duration = Duration::from_millis(100);
 
-    /// Lets `count` requests wait at once, and returns how long each has waited.
+    /// Lets `count` requests wait concurrently, and returns how long each has waited.
     async fn waits(delay: &RetryDelay, count: usize) -> Vec<Duration> {
         let start = Instant::now();
         let wait = async |_| {
