@@ -1,10 +1,20 @@
 //! The seeds that CI runs.
 //!
-//! The runs are small because CI builds without optimisation. `make seeds` runs full-size ones.
+//! The runs are small because CI builds without optimisation. `make seeds` runs full-size ones. Even
+//! small runs differ tenfold in cost, so measure a seed before you add it.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
-use quicraft_nemesis::runner::{Launcher, Options, run};
+use quicraft_nemesis::runner::{Launcher, Options, parse, run};
+use quicraft_nemesis::simulation::{Kind, SimulationSpec};
+
+/// The seeds that are run once.
+const ONCE: &str = "3,7,11,13,19,22,31,35,61,104,117,119,122";
+
+/// The seeds that are run twice. They select the kinds `node`, `whole`, `losses` and `disasters`,
+/// which between them use every source of randomness and every kind of blocking work.
+const TWICE: &str = "34,41,65,73";
 
 /// Makes small runs of the seeds that these arguments select, and asserts that none fails.
 fn holds(arguments: &str) {
@@ -18,11 +28,29 @@ fn holds(arguments: &str) {
     );
 }
 
-/// No acknowledged write is lost, and the checkers find no violation. Together with those of the
-/// next test, these seeds select every kind of run.
+/// Returns the names of the kinds of run and of the features that `seeds` select.
+fn selected(seeds: &str) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for seed in parse(seeds).unwrap() {
+        let spec = SimulationSpec::of(Kind::of(seed), seed);
+        let features = spec.features.to_string();
+        names.extend(features.split_terminator(", ").map(str::to_owned));
+        names.insert(spec.kind.to_string());
+    }
+    names
+}
+
+#[test]
+fn seeds_select_every_kind_and_every_feature_that_three_nodes_allow() {
+    let (all, chosen) = (selected("1-1000"), selected(&format!("{ONCE},{TWICE}")));
+    // A repair needs five nodes.
+    assert_eq!(Vec::from_iter(all.difference(&chosen)), ["repair"]);
+}
+
+/// No acknowledged write is lost, and the checkers find no violation.
 #[test]
 fn small_runs_have_no_violations() {
-    holds("--seeds 2-4,6-8,11,13,19,21,31,35,39");
+    holds(&format!("--seeds {ONCE}"));
 }
 
 #[test]
@@ -37,10 +65,8 @@ fn cluster_in_three_zones_doubles_and_survives_the_loss_of_a_zone() {
     );
 }
 
-/// These seeds select the kinds `whole`, `losses`, `node` and `disasters`, which between them use
-/// every source of randomness and every kind of blocking work.
 #[test]
 #[cfg(target_os = "linux")]
 fn same_seed_gives_the_same_trace() {
-    holds("--seeds 41,45,60,62,73 --twice");
+    holds(&format!("--seeds {TWICE} --twice"));
 }
