@@ -68,8 +68,9 @@ pub struct RaftManagerConfig {
     /// The maximum retry delay. The delay doubles after each attempt.
     ///
     /// Defaults to 250 ms, which is shorter than an election, so that a new leader is found soon.
-    /// The delay ends immediately when this node learns of a new leader. If more than 16 requests for
-    /// one group are waiting to retry, each waits up to eight times as long until the group recovers.
+    /// When this node learns of a new leader, the delay ends immediately and starts over at
+    /// `retry_min`. If more than 16 requests for one group are waiting to retry, each waits up to
+    /// eight times as long until the group recovers.
     pub retry_max: Duration,
     /// The number of groups that bulk operations work on concurrently. Defaults to 32.
     pub parallelism: usize,

@@ -40,6 +40,8 @@ pub(crate) struct Route {
     /// Whether the next attempt may skip the wait if a leader is known.
     again: bool,
     refused_by: Option<u64>,
+    /// The latest node that was believed to be the leader.
+    leader: Option<u64>,
     backoff: Backoff,
 }
 
@@ -54,6 +56,7 @@ impl Route {
             wait: false,
             again: false,
             refused_by: None,
+            leader: None,
             backoff,
         }
     }
@@ -69,6 +72,12 @@ impl Route {
         others: impl FnOnce() -> Vec<u64>,
         random: f64,
     ) -> Step {
+        // A new leader refuses proposals for its first round trip, so the first retry there must not
+        // inherit the long wait that has built up during the election.
+        if leader.is_some() && leader != self.leader {
+            self.leader = leader;
+            self.backoff.reset();
+        }
         let known = self.hint.take().or(leader);
         let again = std::mem::take(&mut self.again) && known.is_some();
         if std::mem::take(&mut self.wait) && !again {
@@ -180,6 +189,18 @@ mod tests {
         let mut route = route(&[]);
         route.missed(2, MemberError::NotLeader(Some(2)));
         assert!(matches!(route.next(Some(2), 0.5), Step::Wait(_)));
+    }
+
+    #[test]
+    fn waits_start_over_only_for_a_new_leader() {
+        let mut route = route(&[]);
+        let wait = |leader| {
+            route.missed(2, MemberError::NotNow("busy".to_owned()));
+            route.next(leader, 1.0)
+        };
+        let leaders = [Some(2), Some(2), None, Some(2), Some(3), Some(3)];
+        let expected = [20, 40, 80, 160, 20, 40].map(|millis| Step::Wait(millis * MS));
+        assert_eq!(leaders.map(wait), expected);
     }
 
     #[test]
