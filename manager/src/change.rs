@@ -188,6 +188,9 @@ pub enum GroupRefusal {
         /// The reason why the record is invalid.
         reason: String,
     },
+    /// The voters have changed since a joint change was planned, so it has to be planned again.
+    #[error("its voters have changed")]
+    VotersChanged,
 }
 
 fn behind(entries: &Option<u64>) -> String {
@@ -208,7 +211,7 @@ impl GroupRefusal {
     /// Returns whether the same request may succeed later.
     pub const fn is_retryable(&self) -> bool {
         match self {
-            Self::Lagging { .. } | Self::NotTransferred { .. } => true,
+            Self::Lagging { .. } | Self::NotTransferred { .. } | Self::VotersChanged => true,
             Self::LastVoter { .. } | Self::NotVoter { .. } | Self::InvalidNode { .. } => false,
         }
     }

@@ -630,6 +630,7 @@ fn steps_refusals_and_actions_have_golden_bytes() {
         (lagging, "02 03 01 09"),
         (kept, "03 03 01 02 05 06"),
         (invalid, "04 01 61"),
+        (GroupRefusal::VotersChanged, "05"),
     ]);
     all_variants(&[(GroupRole::Voter, "00"), (GroupRole::Learner, "01")]);
     all_variants(&[

@@ -121,8 +121,9 @@ pub(crate) fn joint_step(view: &View, change: &JointChange) -> Result<GroupStep,
     if let Some(step) = preparation(view)? {
         return Ok(step);
     }
+    // After "not now", the caller would repeat the same outdated request until its deadline.
     if view.configs.first() != Some(from) {
-        return Err(not_now("its voters have changed"));
+        return Err(GroupRefusal::VotersChanged.into());
     }
     if let Some(node) = to.difference(from).find(|&&node| view.close(node).is_err()) {
         return Err(not_now(format!("node {node} has not caught up yet")));
@@ -336,16 +337,22 @@ mod tests {
             step(&view, old, [2, 3, 4]),
             Some(GroupStep::MoveLeader { to: 2 })
         );
-        assert_eq!(
-            step(&view, [1, 2, 5], [1, 2, 4]),
-            None,
-            "the plan is outdated"
-        );
         assert_eq!(step(&view, old, [1, 2, 5]), None, "node 5 is no member");
         view.lag.remove(&3);
         assert_eq!(step(&view, old, [1, 2, 4]), Some(GroupStep::Promote));
         view.lag.remove(&4);
         assert_eq!(step(&view, old, [1, 2, 4]), None);
+    }
+
+    #[test]
+    fn outdated_joint_change_is_returned_to_be_planned_again() {
+        let (from, to) = ([1, 2, 5].into(), [1, 2, 4].into());
+        let refused = joint_step(&view(&[1, 2, 3], &[4]), &JointChange { from, to });
+        let Err(MemberError::Refused(refusal)) = refused else {
+            panic!("{refused:?}");
+        };
+        assert_eq!(refusal, GroupRefusal::VotersChanged);
+        assert!(refusal.is_retryable());
     }
 
     #[test]
