@@ -139,6 +139,8 @@ async fn next_meta_leader_completes_a_move_that_a_crash_interrupted() {
         orders(0),
     );
     labelled(&cluster).await;
+    // With zones, a node may get its vote only after it has become a member.
+    until!(cluster.voters(1, &meta_name()).contains(&5));
     cluster.transfer(1, &meta_name(), 5).await;
     cluster.node(3).opened.refuse(&group);
     let uneven = NewGroup::new(group.clone(), [1, 2, 4]);
