@@ -94,7 +94,7 @@ impl Encoding {
             Self::PackedMessagePack => named::encode(value, BytesMode::ForceIterables, into),
             Self::Json => serde_json::to_writer(into.writer(), value)
                 .map_err(|source| CodecError::Encode(Box::new(source))),
-            Self::Tree => named::encode(&Tree::of(value)?, BytesMode::Normal, into),
+            Self::Tree => Tree::of(value)?.encode(into),
             Self::Positional => RaftCodec::encode(value, into),
         }
     }
@@ -113,7 +113,7 @@ impl Encoding {
             Self::Json => {
                 serde_json::from_slice(bytes).map_err(|source| CodecError::Decode(Box::new(source)))
             }
-            Self::Tree => named::decode::<Tree>(bytes)?.into_value(),
+            Self::Tree => Tree::decode(bytes)?.into_value(),
             Self::Positional => RaftCodec::decode(bytes),
         }
     }

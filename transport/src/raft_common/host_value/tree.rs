@@ -4,12 +4,14 @@
 //! but has no field names, so an application could not read its log after adding a field. A tree is
 //! larger and slower than either, and is only used for such values.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use rmp_serde::config::BytesMode;
 use serde::de::value::{Error, MapAccessDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, forward_to_deserialize_any, ser};
 
 use super::super::codec::CodecError;
+use super::named;
 
 /// Any serializable value, represented as a tree of serde's data types.
 ///
@@ -44,6 +46,19 @@ impl Tree {
 
     pub(super) fn into_value<T: DeserializeOwned>(self) -> Result<T, CodecError> {
         T::deserialize(self).map_err(|source| CodecError::Decode(Box::new(source)))
+    }
+
+    /// Appends this tree to `into` as MessagePack.
+    ///
+    /// This function and [`Self::decode`] are not generic, so the tree's serde code is compiled
+    /// once in this crate, and not again after every edit of an application.
+    pub(super) fn encode(&self, into: &mut BytesMut) -> Result<(), CodecError> {
+        named::encode(self, BytesMode::Normal, into)
+    }
+
+    /// Decodes a tree that occupies all of `bytes`.
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        named::decode(bytes)
     }
 
     fn text(text: &str) -> Self {
