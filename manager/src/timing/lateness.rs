@@ -10,44 +10,77 @@ use std::time::Duration;
 use quicraft_transport::LinkStatus;
 
 use super::limits::{
-    BUSY_BYTES, LATE_FACTOR, LATE_MARGIN, LATE_WEIGHT, LATENESS_MAX, LATENESS_SLOW,
-    PACKETS_PER_LOSS, USUAL_RESPONSES,
+    BULK_BYTES, BULK_PACKET_BYTES, BUSY_BYTES, LATE_FACTOR, LATE_MARGIN, LATE_WEIGHT, LATENESS_MAX,
+    LATENESS_SLOW, PACKETS_PER_LOSS, USUAL_RESPONSES,
 };
+
+/// The data that a link has carried in one direction.
+#[derive(Clone, Copy, Debug)]
+struct Flow {
+    bytes: u64,
+    packets: u64,
+}
+
+impl Flow {
+    const NONE: Self = Self::new(0, 0);
+
+    const fn new(bytes: u64, packets: u64) -> Self {
+        Self { bytes, packets }
+    }
+
+    const fn since(self, earlier: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_sub(earlier.bytes),
+            packets: self.packets.saturating_sub(earlier.packets),
+        }
+    }
+
+    const fn is_bulk(self) -> bool {
+        self.bytes >= BULK_BYTES && self.bytes / BULK_PACKET_BYTES >= self.packets
+    }
+}
 
 /// The counters of the link to a peer at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Traffic {
     link: Option<u128>,
-    bytes: u64,
-    sent_packets: u64,
+    sent: Flow,
+    received: Flow,
     lost_packets: u64,
 }
 
 impl Traffic {
     const NONE: Self = Self {
         link: None,
-        bytes: 0,
-        sent_packets: 0,
+        sent: Flow::NONE,
+        received: Flow::NONE,
         lost_packets: 0,
     };
 
     pub(super) const fn of(status: &LinkStatus) -> Self {
         Self {
             link: status.link_id,
-            bytes: status.sent_bytes + status.received_bytes,
-            sent_packets: status.sent_datagrams,
+            sent: Flow::new(status.sent_bytes, status.sent_datagrams),
+            received: Flow::new(status.received_bytes, status.received_datagrams),
             lost_packets: status.lost_packets,
         }
     }
 
-    /// Returns whether the link has been up, and has carried little data, since `earlier`. Otherwise
-    /// a probe may have waited for reasons that say nothing about the peer.
-    pub(super) fn is_quiet_since(self, earlier: Self) -> bool {
-        self.continues(earlier) && self.bytes.saturating_sub(earlier.bytes) < BUSY_BYTES
+    /// Returns whether the link has been up and has carried little data. Otherwise a probe may have
+    /// waited for reasons that say nothing about the peer.
+    ///
+    /// `probe` holds the counters from when the probe was sent, and `previous` those of the probe
+    /// before it. Any data that was sent between the two may still have been in the path's queue.
+    pub(super) fn is_quiet_since(self, probe: Self, previous: Self) -> bool {
+        let bytes = self.sent.since(probe.sent).bytes + self.received.since(probe.received).bytes;
+        self.continues(probe)
+            && bytes < BUSY_BYTES
+            && !self.sent.since(previous.sent).is_bulk()
+            && !self.received.since(previous.received).is_bulk()
     }
 
     fn is_lossy_since(self, earlier: Self) -> bool {
-        let sent = self.sent_packets.saturating_sub(earlier.sent_packets);
+        let sent = self.sent.since(earlier.sent).packets;
         let lost = self.lost_packets.saturating_sub(earlier.lost_packets);
         self.continues(earlier) && lost * PACKETS_PER_LOSS > sent
     }
@@ -164,13 +197,39 @@ mod tests {
             for probes in 0..20 {
                 let traffic = Traffic {
                     link: Some(1),
-                    bytes: 0,
-                    sent_packets: probes * 100,
+                    sent: Flow::new(0, probes * 100),
+                    received: Flow::NONE,
                     lost_packets: probes * percent,
                 };
                 lateness.responded(Duration::from_millis(1), traffic, VERY_LATE);
             }
             assert_eq!(lateness.is_slow(), is_slow, "{percent} % loss");
+        }
+    }
+
+    #[test]
+    fn link_is_quiet_unless_a_probe_may_have_queued_behind_its_data() {
+        let idle = Traffic {
+            link: Some(1),
+            ..Traffic::NONE
+        };
+        // The data, and whether the link is quiet if it has carried it before or during the probe.
+        for (bytes, packet_bytes, before, during) in [
+            (BULK_BYTES - 1, 1_200, true, true),
+            (BULK_BYTES, 1_200, false, false),
+            (BUSY_BYTES - 1, 300, true, true),
+            (BUSY_BYTES, 300, true, false),
+        ] {
+            let flow = Flow::new(bytes, bytes / packet_bytes);
+            for (sent, received) in [(flow, Flow::NONE), (Flow::NONE, flow)] {
+                let now = Traffic {
+                    sent,
+                    received,
+                    ..idle
+                };
+                let is_quiet = [now, idle].map(|probe| now.is_quiet_since(probe, idle));
+                assert_eq!(is_quiet, [before, during], "{now:?}");
+            }
         }
     }
 

@@ -202,6 +202,7 @@ impl Probes {
             probed.detector.tick(peer.rtt());
             Affected::Only(Vec::new())
         };
+        let mut previous = Traffic::of(&peer.status());
         while let Some(cursor) = probe.upgrade().map(|probe| lock(&probe.0).cursor()) {
             let before = Traffic::of(&peer.status());
             let (sent, mut asking) = (Instant::now(), pin!(ask(&peer, cursor)));
@@ -215,12 +216,13 @@ impl Probes {
             if let Ok(changes) = response {
                 let (round_trip, after) = (sent.elapsed(), Traffic::of(&peer.status()));
                 self.update(&peer, &probe, |it| {
-                    if after.is_quiet_since(before) {
+                    if after.is_quiet_since(before, previous) {
                         it.lateness.responded(round_trip, after, self.timeout_min);
                     }
                     it.responded(round_trip, changes)
                 })?;
             }
+            previous = before;
             ticks.tick().await;
             self.update(&peer, &probe, tick)?;
         }

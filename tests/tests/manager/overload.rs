@@ -104,6 +104,19 @@ at_20_megabits! {
     many_groups_survive_large_writes: 256, 1 << 20;
 }
 
+/// Probes queue behind the writes, but would do so on the paths of any other leader too.
+#[tokio::test(start_paused = true)]
+async fn leader_that_fills_narrow_paths_is_not_replaced() {
+    for (rate, bytes) in [(2, 32 << 10), (4, 128 << 10)] {
+        let cluster = cluster(1, |path| path.bandwidth = Some(megabits(rate))).await;
+        cluster.roles().await;
+        let (terms, capacity) = (cluster.terms(), rate as f64 * 125_000.0 / bytes as f64);
+        let writes = Writes { groups: 1, bytes };
+        let (_, unknown) = writes.offer(&cluster, 0.9 * capacity).await;
+        assert_eq!((cluster.terms(), unknown), (terms, 0.0), "{rate} Mbit/s");
+    }
+}
+
 /// The burst needs three of the five seconds that its writes may take.
 #[tokio::test(start_paused = true)]
 async fn burst_that_the_path_carries_in_time_is_not_refused() {
