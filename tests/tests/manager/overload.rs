@@ -51,8 +51,18 @@ impl Writes {
         (served / half.as_secs_f64(), unknown / all)
     }
 
-    /// Offers five times what paths of `rate` Mbit/s carry, and checks the result.
-    async fn check_overload(self, rate: u32) {
+    /// Overloads `clusters` new clusters, and checks the share of unknown outcomes among all of them.
+    async fn check_overload(self, rate: u32, clusters: u32) {
+        let mut unknown = 0.0;
+        for _ in 0..clusters {
+            unknown += self.overload(rate).await / f64::from(clusters);
+        }
+        assert!(unknown < 0.01, "{self:?}: {unknown:.4} unknown");
+    }
+
+    /// Offers five times what paths of `rate` Mbit/s carry, and checks the throughput and the recovery.
+    /// Returns the share of the outcomes that are unknown.
+    async fn overload(self, rate: u32) -> f64 {
         let cluster = cluster(self.groups, |it| it.bandwidth = Some(megabits(rate.into()))).await;
         // Each write crosses two paths, and two in three cross another on their way to the leader. A
         // single leader sends every write on both of its paths.
@@ -67,18 +77,21 @@ impl Writes {
         println!(
             "{self:?}: {kept:.1} of {peak:.1} writes/s (estimated {capacity:.1}), {unknown:.4} unknown"
         );
-        assert!(peak > capacity / 2.0 && kept > 0.8 * peak && unknown < 0.01);
+        assert!(peak > capacity / 2.0 && kept > 0.8 * peak);
         let small = Self { bytes: 1, ..self };
         for written in join_all((0..12).map(|it| small.one(&cluster, it))).await {
             written.expect("the backlog is short");
         }
+        unknown
     }
 }
 
+/// Each cluster sees fewer than 700 of the large writes, and a few of those tend to miss their deadlines
+/// together. That is too small a sample for a bound of 1%, so the test uses three clusters.
 #[tokio::test(start_paused = true)]
 async fn overloaded_cluster_keeps_its_throughput_and_recovers_quickly() {
-    for (groups, bytes) in [(1, 32 << 10), (16, 128 << 10)] {
-        Writes { groups, bytes }.check_overload(4).await;
+    for (groups, bytes, clusters) in [(1, 32 << 10, 1), (16, 128 << 10, 3)] {
+        Writes { groups, bytes }.check_overload(4, clusters).await;
     }
 }
 
@@ -87,7 +100,7 @@ macro_rules! at_20_megabits {
         #[tokio::test(start_paused = true)]
         #[ignore = "takes several minutes and up to 4 GB; run `make slow-tests`"]
         async fn $name() {
-            Writes { groups: $groups, bytes: $bytes }.check_overload(20).await;
+            Writes { groups: $groups, bytes: $bytes }.check_overload(20, 1).await;
         }
     )*};
 }
