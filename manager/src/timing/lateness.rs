@@ -10,8 +10,8 @@ use std::time::Duration;
 use quicraft_transport::LinkStatus;
 
 use super::limits::{
-    BULK_BYTES, BULK_PACKET_BYTES, BUSY_BYTES, LATE_FACTOR, LATE_MARGIN, LATE_WEIGHT, LATENESS_MAX,
-    LATENESS_SLOW, PACKETS_PER_LOSS, USUAL_RESPONSES,
+    BULK_BYTES, BULK_DELAYS_MAX, BULK_PACKET_BYTES, BUSY_BYTES, LATE_FACTOR, LATE_MARGIN,
+    LATE_WEIGHT, LATENESS_MAX, LATENESS_SLOW, PACKETS_PER_LOSS, USUAL_RESPONSES,
 };
 
 /// The data that a link has carried in one direction.
@@ -40,6 +40,17 @@ impl Flow {
     }
 }
 
+/// The other data on a link, behind which a probe may have queued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Load {
+    /// There was too little data to delay the probe.
+    Light,
+    /// There was enough data to fill a narrow path.
+    Bulk,
+    /// There was so much data, or the link was down, that a delay says nothing about the peer.
+    Busy,
+}
+
 /// The counters of the link to a peer at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Traffic {
@@ -66,17 +77,23 @@ impl Traffic {
         }
     }
 
-    /// Returns whether the link has been up and has carried little data. Otherwise a probe may have
-    /// waited for reasons that say nothing about the peer.
+    /// Returns the load that a probe has met, whose response has just arrived.
     ///
     /// `probe` holds the counters from when the probe was sent, and `previous` those of the probe
     /// before it. Any data that was sent between the two may still have been in the path's queue.
-    pub(super) fn is_quiet_since(self, probe: Self, previous: Self) -> bool {
+    pub(super) fn load_since(self, probe: Self, previous: Self) -> Load {
         let bytes = self.sent.since(probe.sent).bytes + self.received.since(probe.received).bytes;
-        self.continues(probe)
-            && bytes < BUSY_BYTES
-            && !self.sent.since(previous.sent).is_bulk()
-            && !self.received.since(previous.received).is_bulk()
+        let flows = [
+            self.sent.since(previous.sent),
+            self.received.since(previous.received),
+        ];
+        if !self.continues(probe) || bytes >= BUSY_BYTES {
+            Load::Busy
+        } else if flows.into_iter().any(Flow::is_bulk) {
+            Load::Bulk
+        } else {
+            Load::Light
+        }
     }
 
     fn is_lossy_since(self, earlier: Self) -> bool {
@@ -99,6 +116,8 @@ pub(super) struct Lateness {
     responses: u32,
     /// The link's counters at the last response.
     traffic: Traffic,
+    /// The number of consecutive responses that were delayed, under any load.
+    delays: u32,
     /// Rises with each late response, and falls by one with each punctual one.
     score: u32,
     is_slow: bool,
@@ -110,6 +129,7 @@ impl Lateness {
             shortest: [Duration::MAX; 2],
             responses: 0,
             traffic: Traffic::NONE,
+            delays: 0,
             score: 0,
             is_slow: false,
         }
@@ -120,24 +140,41 @@ impl Lateness {
     pub(super) fn responded(
         &mut self,
         round_trip: Duration,
+        load: Load,
         traffic: Traffic,
         very_late: Duration,
     ) {
+        if load != Load::Busy {
+            self.update_usual(round_trip);
+        }
+        let usual = self.shortest[0].min(self.shortest[1]).min(round_trip);
+        let is_delayed = round_trip > usual * LATE_FACTOR + LATE_MARGIN;
+        self.delays = if is_delayed {
+            self.delays.saturating_add(1)
+        } else {
+            0
+        };
+        if load == Load::Busy {
+            return;
+        }
+        let is_lossy = traffic.is_lossy_since(replace(&mut self.traffic, traffic));
+        let is_excused = load == Load::Bulk && self.delays < BULK_DELAYS_MAX;
+        if is_lossy || is_delayed && !is_excused {
+            let weight = LATE_WEIGHT * if round_trip > very_late { 2 } else { 1 };
+            self.score = (self.score + weight).min(LATENESS_MAX);
+        } else if !is_delayed {
+            self.score = self.score.saturating_sub(1);
+        }
+        // A slow peer must recover completely, so that leadership does not move back and forth.
+        self.is_slow = self.score >= LATENESS_SLOW || (self.is_slow && self.score > 0);
+    }
+
+    fn update_usual(&mut self, round_trip: Duration) {
         if self.responses == USUAL_RESPONSES {
             (self.shortest, self.responses) = ([Duration::MAX, self.shortest[0]], 0);
         }
         self.responses += 1;
         self.shortest[0] = self.shortest[0].min(round_trip);
-        let usual = self.shortest[0].min(self.shortest[1]);
-        let is_lossy = traffic.is_lossy_since(replace(&mut self.traffic, traffic));
-        self.score = if is_lossy || round_trip > usual * LATE_FACTOR + LATE_MARGIN {
-            let weight = LATE_WEIGHT * if round_trip > very_late { 2 } else { 1 };
-            (self.score + weight).min(LATENESS_MAX)
-        } else {
-            self.score.saturating_sub(1)
-        };
-        // A slow peer must recover completely, so that leadership does not move back and forth.
-        self.is_slow = self.score >= LATENESS_SLOW || (self.is_slow && self.score > 0);
     }
 
     pub(super) const fn is_slow(&self) -> bool {
@@ -145,9 +182,10 @@ impl Lateness {
     }
 
     /// Returns whether the peer is far from becoming slow. When all paths slow down together, no
-    /// peer is punctual by the time the first one is slow.
+    /// peer is punctual by the time the first one is slow. That also holds if their own load delays
+    /// some of them.
     pub(super) const fn is_punctual(&self) -> bool {
-        !self.is_slow && self.score < LATENESS_SLOW / 2
+        !self.is_slow && self.score < LATENESS_SLOW / 2 && self.delays < 2
     }
 }
 
@@ -159,8 +197,17 @@ mod tests {
 
     /// Records responses with these round trips in milliseconds, `times` times over.
     fn respond(lateness: &mut Lateness, millis: &[u64], times: u32) -> bool {
+        respond_under(Load::Light, lateness, millis, times)
+    }
+
+    fn respond_under(load: Load, lateness: &mut Lateness, millis: &[u64], times: u32) -> bool {
         for &millis in (0..times).flat_map(|_| millis) {
-            lateness.responded(Duration::from_millis(millis), Traffic::NONE, VERY_LATE);
+            lateness.responded(
+                Duration::from_millis(millis),
+                load,
+                Traffic::NONE,
+                VERY_LATE,
+            );
         }
         lateness.is_slow()
     }
@@ -201,24 +248,24 @@ mod tests {
                     received: Flow::NONE,
                     lost_packets: probes * percent,
                 };
-                lateness.responded(Duration::from_millis(1), traffic, VERY_LATE);
+                lateness.responded(Duration::from_millis(1), Load::Light, traffic, VERY_LATE);
             }
             assert_eq!(lateness.is_slow(), is_slow, "{percent} % loss");
         }
     }
 
     #[test]
-    fn link_is_quiet_unless_a_probe_may_have_queued_behind_its_data() {
+    fn load_includes_bulk_data_that_was_sent_before_the_probe() {
         let idle = Traffic {
             link: Some(1),
             ..Traffic::NONE
         };
-        // The data, and whether the link is quiet if it has carried it before or during the probe.
+        // The data, and the load if the link has carried it before or during the probe.
         for (bytes, packet_bytes, before, during) in [
-            (BULK_BYTES - 1, 1_200, true, true),
-            (BULK_BYTES, 1_200, false, false),
-            (BUSY_BYTES - 1, 300, true, true),
-            (BUSY_BYTES, 300, true, false),
+            (BULK_BYTES - 1, 1_200, Load::Light, Load::Light),
+            (BULK_BYTES, 1_200, Load::Bulk, Load::Bulk),
+            (BUSY_BYTES - 1, 300, Load::Light, Load::Light),
+            (BUSY_BYTES, 300, Load::Light, Load::Busy),
         ] {
             let flow = Flow::new(bytes, bytes / packet_bytes);
             for (sent, received) in [(flow, Flow::NONE), (Flow::NONE, flow)] {
@@ -227,10 +274,34 @@ mod tests {
                     received,
                     ..idle
                 };
-                let is_quiet = [now, idle].map(|probe| now.is_quiet_since(probe, idle));
-                assert_eq!(is_quiet, [before, during], "{now:?}");
+                let loads = [now, idle].map(|probe| now.load_since(probe, idle));
+                assert_eq!(loads, [before, during], "{now:?}");
             }
         }
+    }
+
+    #[test]
+    fn bulk_data_excuses_delays_unless_every_probe_is_delayed() {
+        let mut lateness = Lateness::new();
+        let queue = [[1].as_slice(), &[100; BULK_DELAYS_MAX as usize - 1]].concat();
+        assert!(!respond_under(Load::Bulk, &mut lateness, &queue, 100));
+        assert!(respond_under(Load::Bulk, &mut lateness, &[100], 4));
+        assert!(!respond_under(
+            Load::Bulk,
+            &mut lateness,
+            &[1],
+            LATENESS_SLOW
+        ));
+    }
+
+    #[test]
+    fn peer_behind_a_busy_link_is_neither_slow_nor_punctual() {
+        let mut lateness = Lateness::new();
+        respond(&mut lateness, &[1], 1);
+        assert!(!respond_under(Load::Busy, &mut lateness, &[100], 100));
+        assert!(!lateness.is_punctual());
+        respond_under(Load::Busy, &mut lateness, &[1], 1);
+        assert!(lateness.is_punctual());
     }
 
     #[test]

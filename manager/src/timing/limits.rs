@@ -31,13 +31,17 @@ pub(super) const USUAL_RESPONSES: u32 = 2_000;
 /// it may have queued behind them. Another leader would have to send the same data.
 pub(super) const BUSY_BYTES: u64 = 64 << 10;
 
-/// A narrow path is full with less data than that. A probe is therefore not counted either if one
-/// direction has carried this many bytes in large packets since the previous probe was sent.
+/// A narrow path is full with less data than that. A probe may have queued there if one direction has
+/// carried this many bytes in large packets since the previous probe was sent.
 pub(super) const BULK_BYTES: u64 = 32 << 10;
 
 /// The average size from which packets count as large. A sender that waits for the path fills its
 /// packets, while a steady flow of small writes does not.
 pub(super) const BULK_PACKET_BYTES: u64 = 600;
+
+/// The number of consecutive delayed probes from which bulk data no longer excuses the delay. The queue
+/// of a narrow path empties now and then, whereas a fault delays every probe.
+pub(super) const BULK_DELAYS_MAX: u32 = 32;
 
 /// A probe also counts as late if more than one in this many packets was lost since the last one.
 pub(super) const PACKETS_PER_LOSS: u64 = 8;

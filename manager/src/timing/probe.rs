@@ -215,10 +215,10 @@ impl Probes {
             };
             if let Ok(changes) = response {
                 let (round_trip, after) = (sent.elapsed(), Traffic::of(&peer.status()));
+                let load = after.load_since(before, previous);
                 self.update(&peer, &probe, |it| {
-                    if after.is_quiet_since(before, previous) {
-                        it.lateness.responded(round_trip, after, self.timeout_min);
-                    }
+                    it.lateness
+                        .responded(round_trip, load, after, self.timeout_min);
                     it.responded(round_trip, changes)
                 })?;
             }

@@ -4,6 +4,8 @@ use quicraft_transport::openraft_010::RaftTiming;
 use quicraft_transport::openraft_010::limits::APPEND_COMMIT_DELAY_MAX;
 use quicraft_transport::{Lane, TransportConfig};
 
+use tokio::task::JoinSet;
+
 use super::*;
 
 /// Describes three nodes with the settings that `kv` has by default.
@@ -320,6 +322,22 @@ async fn leader_that_has_become_slow_is_replaced_once() {
     let terms = cluster.terms();
     sleep(30 * SECOND).await;
     assert_eq!(cluster.terms(), terms);
+}
+
+/// The writes would fill a path of 2 Mbit/s, so their queue could explain a few late probes.
+#[tokio::test(start_paused = true)]
+async fn slow_leader_is_replaced_despite_large_writes() {
+    let cluster = sleeping(1, 2 * MS).await;
+    let [leader, second, third] = cluster.roles().await;
+    cluster.set_round_trip(leader, second, 100 * MS);
+    cluster.set_round_trip(leader, third, 100 * MS);
+    let mut writes = JoinSet::new();
+    for _ in 0..500 {
+        let (replica, options) = (cluster.replica(leader), RequestOptions::until(soon()));
+        writes.spawn(async move { replica.submit("x".repeat(5_000), options).await });
+        sleep(20 * MS).await;
+    }
+    assert_ne!(cluster.roles().await[0], leader);
 }
 
 #[tokio::test(start_paused = true)]
