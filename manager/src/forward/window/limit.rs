@@ -48,6 +48,9 @@ pub(super) struct Limit {
     base: Option<Duration>,
     /// The longest recent latency, and when it was measured.
     longest: Option<(Duration, Instant)>,
+    /// The longest time for which a proposal was in flight without being applied, since the latest
+    /// one that was.
+    overdue: Duration,
     /// When the latest proposal was applied.
     pub(super) applied_at: Option<Instant>,
 }
@@ -58,6 +61,7 @@ impl Default for Limit {
             bytes: LIMIT_START,
             base: None,
             longest: None,
+            overdue: Duration::ZERO,
             applied_at: None,
         }
     }
@@ -70,8 +74,13 @@ impl Limit {
     }
 
     /// Returns the time that a proposal should have left when it is admitted.
+    ///
+    /// In an overload, each proposal is admitted with just this time left. If that is too short, none
+    /// is applied, so only the overdue ones can show that the latency has risen. They at most double
+    /// the reserve, because an outage must not cause all waiting proposals to be refused.
     pub(super) fn reserve(&self) -> Duration {
-        self.latency() * 3 / 2
+        let latency = self.latency();
+        self.overdue.clamp(latency, latency * 2) * 3 / 2
     }
 
     /// Records that no proposal waits any more. The next queue may have another base latency.
@@ -88,9 +97,10 @@ impl Limit {
             self.bytes = LIMIT_MIN.max(self.bytes.min(in_flight).saturating_sub(bytes / 2));
         }
         if !sample.is_applied {
+            self.overdue = self.overdue.max(took);
             return;
         }
-        self.applied_at = Some(now);
+        (self.applied_at, self.overdue) = (Some(now), Duration::ZERO);
         self.longest
             .take_if(|(longest, at)| took >= *longest || now - *at > MEMORY_MIN.max(*longest * 2));
         self.longest.get_or_insert((took, now));
@@ -167,5 +177,26 @@ mod tests {
             limit.reserve().as_millis()
         });
         assert_eq!(reserves, [900, 900, 6]);
+    }
+
+    #[test]
+    fn overdue_proposals_at_most_double_the_reserve_until_one_is_applied() {
+        let (mut limit, now) = (Limit::default(), Instant::now());
+        let ends = [
+            (600, true),
+            (1, false),
+            (900, false),
+            (4_000, false),
+            (2, true),
+        ];
+        let reserves = ends.map(|(millis, is_applied)| {
+            let sample = Sample {
+                is_applied,
+                ..sample(1, millis, false)
+            };
+            limit.update(sample, 1, now);
+            limit.reserve().as_millis()
+        });
+        assert_eq!(reserves, [900, 900, 1_350, 1_800, 900]);
     }
 }
