@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{BoxFuture, OptionFuture, join};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -44,42 +44,45 @@ pub struct NodeActed {
 }
 
 /// Assembles the status of the cluster from the `own` report and the reports of all other nodes.
-pub(crate) async fn status(
+pub(crate) fn status(
     cluster: &Cluster,
-    own: impl FnOnce() -> NodeReport,
+    own: NodeReport,
     deadline: Instant,
-) -> ClusterStatus {
-    let state = cluster.meta.state();
-    let nodes = state.admitted().map(|entry| entry.record.node);
-    // Include this node's report even if it is not, or no longer, in the cluster.
-    let own = own();
-    let mut reports = cluster.ask_all(nodes, method::STATUS, &(), deadline).await;
-    reports.insert(cluster.me(), Ok(own));
-    assemble(reports, &state)
+) -> BoxFuture<'_, ClusterStatus> {
+    Box::pin(async move {
+        let state = cluster.meta.state();
+        let nodes = state.admitted().map(|entry| entry.record.node);
+        let mut reports = cluster.ask_all(nodes, method::STATUS, &(), deadline).await;
+        // Include this node's report even if it is not, or no longer, in the cluster.
+        reports.insert(cluster.me(), Ok(own));
+        assemble(reports, &state)
+    })
 }
 
 /// Runs `action` in the selected groups on `nodes`, or on every node if `nodes` is `None`.
-pub(crate) async fn act(
+pub(crate) fn act(
     cluster: &Cluster,
     nodes: Option<BTreeSet<u64>>,
     groups: GroupSelection,
     action: GroupAction,
     deadline: Instant,
-) -> Vec<NodeActed> {
-    let state = cluster.meta.state();
-    let known = state.admitted().map(|entry| entry.record.node);
-    let asked = known.filter(|node| nodes.as_ref().is_none_or(|it| it.contains(node)));
-    let asked: BTreeSet<_> = asked.collect();
-    let act = Act { groups, action };
-    let own = asked.contains(&cluster.me());
-    let own = own.then(|| act_locally(&cluster.local, &act.groups, action, deadline));
-    let others = cluster.ask_all(asked.iter().copied(), method::ACT, &act, deadline);
-    let (own, mut acted) = join(OptionFuture::from(own), others).await;
-    acted.extend(own.map(|groups| (cluster.me(), Ok(groups))));
-    let acted = acted.into_iter();
-    acted
-        .map(|(node, groups)| NodeActed { node, groups })
-        .collect()
+) -> BoxFuture<'_, Vec<NodeActed>> {
+    Box::pin(async move {
+        let state = cluster.meta.state();
+        let known = state.admitted().map(|entry| entry.record.node);
+        let asked = known.filter(|node| nodes.as_ref().is_none_or(|it| it.contains(node)));
+        let asked: BTreeSet<_> = asked.collect();
+        let act = Act { groups, action };
+        let own = asked.contains(&cluster.me());
+        let own = own.then(|| act_locally(&cluster.local, &act.groups, action, deadline));
+        let others = cluster.ask_all(asked.iter().copied(), method::ACT, &act, deadline);
+        let (own, mut acted) = join(OptionFuture::from(own), others).await;
+        acted.extend(own.map(|groups| (cluster.me(), Ok(groups))));
+        let acted = acted.into_iter();
+        acted
+            .map(|(node, groups)| NodeActed { node, groups })
+            .collect()
+    })
 }
 
 /// Runs `action` in the selected groups on this node, with bounded concurrency.

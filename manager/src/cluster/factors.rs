@@ -1,5 +1,6 @@
 //! Records replication factors and pauses in the meta group, once every node can read them.
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, releases};
@@ -8,19 +9,22 @@ use crate::meta::{MetaCommand, MetaState, ReleaseCommand};
 use crate::replication::ReplicationCommand;
 
 /// Protocol rule M11: records `command`, and waits until this node has applied it.
-pub(crate) async fn record(
+pub(crate) fn record(
     cluster: &Cluster,
     command: ReplicationCommand,
     deadline: Instant,
-) -> Result<(), ClusterError> {
-    let command = MetaCommand::Replication(command);
-    let state = cluster.current_state(deadline).await?;
-    state.check(&command)?;
-    if state.release.is_none() {
-        // This checks that all nodes use protocol version 6, and keeps older nodes out afterwards.
-        releases::record(cluster, ReleaseCommand::Offer(0), false, deadline).await?;
-    }
-    cluster.record_and_apply(command, deadline).await
+) -> BoxFuture<'_, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let command = MetaCommand::Replication(command);
+        let state = cluster.current_state(deadline).await?;
+        state.check(&command)?;
+        if state.release.is_none() {
+            // This checks that all nodes use protocol version 6, and keeps older nodes out
+            // afterwards.
+            releases::record(cluster, ReleaseCommand::Offer(0), false, deadline).await?;
+        }
+        cluster.record_and_apply(command, deadline).await
+    })
 }
 
 /// Records the configured factor of each family that has no factor yet, unless that would delete

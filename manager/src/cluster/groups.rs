@@ -1,5 +1,6 @@
 //! Creates and deletes groups, one at a time or as a whole family.
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
@@ -13,18 +14,20 @@ use crate::plan::voters::{Inputs, place};
 use crate::{GroupName, ShardFamily};
 
 /// Creates a group, and waits until it is bootstrapped.
-pub(crate) async fn create(
+pub(crate) fn create(
     cluster: &Cluster,
     mut group: NewGroup,
     deadline: Instant,
-) -> Result<(), ClusterError> {
-    check_group_id(&group)?;
-    let (name, started) = (group.name.clone(), Instant::now());
-    group.founder = bootstrap_node(cluster, &group, deadline).await;
-    cluster
-        .record(MetaCommand::CreateGroup(group), deadline)
-        .await?;
-    await_bootstrap(cluster, &[name], started, deadline).await
+) -> BoxFuture<'_, Result<(), ClusterError>> {
+    Box::pin(async move {
+        check_group_id(&group)?;
+        let (name, started) = (group.name.clone(), Instant::now());
+        group.founder = bootstrap_node(cluster, &group, deadline).await;
+        cluster
+            .record(MetaCommand::CreateGroup(group), deadline)
+            .await?;
+        await_bootstrap(cluster, &[name], started, deadline).await
+    })
 }
 
 /// Returns the voter that should bootstrap `group`. This is the requested node, unless that is
@@ -70,70 +73,75 @@ async fn await_bootstrap(
 
 /// Creates the missing groups of `family` on the nodes that the planner chooses, and waits until
 /// all of its groups are bootstrapped.
-pub(crate) async fn create_family(
-    cluster: &Cluster,
-    family: &ShardFamily,
+pub(crate) fn create_family<'a>(
+    cluster: &'a Cluster,
+    family: &'a ShardFamily,
     deadline: Instant,
-) -> Result<(), ClusterError> {
-    let (names, started) = (Vec::from_iter(family.groups()), Instant::now());
-    // The meta group's leader may not have this family in its settings.
-    if cluster.spec.replication.contains_key(family.name()) {
-        factors::declare(cluster).await?;
-    }
-    let is_formed = cluster.wait_until(deadline, |state| state.uid != 0).await;
-    is_formed.ok_or_else(|| cluster.progress.not_formed(started))?;
-    let state = cluster.current_state(deadline).await?;
-    let missing = names.iter().filter(|it| !state.groups.contains_key(it));
-    let missing = Vec::from_iter(missing.cloned());
-    if !missing.is_empty() {
-        let nodes = Vec::from_iter(state.admitted().map(|it| it.record.node));
-        let table = cluster.monitor.refresh(nodes, halfway_to(deadline)).await;
-        let groups = place(Inputs::new(&state, &table), &missing);
-        let mut groups = groups.map_err(|nodes| ClusterError::NoMajority { nodes })?;
-        if state.records_operations() {
-            let create = MetaCommand::Operation(OperationCommand::Create(groups));
-            cluster.record(create, deadline).await?;
-        } else {
-            // The last group comes first, because its number tells other nodes how many there are.
-            let last = Vec::from_iter(groups.pop());
-            for groups in [last, groups] {
-                let commands = groups.into_iter().map(MetaCommand::CreateGroup);
-                record_all(cluster, commands.collect(), deadline).await?;
+) -> BoxFuture<'a, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let (names, started) = (Vec::from_iter(family.groups()), Instant::now());
+        // The meta group's leader may not have this family in its settings.
+        if cluster.spec.replication.contains_key(family.name()) {
+            factors::declare(cluster).await?;
+        }
+        let is_formed = cluster.wait_until(deadline, |state| state.uid != 0).await;
+        is_formed.ok_or_else(|| cluster.progress.not_formed(started))?;
+        let state = cluster.current_state(deadline).await?;
+        let missing = names.iter().filter(|it| !state.groups.contains_key(it));
+        let missing = Vec::from_iter(missing.cloned());
+        if !missing.is_empty() {
+            let nodes = Vec::from_iter(state.admitted().map(|it| it.record.node));
+            let table = cluster.monitor.refresh(nodes, halfway_to(deadline)).await;
+            let groups = place(Inputs::new(&state, &table), &missing);
+            let mut groups = groups.map_err(|nodes| ClusterError::NoMajority { nodes })?;
+            if state.records_operations() {
+                let create = MetaCommand::Operation(OperationCommand::Create(groups));
+                cluster.record(create, deadline).await?;
+            } else {
+                // The last group comes first, because its number tells other nodes how many there
+                // are.
+                let last = Vec::from_iter(groups.pop());
+                for groups in [last, groups] {
+                    let commands = groups.into_iter().map(MetaCommand::CreateGroup);
+                    record_all(cluster, commands.collect(), deadline).await?;
+                }
             }
         }
-    }
-    await_bootstrap(cluster, &names, started, deadline).await
+        await_bootstrap(cluster, &names, started, deadline).await
+    })
 }
 
 /// Records that the groups that `is_chosen` selects are deleted, and waits until this node has applied
 /// that. Returns their number.
-pub(crate) async fn delete(
-    cluster: &Cluster,
-    is_chosen: impl Fn(&GroupName) -> bool,
+pub(crate) fn delete<'a>(
+    cluster: &'a Cluster,
+    is_chosen: &'a (dyn Fn(&GroupName) -> bool + Sync),
     deadline: Instant,
-) -> Result<usize, ClusterError> {
-    let state = cluster.current_state(deadline).await?;
-    // Include the IDs: after a lost response, a command may be applied again once the name belongs
-    // to another group.
-    let chosen = state.groups.iter().filter(|it| is_chosen(it.0));
-    let mut groups = Vec::from_iter(chosen.map(|(name, record)| (name.clone(), record.id)));
-    let count = groups.len();
-    if state.records_operations() && count > 1 {
-        let retire = MetaCommand::Operation(OperationCommand::Retire(groups));
-        cluster.record(retire, deadline).await?;
-    } else {
-        // The last group goes last, because its number tells other nodes how many there are.
-        let last = Vec::from_iter(groups.pop());
-        for groups in [groups, last] {
-            let commands = groups
-                .into_iter()
-                .map(|(group, id)| MetaCommand::RemoveGroup { group, id });
-            record_all(cluster, commands.collect(), deadline).await?;
+) -> BoxFuture<'a, Result<usize, ClusterError>> {
+    Box::pin(async move {
+        let state = cluster.current_state(deadline).await?;
+        // Include the IDs: after a lost response, a command may be applied again once the name
+        // belongs to another group.
+        let chosen = state.groups.iter().filter(|it| is_chosen(it.0));
+        let mut groups = Vec::from_iter(chosen.map(|(name, record)| (name.clone(), record.id)));
+        let count = groups.len();
+        if state.records_operations() && count > 1 {
+            let retire = MetaCommand::Operation(OperationCommand::Retire(groups));
+            cluster.record(retire, deadline).await?;
+        } else {
+            // The last group goes last, because its number tells other nodes how many there are.
+            let last = Vec::from_iter(groups.pop());
+            for groups in [groups, last] {
+                let commands = groups
+                    .into_iter()
+                    .map(|(group, id)| MetaCommand::RemoveGroup { group, id });
+                record_all(cluster, commands.collect(), deadline).await?;
+            }
         }
-    }
-    // The caller's next operation may check the local state.
-    cluster.current_state(deadline).await?;
-    Ok(count)
+        // The caller's next operation may check the local state.
+        cluster.current_state(deadline).await?;
+        Ok(count)
+    })
 }
 
 async fn record_all(

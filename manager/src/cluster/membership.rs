@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::time::timeout_at;
 
 use super::Cluster;
@@ -83,64 +84,70 @@ impl Membership {
     }
 
     /// Adds a node to the cluster, with the role `role` in `groups`.
-    pub(crate) async fn add(
-        &self,
+    pub(crate) fn add<'a>(
+        &'a self,
         record: NodeRecord,
         groups: GroupSelection,
         role: GroupRole,
-        options: &ChangeOptions,
-    ) -> Result<ChangeReport, ClusterError> {
-        let mut change = self.change(record.node, options);
-        change
-            .begin(&Intent::Add {
-                record,
-                groups,
-                role,
-            })
-            .await?;
-        supervise(&self.cluster, change.operation, change.add_to_groups()).await?;
-        Ok(change.into_report())
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let mut change = self.change(record.node, options);
+            change
+                .begin(&Intent::Add {
+                    record,
+                    groups,
+                    role,
+                })
+                .await?;
+            supervise(&self.cluster, change.operation, change.add_to_groups()).await?;
+            Ok(change.into_report())
+        })
     }
 
     /// Sets the role of a node in `groups`, or removes it from them if `role` is `None`.
-    pub(crate) async fn place(
-        &self,
+    pub(crate) fn place<'a>(
+        &'a self,
         node: u64,
         groups: GroupSelection,
         role: Option<GroupRole>,
-        options: &ChangeOptions,
-    ) -> Result<ChangeReport, ClusterError> {
-        let mut change = self.change(node, options);
-        let place = MetaCommand::Place {
-            node,
-            groups: groups.clone(),
-            role,
-        };
-        if role.is_none() {
-            change.demote(&groups, &place).await?;
-        }
-        change.record(ChangeStep::NotePlace, place).await?;
-        change.settle_now(|name, _| groups.has(name)).await?;
-        Ok(change.into_report())
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let mut change = self.change(node, options);
+            let place = MetaCommand::Place {
+                node,
+                groups: groups.clone(),
+                role,
+            };
+            if role.is_none() {
+                change.demote(&groups, &place).await?;
+            }
+            change.record(ChangeStep::NotePlace, place).await?;
+            change.settle_now(|name, _| groups.has(name)).await?;
+            Ok(change.into_report())
+        })
     }
 
     /// Removes a node from all groups and from the cluster.
-    pub(crate) async fn remove(
-        &self,
+    pub(crate) fn remove<'a>(
+        &'a self,
         node: u64,
-        options: &ChangeOptions,
-    ) -> Result<ChangeReport, ClusterError> {
-        let (mut change, intent) = (self.change(node, options), Intent::Remove { node });
-        change.check_removal().await?;
-        change.begin(&intent).await?;
-        let id = change.operation;
-        supervise(
-            &self.cluster,
-            id,
-            self.carry_out_removal(&mut change, &intent),
-        )
-        .await?;
-        Ok(change.into_report())
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let (mut change, intent) = (self.change(node, options), Intent::Remove { node });
+            change.check_removal().await?;
+            change.begin(&intent).await?;
+            let id = change.operation;
+            supervise(
+                &self.cluster,
+                id,
+                self.carry_out_removal(&mut change, &intent),
+            )
+            .await?;
+            Ok(change.into_report())
+        })
     }
 
     async fn carry_out_removal(
@@ -175,21 +182,24 @@ impl Membership {
     }
 
     /// Gives the node `new` the roles of the node `old`, and then removes `old`.
-    pub(crate) async fn replace(
-        &self,
+    pub(crate) fn replace<'a>(
+        &'a self,
         old: u64,
         new: NodeRecord,
-        options: &ChangeOptions,
-    ) -> Result<(ChangeReport, ChangeReport), ClusterError> {
-        let (mut change, intent) = (self.change(new.node, options), Intent::Replace { old, new });
-        change.begin(&intent).await?;
-        let id = change.operation;
-        supervise(
-            &self.cluster,
-            id,
-            self.carry_out_replacement(change, old, &intent),
-        )
-        .await
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<(ChangeReport, ChangeReport), ClusterError>> {
+        Box::pin(async move {
+            let (mut change, intent) =
+                (self.change(new.node, options), Intent::Replace { old, new });
+            change.begin(&intent).await?;
+            let id = change.operation;
+            supervise(
+                &self.cluster,
+                id,
+                self.carry_out_replacement(change, old, &intent),
+            )
+            .await
+        })
     }
 
     async fn carry_out_replacement(
@@ -212,17 +222,19 @@ impl Membership {
     }
 
     /// Changes a node's addresses in the meta state and in its groups.
-    pub(crate) async fn change_address(
-        &self,
+    pub(crate) fn change_address<'a>(
+        &'a self,
         node: u64,
         addresses: Vec<String>,
-        options: &ChangeOptions,
-    ) -> Result<ChangeReport, ClusterError> {
-        let mut change = self.change(node, options);
-        let moved = MetaCommand::Move { node, addresses };
-        change.record(ChangeStep::NoteMove, moved).await?;
-        change.settle(|_, group| group.role(node).is_some()).await?;
-        Ok(change.into_report())
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let mut change = self.change(node, options);
+            let moved = MetaCommand::Move { node, addresses };
+            change.record(ChangeStep::NoteMove, moved).await?;
+            change.settle(|_, group| group.role(node).is_some()).await?;
+            Ok(change.into_report())
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Lists and cancels the cluster's [operations](crate::operations).
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Cluster;
@@ -56,24 +57,26 @@ fn progress(state: &MetaState, table: &Table, operation: &Operation) -> String {
 }
 
 /// Cancels the operation `id`. The controller then undoes what the operation has done.
-pub(crate) async fn cancel(
+pub(crate) fn cancel(
     cluster: &Cluster,
     id: u64,
     deadline: Instant,
-) -> Result<(), ClusterError> {
-    if cluster
-        .current_state(deadline)
-        .await?
-        .operations
-        .get(id)
-        .is_some()
-    {
-        let outcome = Outcome::Cancelled;
-        let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
-        cluster.record_and_apply(end, deadline).await?;
-    }
-    match cluster.meta.state().operations.outcome(id) {
-        Some(Outcome::Cancelled) => Ok(()),
-        _ => Err(ClusterError::UnknownOperation { id }),
-    }
+) -> BoxFuture<'_, Result<(), ClusterError>> {
+    Box::pin(async move {
+        if cluster
+            .current_state(deadline)
+            .await?
+            .operations
+            .get(id)
+            .is_some()
+        {
+            let outcome = Outcome::Cancelled;
+            let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
+            cluster.record_and_apply(end, deadline).await?;
+        }
+        match cluster.meta.state().operations.outcome(id) {
+            Some(Outcome::Cancelled) => Ok(()),
+            _ => Err(ClusterError::UnknownOperation { id }),
+        }
+    })
 }

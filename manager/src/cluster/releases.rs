@@ -10,6 +10,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quicraft_transport::frame::PROTOCOL_VERSION;
 use quicraft_transport::{NodeId, TransportHandle};
 use tokio::sync::watch;
@@ -163,46 +164,48 @@ fn lacks_protocol(state: &MetaState, version: u16) -> bool {
 
 /// Protocol rule M13: records `command`, and waits until this node has applied it. If
 /// `may_switch_protocol` is set, first switches to the highest protocol version that all nodes use.
-pub(crate) async fn record(
+pub(crate) fn record(
     cluster: &Cluster,
     command: ReleaseCommand,
     may_switch_protocol: bool,
     deadline: Instant,
-) -> Result<(), ClusterError> {
-    let state = cluster.current_state(deadline).await?;
-    // An operator often calls just after a restart, when some links are still coming up.
-    let half = deadline.saturating_duration_since(Instant::now()) / 2;
-    let patience = half.min(cluster.config().step_timeout);
-    let is_offer = matches!(command, ReleaseCommand::Offer(_));
-    if is_offer && state.release.is_some_and(|it| it.is_held) {
-        return Ok(());
-    }
-    let (release, patience) = match command {
-        ReleaseCommand::Hold => (0, patience),
-        ReleaseCommand::Offer(release) => (release, Duration::ZERO),
-        ReleaseCommand::Activate(release) => (release, patience),
-    };
-    let is_new_release = state.release.is_none_or(|it| it.active < release);
-    if is_new_release || may_switch_protocol && lacks_protocol(&state, PROTOCOL_VERSION) {
-        match check_all(cluster, &state, release, Instant::now() + patience).await {
-            Ok(version) if may_switch_protocol && lacks_protocol(&state, version) => {
-                let switch = MetaCommand::Protocol(version);
-                cluster.record(switch, deadline).await?;
-            }
-            Ok(_) => {}
-            Err(error) if is_new_release || is_offer => return Err(error),
-            // An operator can end a hold while a node is down.
-            Err(error) => tracing::warn!(
-                target: "quicraft::cluster", node = cluster.me(), %error,
-                "cannot switch to protocol version {PROTOCOL_VERSION} yet"
-            ),
+) -> BoxFuture<'_, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let state = cluster.current_state(deadline).await?;
+        // An operator often calls just after a restart, when some links are still coming up.
+        let half = deadline.saturating_duration_since(Instant::now()) / 2;
+        let patience = half.min(cluster.config().step_timeout);
+        let is_offer = matches!(command, ReleaseCommand::Offer(_));
+        if is_offer && state.release.is_some_and(|it| it.is_held) {
+            return Ok(());
         }
-    }
-    if is_new_release || !is_offer {
-        let command = MetaCommand::Release(command);
-        cluster.record(command, deadline).await?;
-    }
-    cluster.current_state(deadline).await.map(drop)
+        let (release, patience) = match command {
+            ReleaseCommand::Hold => (0, patience),
+            ReleaseCommand::Offer(release) => (release, Duration::ZERO),
+            ReleaseCommand::Activate(release) => (release, patience),
+        };
+        let is_new_release = state.release.is_none_or(|it| it.active < release);
+        if is_new_release || may_switch_protocol && lacks_protocol(&state, PROTOCOL_VERSION) {
+            match check_all(cluster, &state, release, Instant::now() + patience).await {
+                Ok(version) if may_switch_protocol && lacks_protocol(&state, version) => {
+                    let switch = MetaCommand::Protocol(version);
+                    cluster.record(switch, deadline).await?;
+                }
+                Ok(_) => {}
+                Err(error) if is_new_release || is_offer => return Err(error),
+                // An operator can end a hold while a node is down.
+                Err(error) => tracing::warn!(
+                    target: "quicraft::cluster", node = cluster.me(), %error,
+                    "cannot switch to protocol version {PROTOCOL_VERSION} yet"
+                ),
+            }
+        }
+        if is_new_release || !is_offer {
+            let command = MetaCommand::Release(command);
+            cluster.record(command, deadline).await?;
+        }
+        cluster.current_state(deadline).await.map(drop)
+    })
 }
 
 /// Returns whether this node should try to switch the cluster to its own release and protocol

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quicraft_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -16,20 +17,22 @@ use crate::meta::{MetaCommand, MetaState};
 use crate::zones::ZoneCommand;
 
 /// Records a zone command in the meta group, and waits until this node has applied it.
-pub(crate) async fn record_zones(
+pub(crate) fn record_zones(
     cluster: &Cluster,
     command: ZoneCommand,
     deadline: Instant,
-) -> Result<(), ClusterError> {
-    let command = MetaCommand::Zones(command);
-    let state = cluster.current_state(deadline).await?;
-    // A refused command would stay in the log without marking the cluster as using zones.
-    state.check(&command)?;
-    if state.zones.is_none() {
-        check_upgraded(cluster, &state)?;
-    }
-    cluster.record(command, deadline).await?;
-    cluster.current_state(deadline).await.map(drop)
+) -> BoxFuture<'_, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let command = MetaCommand::Zones(command);
+        let state = cluster.current_state(deadline).await?;
+        // A refused command would stay in the log without marking the cluster as using zones.
+        state.check(&command)?;
+        if state.zones.is_none() {
+            check_upgraded(cluster, &state)?;
+        }
+        cluster.record(command, deadline).await?;
+        cluster.current_state(deadline).await.map(drop)
+    })
 }
 
 /// Checks that every node can read zones. A node that has neither registered nor connected is

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
 use quicraft_transport::chance;
 use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep_until};
@@ -27,42 +28,44 @@ struct Drain<'a> {
 }
 
 /// Transfers the leadership of every group that `node` leads, and retries until `deadline`.
-pub(crate) async fn drain(
+pub(crate) fn drain(
     leaders: Leaders<'_>,
     node: u64,
     deadline: Instant,
-) -> Vec<GroupResult<LeaderMove>> {
-    let (me, mut rest) = (leaders.local.me(), leaders.directory.all());
-    if node == me {
-        // This node cannot lead a group that it does not host.
-        rest.retain(|group| leaders.local.operations(group.name()).is_ok());
-    }
-    let mut drain = Drain {
-        leaders,
-        node,
-        known: BTreeMap::new(),
-        results: BTreeMap::new(),
-    };
-    let config = &leaders.local.config;
-    let mut backoff = Backoff::new(config.retry_min, config.retry_max);
-    loop {
-        drain.round(&rest, deadline).await;
-        let table = leaders.local.peers.table();
-        rest.retain(|group| {
-            let result = drain.results.get(group.name());
-            matches!(result, Some(Err(error)) if error.is_retryable())
-                && (node != me || reaches_majority(leaders.local, &table, group.name()))
-        });
-        let until = at_most(deadline, backoff.next_wait(chance::random()));
-        if rest.is_empty() || until >= deadline {
-            break;
+) -> BoxFuture<'_, Vec<GroupResult<LeaderMove>>> {
+    Box::pin(async move {
+        let (me, mut rest) = (leaders.local.me(), leaders.directory.all());
+        if node == me {
+            // This node cannot lead a group that it does not host.
+            rest.retain(|group| leaders.local.operations(group.name()).is_ok());
         }
-        sleep_until(until).await;
-    }
-    let results = drain.results.into_iter();
-    results
-        .map(|(group, result)| GroupResult { group, result })
-        .collect()
+        let mut drain = Drain {
+            leaders,
+            node,
+            known: BTreeMap::new(),
+            results: BTreeMap::new(),
+        };
+        let config = &leaders.local.config;
+        let mut backoff = Backoff::new(config.retry_min, config.retry_max);
+        loop {
+            drain.round(&rest, deadline).await;
+            let table = leaders.local.peers.table();
+            rest.retain(|group| {
+                let result = drain.results.get(group.name());
+                matches!(result, Some(Err(error)) if error.is_retryable())
+                    && (node != me || reaches_majority(leaders.local, &table, group.name()))
+            });
+            let until = at_most(deadline, backoff.next_wait(chance::random()));
+            if rest.is_empty() || until >= deadline {
+                break;
+            }
+            sleep_until(until).await;
+        }
+        let results = drain.results.into_iter();
+        results
+            .map(|(group, result)| GroupResult { group, result })
+            .collect()
+    })
 }
 
 /// Returns whether this node can reach a majority of the voters of a local group. Without a

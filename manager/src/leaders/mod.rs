@@ -11,7 +11,7 @@ mod steer;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
 
 use self::links::{connectivity, own_links};
@@ -92,38 +92,43 @@ impl<'a> Leaders<'a> {
     }
 
     /// Transfers a group's leadership to the voter `to`.
-    pub(crate) async fn transfer(
-        &self,
-        group: &GroupName,
+    pub(crate) fn transfer(
+        self,
+        group: &'a GroupName,
         to: u64,
         deadline: Instant,
-    ) -> Result<Transferred, OperationError> {
-        let client = self.directory.find(group)?;
-        if to == 0 {
-            return Err(OperationError::InvalidNode {
-                group: group.clone(),
-                source: InvalidNode::Zero,
-            });
-        }
-        client.transfer(to, deadline).await
+    ) -> BoxFuture<'a, Result<Transferred, OperationError>> {
+        Box::pin(async move {
+            let client = self.directory.find(group)?;
+            if to == 0 {
+                return Err(OperationError::InvalidNode {
+                    group: group.clone(),
+                    source: InvalidNode::Zero,
+                });
+            }
+            client.transfer(to, deadline).await
+        })
     }
 
     /// Transfers a group's leadership to the best of the other voters.
-    pub(crate) async fn step_down(
-        &self,
-        group: &GroupName,
+    pub(crate) fn step_down(
+        self,
+        group: &'a GroupName,
         deadline: Instant,
-    ) -> Result<Transferred, OperationError> {
-        let client = self.directory.find(group)?;
-        let progress = client.progress(deadline).await?;
-        let (observed, table) = ((client, progress), self.local.peers.table());
-        let led = self.plan_input(&observed, &table, &Connectivity::default());
-        let (client, progress) = observed;
-        let candidates = others(&progress).filter(|node| led.candidates.contains(node));
-        let candidates = candidates.filter_map(|it| Some((it, led.rank(it), lag(&progress, it)?)));
-        let successor = plan::successor(candidates, 0);
-        let successor = successor.ok_or_else(|| self.no_successor(group, &progress))?;
-        client.transfer(successor, deadline).await
+    ) -> BoxFuture<'a, Result<Transferred, OperationError>> {
+        Box::pin(async move {
+            let client = self.directory.find(group)?;
+            let progress = client.progress(deadline).await?;
+            let (observed, table) = ((client, progress), self.local.peers.table());
+            let led = self.plan_input(&observed, &table, &Connectivity::default());
+            let (client, progress) = observed;
+            let candidates = others(&progress).filter(|node| led.candidates.contains(node));
+            let candidates =
+                candidates.filter_map(|it| Some((it, led.rank(it), lag(&progress, it)?)));
+            let successor = plan::successor(candidates, 0);
+            let successor = successor.ok_or_else(|| self.no_successor(group, &progress))?;
+            client.transfer(successor, deadline).await
+        })
     }
 
     /// Transfers leaderships until every node leads its share of `groups`. Each transfer extends `rest`.
