@@ -1,7 +1,9 @@
-//! The commands and responses that a shard's Raft group replicates.
+//! The commands and responses that a node's Raft groups replicate.
 //!
 //! The application's values are carried as bytes. openraft is therefore compiled once, in this
 //! crate, and an older node replicates fields that it does not know without dropping them.
+
+mod meta;
 
 use std::cell::Cell;
 use std::fmt;
@@ -11,7 +13,7 @@ use std::time::Duration;
 use bincode::config::standard;
 use bytes::BytesMut;
 use openraft::impls::TokioRuntime;
-use quicraft_manager::CommandId;
+use quicraft_manager::{CommandId, MetaCommand, MetaRefusal};
 use quicraft_transport::openraft_010::lean::Lean;
 use quicraft_transport::openraft_010::{CodecError, ValueEncoder, ValueForm, decode_value};
 use serde::de::DeserializeOwned;
@@ -45,7 +47,7 @@ thread_local! {
 }
 
 openraft::declare_raft_types!(
-    /// The openraft type config of all shards.
+    /// The openraft type config of all shards and of the `meta` group.
     pub(crate) Types: D = Command, R = Response, AsyncRuntime = Lean<TokioRuntime>
 );
 
@@ -57,10 +59,15 @@ openraft::declare_raft_types!(
 /// to distinguish the few hundred sessions that a shard remembers.
 type Header = (u8, [u8; 8], u64, u64, u64);
 
-/// A command in a shard's log, which consists of a [`Header`] and the application's value.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Command(Payload);
+/// A command in a group's log. Each variant is encoded exactly like its contents.
+#[derive(Clone, Serialize)]
+#[serde(untagged)]
+pub(crate) enum Command {
+    /// A shard's command, which consists of a [`Header`] and the application's value.
+    Shard(Payload),
+    /// A command of the `meta` group.
+    Meta(Box<MetaCommand>),
+}
 
 /// The contents of a [`Command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,7 +203,7 @@ impl Command {
         length += put(reading, &mut bytes[length..]);
         length += put(ids_max, &mut bytes[length..]);
         length += put(cluster, &mut bytes[length..]);
-        Self(Payload::concat(&[&bytes[..length], parts.value]))
+        Self::Shard(Payload::concat(&[&bytes[..length], parts.value]))
     }
 
     /// Creates an entry that has no command, and switches the shard to `release`.
@@ -212,7 +219,7 @@ impl Command {
 
     /// Returns the contents, or `None` if the command has an unknown layout.
     pub(crate) fn parts(&self) -> Option<Parts<'_>> {
-        let rest = &mut &self.0[..];
+        let rest = &mut self.bytes();
         let (version, client, opened, sequence, ahead): Header = take(rest)?;
         let flags: u8 = match version {
             PLAIN => 0,
@@ -269,11 +276,18 @@ impl Command {
     }
 
     pub(crate) fn is_extended(&self) -> bool {
-        matches!(self.0.first(), Some(&(EXTENDED | PACED)))
+        matches!(self.bytes().first(), Some(&(EXTENDED | PACED)))
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.bytes().len()
+    }
+
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Shard(payload) => payload,
+            Self::Meta(_) => &[],
+        }
     }
 }
 
@@ -294,7 +308,10 @@ fn take<T: bincode::Decode<()>>(bytes: &mut &[u8]) -> Option<T> {
 /// Shows only the size, so that the application's data never appears in logs.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a command of {} bytes", self.len())
+        match self {
+            Self::Shard(payload) => write!(f, "a command of {} bytes", payload.len()),
+            Self::Meta(command) => fmt::Display::fmt(command, f),
+        }
     }
 }
 
@@ -318,6 +335,10 @@ pub(crate) enum Response {
     Token(u64),
     /// The command was not applied, because the table of request IDs is full.
     TooManyIds,
+    /// The `meta` group applied a command. This is encoded like `MetaReply::Done`.
+    Done,
+    /// The `meta` group refused a command. This is encoded like `MetaReply::Refused`.
+    Refused(#[serde(deserialize_with = "meta::refusal")] Box<MetaRefusal>),
 }
 
 /// Encodes a new command with its field names, so that later releases can decode it. `bytes_max`
@@ -428,7 +449,7 @@ mod tests {
         ];
         for (parts, bytes) in cases {
             let command = Command::new(parts);
-            assert_eq!(*command.0, *bytes.concat());
+            assert_eq!(*command.bytes(), *bytes.concat());
             assert_eq!(command.parts(), Some(parts));
         }
     }
@@ -470,7 +491,7 @@ mod tests {
     #[test]
     fn malformed_header_is_refused() {
         let is_refused = |version, rest: &[u8]| {
-            let command = Command(Payload::concat(&[&[version], &[0; 8], rest]));
+            let command = Command::Shard(Payload::concat(&[&[version], &[0; 8], rest]));
             command.parts().is_none()
         };
         assert!(!is_refused(PLAIN, &[3, 5, 5]));
