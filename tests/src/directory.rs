@@ -7,7 +7,7 @@ use std::path::Path;
 use tempfile::TempDir;
 
 /// The maximum number of attempts to copy a directory without a file disappearing meanwhile.
-const TRIES: usize = 10;
+pub const TRIES: usize = 10;
 
 /// Creates an empty temporary directory.
 ///
@@ -48,38 +48,4 @@ fn copy_once(directory: &Path) -> io::Result<TempDir> {
         fs::copy(file.path(), copy.path().join(file.file_name()))?;
     }
     Ok(copy)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::thread;
-
-    use super::*;
-
-    #[test]
-    fn copy_includes_a_file_that_is_replaced_concurrently() {
-        let directory = TempDir::new().expect("a temporary directory");
-        let (partial, whole) = (
-            directory.path().join("partial"),
-            directory.path().join("whole"),
-        );
-        fs::write(&whole, "old").expect("written");
-        for other in 0..20 {
-            fs::write(directory.path().join(other.to_string()), "other").expect("written");
-        }
-        for _ in 0..100 {
-            thread::scope(|threads| {
-                let writes = threads.spawn(|| {
-                    for _ in 1..TRIES {
-                        fs::write(&partial, "new").expect("written");
-                        fs::rename(&partial, &whole).expect("renamed");
-                    }
-                });
-                while !writes.is_finished() {
-                    let copy = copied(&directory);
-                    assert!(copy.path().join("whole").exists());
-                }
-            });
-        }
-    }
 }

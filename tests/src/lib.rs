@@ -31,7 +31,7 @@ pub mod metrics;
 pub mod raft;
 #[cfg(feature = "openraft-09")]
 pub mod raft09;
-#[cfg(feature = "managed")]
+#[cfg(feature = "scenarios")]
 pub mod sim;
 
 /// Locks `shared`, even if a failed test has poisoned it.

@@ -200,20 +200,23 @@ impl TestApp {
 
     /// Initializes this node's cluster membership from the data on its disks.
     ///
+    /// The future is boxed so that the meta group is compiled in this crate, where the scenarios
+    /// and the nemesis share it.
+    ///
     /// # Errors
     ///
     /// See [`RaftManager::initialize_cluster`].
-    pub async fn begin(
+    pub fn begin<'a>(
         &self,
-        manager: &RaftManager,
+        manager: &'a RaftManager,
         cluster: ClusterSpec,
-    ) -> Result<(), ClusterError> {
+    ) -> BoxFuture<'a, Result<(), ClusterError>> {
         let meta = self.meta.meta();
         let factory = Arc::new(self.clone());
         let group = self.meta_group();
         manager
             .initialize_cluster(cluster, meta, group, factory)
-            .await
+            .boxed()
     }
 
     fn meta_group(&self) -> GroupSpec<MemLog<MetaTypes>, MetaMachine, MemorySnapshots> {

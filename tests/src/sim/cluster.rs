@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::async_runtime::instant::Instant;
@@ -353,17 +353,21 @@ impl SimCluster {
 
 /// Starts a Raft from the data on `disk`, and serves it on `transport` until the registration is
 /// dropped.
-pub async fn start_raft(
+///
+/// The future is boxed so that openraft's core is compiled here, and not in each test executable.
+pub fn start_raft(
     transport: &Transport,
     group: GroupId,
     config: openraft::Config,
     disk: Disk,
-) -> (RaftNode, Registration) {
-    let network = RaftFactory::new(transport, group, MemorySnapshots::new());
-    let id = transport.node_id().get();
-    let node = RaftNode::build(id, config, network, disk.log, disk.machine).await;
-    let node = node.unwrap();
-    let serving = serve(transport, group, node.raft.clone(), MemorySnapshots::new());
-    node.raft.run();
-    (node, serving.unwrap())
+) -> BoxFuture<'_, (RaftNode, Registration)> {
+    Box::pin(async move {
+        let network = RaftFactory::new(transport, group, MemorySnapshots::new());
+        let id = transport.node_id().get();
+        let node = RaftNode::build(id, config, network, disk.log, disk.machine).await;
+        let node = node.unwrap();
+        let serving = serve(transport, group, node.raft.clone(), MemorySnapshots::new());
+        node.raft.run();
+        (node, serving.unwrap())
+    })
 }

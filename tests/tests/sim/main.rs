@@ -15,6 +15,7 @@ mod commits;
 mod crashes;
 mod credentials;
 mod dialling;
+mod directory;
 mod duplicates;
 mod ends;
 mod flood;
