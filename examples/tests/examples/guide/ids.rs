@@ -17,8 +17,12 @@ use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds, RaftFactory, se
 use quicraft_transport::{GroupId, RosterEntry, Transport};
 use serde::{Deserialize, Serialize};
 
+use super::custom_membership::Keep;
+
 openraft::declare_raft_types!(
-    Named: D = u64, R = u64, NodeId = String, Node = BasicNode
+    /// Types with names as node IDs. [`custom_membership`](super::custom_membership) shares them,
+    /// which saves a copy of openraft.
+    pub(super) Named: D = u64, R = u64, NodeId = String, Node = BasicNode, MembershipEdit = Keep
 );
 
 const GROUP: GroupId = GroupId::new(1);
@@ -37,7 +41,7 @@ impl State for Sum {
     }
 }
 
-fn transports() -> Vec<Transport> {
+pub(super) fn transports() -> Vec<Transport> {
     let authority = Authority::new(ClusterName::new("ids.example").unwrap()).unwrap();
     let start = |id| {
         let issued = authority.issue(NodeId::new(id).unwrap()).unwrap();
@@ -131,12 +135,15 @@ where
     }
 }
 
-#[tokio::test]
-async fn node_ids_may_be_names() {
-    let ids = NodeIds::new(
+pub(super) fn ids() -> NodeIds<String> {
+    NodeIds::new(
         |name: &String| NodeId::new(name.strip_prefix("node-")?.parse().ok()?).ok(),
         |node| format!("node-{node}"),
-    );
+    )
+}
+
+#[tokio::test]
+async fn node_ids_may_be_names() {
     let names = ["node-1", "node-2", "node-3"].map(str::to_owned);
-    a_group_works::<Named>(ids, names).await;
+    a_group_works::<Named>(ids(), names).await;
 }

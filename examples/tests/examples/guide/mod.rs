@@ -1,10 +1,12 @@
 //! Checks the guides: the code of every stage runs, and the guides show only that code.
 
-mod http;
+mod custom_membership;
 mod ids;
 mod moving;
 #[cfg(feature = "openraft-09")]
 mod moving_09;
+#[cfg(feature = "openraft-09")]
+mod network_09;
 #[expect(unreachable_pub, reason = "it is written as an application's library")]
 #[path = "../../../guide/mod.rs"]
 mod stages;

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::http::{AppRaft, HttpNetwork, routes};
 use super::stages::app::{Command, Machine, Types};
+use super::stages::http::{AppRaft, HttpNetwork, routes};
 
 pub(crate) const GROUP: GroupId = GroupId::new(1);
 const NODES: std::ops::RangeInclusive<u64> = 1..=3;

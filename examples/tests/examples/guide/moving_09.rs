@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
 use openraft_memstore09::{ClientRequest, MemStore, TypeConfig};
-use openraft09::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
+use openraft09::error::{InstallSnapshotError, RemoteError, Unreachable};
 use openraft09::network::RPCOption;
 use openraft09::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
@@ -29,10 +29,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::moving::{DEADLINE, GROUP, Home, LIMIT, Release, homes, transport};
+use super::network_09::{Failure, Network};
 
 type Raft = openraft09::Raft<TypeConfig>;
 type Rafts = Arc<Mutex<BTreeMap<u64, Raft>>>;
-type Failure<E = openraft09::error::Infallible> = RPCError<u64, (), RaftError<u64, E>>;
 
 /// The application's own network: JSON over HTTP.
 #[derive(Clone)]
@@ -168,19 +168,18 @@ impl Cluster {
         let (log, machine) = Adaptor::new(Arc::clone(&self.stores[&id]));
         let start = || transport(&self.homes, id, timing(&config));
         let transport = (release != Release::Http).then(start);
-        let raft = if let Some(transport) = &transport {
+        let network = if let Some(transport) = &transport {
             let snapshots = StateMachineSnapshots::<TypeConfig>::sending();
             let network = RaftFactory::new(&transport.handle(), GROUP, snapshots);
             if release == Release::Both {
-                let network = network.beside(self.http.clone());
-                Raft::new(id, config, network, log, machine).await
+                Network::Both(network.beside(self.http.clone()))
             } else {
-                Raft::new(id, config, network, log, machine).await
+                Network::Quicraft(network)
             }
         } else {
-            Raft::new(id, config, self.http.clone(), log, machine).await
+            Network::Http(self.http.clone())
         };
-        let raft = raft.unwrap();
+        let raft = Raft::new(id, config, network, log, machine).await.unwrap();
         let transport = transport.map(|transport| {
             let snapshots = StateMachineSnapshots::receiving(raft.clone());
             let serving = serve(&transport.handle(), GROUP, raft.clone(), snapshots).unwrap();

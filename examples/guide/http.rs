@@ -18,15 +18,18 @@ use openraft::{BasicNode, OptionalSend, Raft, RaftNetworkFactory};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::stages::app::{Machine, Types};
+use super::app::{Machine, Types};
 
-pub(super) type AppRaft = Raft<Types, Machine>;
+/// The application's Raft instance.
+pub type AppRaft = Raft<Types, Machine>;
 type Failed = (StatusCode, String);
 
+/// Creates a client for each peer, at the address in the membership.
 #[derive(Clone, Default)]
-pub(super) struct HttpNetwork(reqwest::Client);
+pub struct HttpNetwork(reqwest::Client);
 
-pub(super) struct HttpClient {
+/// The RPC client for one peer.
+pub struct HttpClient {
     http: reqwest::Client,
     address: String,
 }
@@ -117,7 +120,7 @@ async fn snapshot(
 }
 
 /// Returns the routes that serve the RPCs of `raft`.
-pub(super) fn routes(raft: AppRaft) -> Router {
+pub fn routes(raft: AppRaft) -> Router {
     Router::new()
         .route("/raft/append", post(append))
         .route("/raft/vote", post(vote))

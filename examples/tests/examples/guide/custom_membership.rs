@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::io::{self, Cursor};
+use std::sync::Arc;
 
 use futures_util::Stream;
 use openraft::errors::MembershipError;
@@ -10,18 +11,21 @@ use openraft::membership::RaftMembershipEdit;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{BasicNode, Membership};
-use quicraft_manager::log_store::{LogStore, LogStoreOptions};
+use quicraft_examples::memory::Log;
+use quicraft_manager::{
+    GroupName, GroupSpec, RaftManager, RaftManagerConfig, StartGroupError, raft_config,
+};
+use quicraft_transport::GroupId;
+use quicraft_transport::openraft_010::MemorySnapshots;
 
-use super::*;
+use super::ids::{Named, ids, transports};
 
-openraft::declare_raft_types!(Types: D = String, R = (), Node = BasicNode, MembershipEdit = Keep);
-
-type Members = Membership<u64, BasicNode>;
+type Members = Membership<String, BasicNode>;
 type Data = Cursor<Vec<u8>>;
 
 /// A membership edit that changes nothing.
 #[derive(Debug)]
-struct Keep;
+pub(super) struct Keep;
 
 impl fmt::Display for Keep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -36,7 +40,7 @@ impl RaftMembershipEdit<Members> for Keep {
         self,
         members: &Members,
         _: bool,
-    ) -> Result<Members, MembershipError<u64, Infallible>> {
+    ) -> Result<Members, MembershipError<String, Infallible>> {
         Ok(members.clone())
     }
 }
@@ -44,27 +48,27 @@ impl RaftMembershipEdit<Members> for Keep {
 /// A state machine that fails the test if the manager starts a Raft on it.
 struct Unused;
 
-impl RaftSnapshotBuilder<Types> for Unused {
+impl RaftSnapshotBuilder<Named> for Unused {
     type SnapshotData = Data;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Data>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Named, Data>> {
         unreachable!()
     }
 }
 
-impl RaftStateMachine<Types> for Unused {
+impl RaftStateMachine<Named> for Unused {
     type SnapshotData = Data;
     type SnapshotBuilder = Self;
 
     async fn applied_state(
         &mut self,
-    ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+    ) -> io::Result<(Option<LogIdOf<Named>>, StoredMembershipOf<Named>)> {
         unreachable!()
     }
 
     async fn apply<S>(&mut self, _: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+        S: Stream<Item = io::Result<EntryResponder<Named>>> + Unpin + Send,
     {
         unreachable!()
     }
@@ -73,23 +77,25 @@ impl RaftStateMachine<Types> for Unused {
         Self
     }
 
-    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, _: Data) -> io::Result<()> {
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Named>, _: Data) -> io::Result<()> {
         unreachable!()
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Data>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Named, Data>>> {
         unreachable!()
     }
 }
 
 #[tokio::test]
 async fn group_with_a_custom_membership_edit_is_refused() {
-    let cluster = ManagedCluster::started(ManagedSpec::new([1], 0));
-    let directory = tempfile::tempdir().unwrap();
-    let store = LogStore::open(directory.path(), LogStoreOptions::default()).unwrap();
-    let (id, config) = (GroupId::new(1), Arc::new(raft_config::lan()));
-    let log = store.group::<Types>(id).unwrap();
-    let spec = GroupSpec::new(orders(0), id, config, log, Unused, MemorySnapshots::new());
-    let started = cluster.manager(1).start_group(spec).await;
-    assert_matches!(started, Err(StartGroupError::CustomMembership { .. }));
+    let transports = transports();
+    let manager = RaftManager::new(transports[0].handle(), RaftManagerConfig::default()).unwrap();
+    let (name, id) = (GroupName::parse("words").unwrap(), GroupId::new(1));
+    let (config, log) = (Arc::new(raft_config::lan()), Log::<Named>::default());
+    let spec = GroupSpec::new(name, id, config, log, Unused, MemorySnapshots::new());
+    let error = manager.start_group_with_ids(spec, ids()).await.err();
+    assert!(
+        matches!(error, Some(StartGroupError::CustomMembership { .. })),
+        "{error:?}"
+    );
 }
