@@ -158,6 +158,16 @@ spec:
           projected:
             defaultMode: 0440
             sources:
+              # The revocation list, which nodes load as soon as this ConfigMap is created.
+              - configMap:
+                  name: notes-crl
+                  optional: true
+                  items:
+                    - { key: crl.pem, path: notes-0/crl.pem }
+                    - { key: crl.pem, path: notes-1/crl.pem }
+                    - { key: crl.pem, path: notes-2/crl.pem }
+                    - { key: crl.pem, path: notes-3/crl.pem }
+                    - { key: crl.pem, path: notes-4/crl.pem }
               - secret:
                   name: notes-0
                   optional: true
