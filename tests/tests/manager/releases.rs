@@ -83,13 +83,13 @@ async fn upgrade_protocol(cluster: &mut ManagedCluster, nodes: &[u64]) -> Option
 async fn protocol_switches_with_the_last_node_and_then_keeps_older_nodes_out() {
     let mut cluster = on_protocol_6(1).await;
     assert_eq!(upgrade_protocol(&mut cluster, &[1, 2]).await, None);
-    assert_eq!(upgrade_protocol(&mut cluster, &[3]).await, Some(7));
+    assert_eq!(upgrade_protocol(&mut cluster, &[3]).await, Some(8));
     cluster.begin(4).await;
     let options = change();
     let added = cluster
         .manager(1)
         .add_node(cluster.record(4), GroupSelection::All, &options);
-    assert_says(added.await.unwrap_err(), "version 7 is needed");
+    assert_says(added.await.unwrap_err(), "version 8 is needed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,6 +101,6 @@ async fn protocol_waits_for_the_operator_during_a_hold_or_without_a_release_numb
         }
         assert_eq!(upgrade_protocol(&mut cluster, &[1, 2, 3]).await, None);
         cluster.manager(2).activate_release(soon()).await.unwrap();
-        assert_eq!(cluster.manager(2).active_protocol(), Some(7));
+        assert_eq!(cluster.manager(2).active_protocol(), Some(8));
     }
 }

@@ -3,9 +3,9 @@
 /// The highest protocol version that this crate supports.
 ///
 /// Quicraft 0.1.0 uses protocol version 3, 0.1.1 uses version 4, 0.1.2 uses version 5,
-/// and 0.1.3 uses version 6. All protocol changes between 0.1.3 and the next release belong
-/// to version 7.
-pub const PROTOCOL_VERSION: u16 = 7;
+/// 0.1.3 uses version 6, and 0.1.4 uses version 7. All protocol changes between 0.1.4 and the next
+/// release belong to version 8.
+pub const PROTOCOL_VERSION: u16 = 8;
 
 /// Returns the version of the Raft message format that belongs to a protocol version. The two
 /// version numbers are always equal, so changing the Raft message format requires a new protocol
@@ -97,13 +97,13 @@ mod tests {
     /// the tests were written for.
     #[test]
     fn golden_version() {
-        assert_eq!(PROTOCOL_VERSION, 7);
+        assert_eq!(PROTOCOL_VERSION, 8);
     }
 
     /// Protocol rule V4: a release supports its own protocol version and the previous one.
     #[test]
     fn current_and_previous_versions_are_supported() {
-        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 7));
+        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 8));
         assert_eq!(Versions::new(4, 3), None);
     }
 

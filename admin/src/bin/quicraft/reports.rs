@@ -2,6 +2,7 @@
 
 use quicraft_admin::overview::{NodeSeen, Overview};
 use quicraft_manager::replication::{MoveStage, Rebalancing};
+use quicraft_transport::frame::PROTOCOL_VERSION;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -131,6 +132,10 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
         ""
     };
     let protocol = match active_protocol {
+        Some(version) if version < PROTOCOL_VERSION => format!(
+            "The cluster has switched to protocol version {version}. Once all nodes are upgraded, \
+             `quicraft upgrade activate` switches it to version {PROTOCOL_VERSION}."
+        ),
         Some(version) => format!("The cluster has switched to protocol version {version}."),
         None => "The cluster has not switched to protocol version 7. Once all nodes are upgraded, \
                  `quicraft upgrade activate` does that."
