@@ -15,7 +15,7 @@ use quicraft_transport::GroupId;
 use quicraft_transport::folder_lock::FolderLock;
 use quicraft_transport::openraft_010::{SnapshotIo as _, SnapshotSink as _};
 
-use crate::disk::{Disk, create_directory};
+use crate::disk::{Anchor, Disk, create_directory};
 use crate::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
 use crate::machine::encode;
 use crate::runner::{Runner, SimulatedWork};
@@ -54,7 +54,14 @@ impl Storage {
             folder: path.clone(),
             holder: "a storage that has not been closed".to_owned(),
         })?;
-        Self::new(log, Arc::new(path), Runner::BlockingPool, Some(lock))
+        // The parent is held open, so that a deleted snapshot directory can be created again.
+        let parent = Anchor::open(directory.as_ref()).map_err(failed("open"))?;
+        Self::new(
+            log,
+            parent.disk("snapshots"),
+            Runner::BlockingPool,
+            Some(lock),
+        )
     }
 
     /// Opens the snapshots on a simulated disk. All blocking work runs on the caller's task, after

@@ -88,4 +88,8 @@ impl DiskFile for File {
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }
+
+    fn as_file(&self) -> Option<&File> {
+        Some(self)
+    }
 }

@@ -1,6 +1,9 @@
 //! The file operations that the log and the snapshots need, as traits so that tests can simulate
 //! a disk.
 
+#[cfg_attr(unix, path = "anchor_unix.rs")]
+#[cfg_attr(windows, path = "anchor_windows.rs")]
+mod anchor;
 #[cfg(unix)]
 #[path = "at_unix.rs"]
 mod at;
@@ -12,13 +15,27 @@ mod folder;
 pub(crate) mod simulated;
 
 use std::fmt::Debug;
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub(crate) use anchor::Anchor;
 pub(crate) use folder::create_directory;
 
 use crate::DiskWatch;
+
+/// What has become of the path of an open directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Location {
+    /// The path still leads to the directory.
+    Unchanged,
+    /// The directory or a parent has been renamed or deleted, and nothing has taken its place.
+    #[cfg_attr(windows, expect(dead_code, reason = "Windows prevents the move"))]
+    Moved,
+    /// Another directory has taken its place or that of a parent, or its file system is unmounted.
+    Lost,
+}
 
 /// A directory of files.
 #[doc(hidden)]
@@ -51,4 +68,8 @@ pub trait DiskFile: Debug + Send + Sync {
     fn cut(&self, size: u64) -> io::Result<()>;
     /// Makes all earlier writes durable.
     fn sync(&self) -> io::Result<()>;
+    /// Returns the real file, unless the disk is simulated.
+    fn as_file(&self) -> Option<&File> {
+        None
+    }
 }

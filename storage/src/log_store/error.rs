@@ -88,6 +88,17 @@ pub enum LogStoreError {
         /// The log directory.
         folder: PathBuf,
     },
+    /// The directory or a segment was deleted, replaced or unmounted while the store was open, so a
+    /// restart would not find what the store writes.
+    #[error(
+        "{} was deleted, replaced or unmounted while it was in use: put the original back, but \
+         never a copy, or {REPLACE}",
+        path.display()
+    )]
+    Vanished {
+        /// The path of the directory or the segment.
+        path: PathBuf,
+    },
     /// A group's log has a gap, although no file is corrupt.
     #[error("the log of group {group} lacks entry {index}; {REPLACE}")]
     Hole {

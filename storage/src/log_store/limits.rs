@@ -59,3 +59,7 @@ pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// segment size if that is less. A sync within this space writes only the records, while a sync
 /// that extends the file takes about 50% longer.
 pub const AHEAD_BYTES_MAX: usize = 256 << 10;
+
+/// The interval at which the store checks that its files still exist: 1 s. The store fails if two
+/// checks in a row find that a file is gone.
+pub const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);

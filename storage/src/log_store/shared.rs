@@ -28,7 +28,7 @@ pub(super) struct Shared {
     pub(super) held: AtomicUsize,
     /// The number of writes that were synced.
     pub(super) syncs: AtomicU64,
-    /// The first failed write or damaged entry. The writer stops once this is set.
+    /// The first failed write, damaged entry or lost file. The writer stops once this is set.
     pub(super) failure: SetOnce<LogStoreError>,
 }
 

@@ -3,6 +3,8 @@
 mod crashes;
 mod damage;
 mod model;
+#[cfg(unix)]
+mod presence;
 mod together;
 mod typed;
 mod wakeups;

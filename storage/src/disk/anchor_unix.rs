@@ -1,0 +1,164 @@
+//! Holds a directory open, so that its files can be used wherever it is moved to, and so that a move
+//! can be distinguished from the loss of the directory.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::path::{self, Path, PathBuf};
+use std::sync::Arc;
+
+use quicraft_transport::descriptors::with_reserve;
+use rustix::fs::{self, AtFlags, CWD, Dir, Mode, OFlags, Stat};
+use rustix::io::Errno;
+
+use super::{Disk, DiskFile, Location};
+use crate::{DiskSpace, DiskWatch};
+
+/// An open directory.
+#[derive(Debug)]
+pub(crate) struct Anchor {
+    path: PathBuf,
+    directory: Arc<File>,
+    /// The absolute path and each of its parents, with the directory that it named at first.
+    ancestors: Vec<(PathBuf, Stat)>,
+}
+
+impl Anchor {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        // An empty path stands for the working directory.
+        let absolute = path::absolute(path.join("."))?;
+        let identify = |it: &Path| Some((it.to_owned(), fs::stat(it).ok()?));
+        Ok(Self {
+            path: path.to_owned(),
+            directory: Arc::new(with_reserve(|| File::open(path.join(".")))?),
+            ancestors: absolute.ancestors().filter_map(identify).collect(),
+        })
+    }
+
+    /// Returns the files of the subdirectory `name`, or those of this directory if `name` is empty.
+    pub(crate) fn disk(&self, name: &str) -> Arc<dyn Disk> {
+        Arc::new(Anchored {
+            path: self.path.join(name),
+            base: Arc::clone(&self.directory),
+            inner: Path::new(".").join(name),
+        })
+    }
+
+    /// Returns whether `name` in this directory is still the open `file`.
+    pub(crate) fn holds(&self, name: &str, file: &dyn DiskFile) -> io::Result<bool> {
+        let open = fs::fstat(file.as_file().ok_or(io::ErrorKind::Unsupported)?)?;
+        let named = find(&self.directory, name.as_ref())?;
+        Ok(named.is_some_and(|it| is_same(&it, &open)))
+    }
+
+    /// Returns what has become of the directory's path.
+    pub(crate) fn locate(&self) -> io::Result<Location> {
+        // The longest part of the path that exists decides.
+        for (missing, (path, first)) in self.ancestors.iter().enumerate() {
+            let Some(now) = find(CWD, path)? else {
+                continue;
+            };
+            return Ok(match missing {
+                0 if is_same(&now, &fs::fstat(&self.directory)?) => Location::Unchanged,
+                1.. if is_same(&now, first) && self.is_mounted()? => Location::Moved,
+                _ => Location::Lost,
+            });
+        }
+        Ok(Location::Lost)
+    }
+
+    /// Returns whether the directory's parents lead to the root. In a file system that has been
+    /// unmounted while it was in use, they end at the top of that file system.
+    fn is_mounted(&self) -> io::Result<bool> {
+        let (mut path, mut top) = (PathBuf::new(), fs::fstat(&self.directory)?);
+        // The limit on the length of a path bounds this loop.
+        loop {
+            path.push("..");
+            let parent = fs::statat(&self.directory, &path, AtFlags::empty())?;
+            if is_same(&parent, &top) {
+                return Ok(is_same(&top, &fs::stat("/")?));
+            }
+            top = parent;
+        }
+    }
+}
+
+/// Returns the file that `path` names relative to `base`, if there is one.
+fn find(base: impl AsFd, path: &Path) -> io::Result<Option<Stat>> {
+    match fs::statat(base, path, AtFlags::empty()) {
+        Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
+        found => Ok(Some(found?)),
+    }
+}
+
+const fn is_same(one: &Stat, other: &Stat) -> bool {
+    one.st_dev == other.st_dev && one.st_ino == other.st_ino
+}
+
+/// The files in the directory `inner`, which is relative to the open directory `base`.
+#[derive(Debug)]
+struct Anchored {
+    /// The original path, for messages.
+    path: PathBuf,
+    base: Arc<File>,
+    inner: PathBuf,
+}
+
+impl Anchored {
+    fn open_with(&self, name: &str, flags: OFlags) -> io::Result<File> {
+        let (path, flags) = (self.inner.join(name), flags | OFlags::CLOEXEC);
+        let mode = Mode::from_raw_mode(0o666);
+        with_reserve(|| Ok(fs::openat(&self.base, &path, flags, mode)?.into()))
+    }
+}
+
+impl Disk for Anchored {
+    fn path(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    fn watch(&self) -> DiskWatch {
+        let base = Arc::clone(&self.base);
+        DiskWatch::measured_by(self.path(""), move || {
+            let stats = fs::fstatvfs(&base)?;
+            let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+            Ok(DiskSpace::new(bytes(stats.f_bavail), bytes(stats.f_blocks)))
+        })
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in Dir::new(self.open_with("", OFlags::RDONLY)?)? {
+            // Skip names that are not valid Unicode. The store never creates any.
+            names.extend(entry?.file_name().to_str().map(str::to_owned));
+        }
+        names.retain(|name| name != "." && name != "..");
+        Ok(names)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC;
+        Ok(Arc::new(self.open_with(name, flags)?))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        // A snapshot can still be read after its disk has become read-only.
+        let read_only = |_| self.open_with(name, OFlags::RDONLY);
+        let file = self.open_with(name, OFlags::RDWR).or_else(read_only)?;
+        Ok(Arc::new(file))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let (from, to) = (self.inner.join(from), self.inner.join(to));
+        Ok(fs::renameat(&self.base, from, &self.base, to)?)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let path = self.inner.join(name);
+        Ok(fs::unlinkat(&self.base, path, AtFlags::empty())?)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.open_with("", OFlags::RDONLY)?.sync_all()
+    }
+}
