@@ -45,3 +45,7 @@ pub const UNREAD_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// How long a stage of a copy runs before its [progress](crate::CopyProgress) is reported: 1 s.
 pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+
+/// The pause after which a digest that has failed is computed once more: 1 s. A failure can outvote
+/// the replica, which a brief shortage of memory or file descriptors should not do.
+pub const DIGEST_RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -7,17 +7,19 @@
 use std::fmt;
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::RaftTypeConfig;
 use openraft::type_config::TypeConfigExt as _;
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::openraft_010::portable_digest;
 use serde::Serialize;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::sync::{OwnedRwLockReadGuard, watch};
+use tokio::time::{Instant, sleep};
 
-use super::{Machine, State};
+use super::{Applied, Machine, State};
+use crate::limits::DIGEST_RETRY_PAUSE;
+use crate::runner::Runner;
+use crate::snapshot::Suspicion;
 
 /// BLAKE3 hashes several KiB in parallel, so it needs large writes to be fast.
 const HASH_BUFFER_BYTES: usize = 64 << 10;
@@ -75,9 +77,10 @@ impl Digest {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TakenDigest {
-    /// The index of the last entry that the state had applied.
+    /// The index of the last entry that the state had applied. It may be after the blank entry if
+    /// the first attempt has failed.
     pub index: u64,
-    /// The result of [`State::digest`].
+    /// The result of [`State::digest`]. It is an error only if a second attempt has failed too.
     pub value: Result<Option<u64>, Arc<io::Error>>,
     /// The time that it took to compute the digest.
     pub took: Duration,
@@ -101,10 +104,15 @@ pub struct Digests(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     stage: watch::Sender<Stage>,
-    is_suspect: AtomicBool,
+    suspicion: Suspicion,
 }
 
 impl Digests {
+    pub(super) fn new(suspicion: Suspicion) -> Self {
+        let stage = watch::Sender::default();
+        Self(Arc::new(Shared { stage, suspicion }))
+    }
+
     /// Requests a digest at the first blank entry after the index `after`, instead of any earlier
     /// request. Returns `false` if an earlier digest is still being computed.
     pub fn request(&self, after: u64) -> bool {
@@ -140,13 +148,14 @@ impl Digests {
     }
 
     /// Sets whether the state is known to differ from those of the other replicas. The snapshots of
-    /// such a state cannot be read, so that the difference does not spread.
+    /// such a state cannot be read, so that the difference does not spread. Reads that have already
+    /// begun fail too.
     pub fn set_suspect(&self, is_suspect: bool) {
-        self.0.is_suspect.store(is_suspect, Ordering::Relaxed);
+        self.0.suspicion.set(is_suspect);
     }
 
     pub(super) fn is_suspect(&self) -> bool {
-        self.0.is_suspect.load(Ordering::Relaxed)
+        self.0.suspicion.is_set()
     }
 
     /// Returns the index after which a digest is due, if one has been requested.
@@ -194,18 +203,41 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         if !digests.advance(is_due, Stage::Running) {
             return;
         }
+        let shared = Arc::downgrade(&self.0);
         drop(C::spawn(async move {
-            let began = Instant::now();
-            let compute = move || {
-                let digest = applied.state.digest()?;
-                drop(applied);
-                digest.map(|Digest(finish)| finish()).transpose()
-            };
-            let value = runner.run(compute).await.map_err(Arc::new);
-            let took = began.elapsed();
-            digests.advance(|_| true, Stage::Done(TakenDigest { index, value, took }));
+            let mut taken = compute(&runner, applied).await;
+            if taken.value.is_err() {
+                sleep(DIGEST_RETRY_PAUSE).await;
+                if let Some(machine) = shared.upgrade().map(Self) {
+                    let applied = Arc::clone(&machine.0.applied).read_owned().await;
+                    // A state that has failed may be half changed.
+                    if machine.check().is_ok() {
+                        drop(machine);
+                        let first = taken.took;
+                        taken = compute(&runner, applied).await;
+                        taken.took += first;
+                    }
+                }
+            }
+            digests.advance(|_| true, Stage::Done(taken));
         }));
     }
+}
+
+async fn compute<C: RaftTypeConfig, S: State>(
+    runner: &Runner,
+    applied: OwnedRwLockReadGuard<Applied<C, S>>,
+) -> TakenDigest {
+    let index = applied.position.last_log_id.index().unwrap_or(0);
+    let began = Instant::now();
+    let compute = move || {
+        let digest = applied.state.digest()?;
+        drop(applied);
+        digest.map(|Digest(finish)| finish()).transpose()
+    };
+    let value = runner.run(compute).await.map_err(Arc::new);
+    let took = began.elapsed();
+    TakenDigest { index, value, took }
 }
 
 #[cfg(test)]

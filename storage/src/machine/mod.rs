@@ -98,11 +98,11 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                 was_slow: false,
             })),
             failure: SetOnce::new(),
+            digests: Digests::new(snapshots.suspicion().clone()),
             snapshots,
             snapshot_turn: Arc::default(),
             snapshot_bytes: Mutex::new(None),
             rebuild_turn: Arc::default(),
-            digests: Digests::default(),
             apply_seconds: metrics::histogram!("quicraft_apply_seconds"),
             durability,
         }))

@@ -49,7 +49,8 @@ pub trait State: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// After an error or a panic, this replica is left out of the comparison.
+    /// After an error or a panic, the digest is computed once more. If that fails too, while it
+    /// succeeds on a majority of the voters, this replica is outvoted.
     fn digest(&self) -> io::Result<Option<Digest>> {
         Ok(None)
     }

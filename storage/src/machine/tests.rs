@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::{FutureExt as _, stream};
 use openraft::entry::RaftEntry;
@@ -51,6 +52,10 @@ impl State for Text {
     }
 
     fn digest(&self) -> io::Result<Option<Digest>> {
+        static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+        if self.0 == "fails once" && !HAS_FAILED.swap(true, Ordering::Relaxed) {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         Ok(Some(Digest::of_stream(self.checkpoint()?)))
     }
 }
@@ -360,7 +365,7 @@ async fn digest_is_taken_at_the_first_blank_entry_after_the_requested_index() {
     assert_eq!(digest_of(&["ab", "", ""]).await, (2, digest.clone()));
     assert_eq!(index, 3);
     assert_ne!(digest_of(&["b", "a", ""]).await.1, digest);
-    let error = digest_of(&["a", "!", "", "b"]).await.1.unwrap_err();
+    let error = digest_of(&["a", "!", "", "b!"]).await.1.unwrap_err();
     assert!(error.contains("a bad state"), "{error}");
 }
 
@@ -374,4 +379,22 @@ async fn snapshot_of_a_suspect_state_cannot_be_read() {
         let opened = machine.snapshots().open(current.snapshot).await;
         assert_eq!(opened.is_err(), is_suspect);
     }
+}
+
+#[tokio::test]
+async fn snapshot_that_is_being_read_fails_once_its_state_is_suspect() {
+    let directory = stored().await;
+    let mut machine = Group::open(&open(directory.path())).await.unwrap().machine;
+    let current = machine.get_current_snapshot().await.unwrap().unwrap();
+    let (_, mut source) = machine.snapshots().open(current.snapshot).await.unwrap();
+    machine.digests().set_suspect(true);
+    let copied = tokio::io::copy(&mut source, &mut tokio::io::sink()).await;
+    assert!(copied.unwrap_err().to_string().contains("must be rebuilt"));
+}
+
+#[tokio::test]
+async fn digest_that_fails_once_is_computed_again_at_the_entry_that_has_been_reached() {
+    let (index, digest) = digest_of(&["fails", " once", "", "!?"]).await;
+    assert_eq!(index, 3);
+    assert_eq!(digest, digest_of(&["fails once", "!?", ""]).await.1);
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use quicraft_transport::GroupId;
@@ -98,6 +99,7 @@ impl SnapshotDirectory {
             group,
             owner: Some(owner),
             copies: Copies::default(),
+            suspicion: Suspicion::default(),
         }
     }
 
@@ -108,6 +110,7 @@ impl SnapshotDirectory {
             group,
             owner: None,
             copies: Copies::default(),
+            suspicion: Suspicion::default(),
         }
     }
 
@@ -130,6 +133,21 @@ pub struct Snapshots {
     /// The number of this handle, or `None` for a scratch handle.
     owner: Option<u64>,
     copies: Copies,
+    suspicion: Suspicion,
+}
+
+/// Whether a group's state is known to be wrong, so that its snapshots must not be read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Suspicion(Arc<AtomicBool>);
+
+impl Suspicion {
+    pub(crate) fn set(&self, is_suspect: bool) {
+        self.0.store(is_suspect, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 impl Snapshots {
@@ -147,6 +165,10 @@ impl Snapshots {
 
     pub(crate) const fn copies(&self) -> &Copies {
         &self.copies
+    }
+
+    pub(crate) const fn suspicion(&self) -> &Suspicion {
+        &self.suspicion
     }
 
     /// Starts to report the progress of a stage that has about `total` bytes.

@@ -26,7 +26,7 @@ mod transfer;
 pub use copies::Copies;
 pub(crate) use copies::Holder;
 pub use directory::Snapshots;
-pub(crate) use directory::{Draft, SnapshotDirectory, StorageId};
+pub(crate) use directory::{Draft, SnapshotDirectory, StorageId, Suspicion};
 pub(crate) use file::Contents;
 pub(crate) use transfer::OnUnreadable;
 pub use transfer::{IncomingSnapshot, SnapshotData};

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::try_unfold;
-use futures_util::{StreamExt as _, TryStreamExt as _};
 use quicraft_transport::NodeId;
 use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink};
 use tokio::io::AsyncRead;
@@ -99,8 +99,7 @@ impl SnapshotData {
 
     /// Returns data that fails to be read, because its state differs from the other replicas.
     pub(crate) fn withheld() -> Self {
-        let error = io::Error::other("this replica differs from the others, and must be rebuilt");
-        Self(Some(Source::Unreadable(error)))
+        Self(Some(Source::Unreadable(suspect())))
     }
 
     /// Returns the data as a new snapshot of `group`, ready to be committed.
@@ -116,6 +115,10 @@ impl SnapshotData {
         let copy = move || io::copy(&mut contents.reader(), draft.data()).map(|_| draft);
         group.runner().run(copy).await
     }
+}
+
+fn suspect() -> io::Error {
+    io::Error::other("this replica differs from the others, and must be rebuilt")
 }
 
 fn no_data() -> io::Error {
@@ -190,7 +193,11 @@ impl Snapshots {
             meter: self.meter(CopyStage::Sending, length),
         };
         let blocks = try_unfold(reader, Reader::next_block);
-        let blocks = blocks.map_err(move |error| on_unreadable.report(&error));
+        let suspicion = self.suspicion().clone();
+        let blocks = blocks.map(move |block| match suspicion.is_set() {
+            true => Err(suspect()),
+            false => block.map_err(|error| on_unreadable.report(&error)),
+        });
         Ok((length, Box::new(StreamReader::new(blocks.boxed().fuse()))))
     }
 }
