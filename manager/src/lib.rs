@@ -185,6 +185,8 @@ pub use group::{
 };
 pub use group_name::{GroupName, InvalidGroupName};
 pub use leaders::LeaderMove;
+#[doc(hidden)]
+pub use manager::inspector::{Inspector, Internals};
 #[expect(deprecated, reason = "this exports the deprecated name")]
 #[doc(hidden)]
 pub use manager::renamed::FarGroup;

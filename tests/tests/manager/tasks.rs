@@ -1,18 +1,10 @@
 //! Tests the lifetime of the tasks that a manager spawns, and that its futures are `Send`.
 
-use std::time::Duration;
-
-use openraft::async_runtime::WatchReceiver as _;
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_tests::raft::{Command, Machine, MemLog, TypeConfig};
-use quicraft_transport::openraft_010::MemorySnapshots;
+use quicraft_manager::health::Reason;
 use quicraft_transport::{Roster, Transport};
-use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::group_table::GroupCounts;
-use crate::health::Reason;
-use crate::{ChangeOptions, GroupAction, GroupSelection, NewGroup, NodeRecord, raft_config};
 
 fn transport() -> Transport {
     let authority = Authority::new(ClusterName::new("watched.test").unwrap()).unwrap();
@@ -59,14 +51,14 @@ async fn a_manager_is_watched_until_it_is_dropped() {
     let transport = transport();
     let config = RaftManagerConfig::default();
     let manager = RaftManager::new(transport.handle(), config).unwrap();
-    let shared = Arc::downgrade(&manager.shared);
+    let inspector = Inspector::new(&manager);
     for _ in 0..100 {
         tokio::task::yield_now().await;
-        assert!(manager.local().watcher.runs());
+        assert!(inspector.internals().unwrap().is_watched);
     }
     drop(manager);
     // The watcher task holds the manager only while it takes a sample.
-    while shared.upgrade().is_some() {
+    while inspector.internals().is_some() {
         tokio::task::yield_now().await;
     }
 }
@@ -78,24 +70,21 @@ async fn sleeping_group_is_not_polled_until_it_is_used() {
     let group = start(&manager, 7).await;
     let members = BTreeMap::from([(1, openraft::BasicNode::default())]);
     group.raft().initialize(members).await.unwrap();
-    let counts = |all, resting| GroupCounts {
-        all,
-        resting,
-        resting_led: resting,
-    };
+    let now = || Inspector::new(&manager).internals().unwrap();
+    let counts = |now: Internals| (now.groups, now.resting, now.resting_led);
     for _ in 0..2 {
         sleep(Duration::from_secs(5)).await;
-        assert_eq!(manager.local().table.counts(), counts(1, 1));
-        assert!(manager.local().table.active().is_empty() && manager.health().is_ready());
+        assert_eq!(counts(now()), (1, 1, 1));
+        assert!(now().active.is_empty() && manager.health().is_ready());
         assert_eq!(manager.report().groups.len(), 1);
 
         group.raft().client_write(Command::new("x")).await.unwrap();
         sleep(Duration::from_millis(1)).await;
-        assert_eq!(manager.local().table.counts(), counts(1, 0));
+        assert_eq!(counts(now()), (1, 0, 0));
     }
     sleep(Duration::from_secs(5)).await;
     manager.stop_group(group.name()).await.unwrap();
-    assert_eq!(manager.local().table.counts(), counts(0, 0));
+    assert_eq!(counts(now()), (0, 0, 0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
+use quicraft_manager::{
+    GroupName, GroupSpec, RaftManager, RaftManagerConfig, RequestOptions, raft_config,
+};
 use quicraft_storage::log_store::{LogStore, LogStoreOptions};
 use quicraft_tests::raft::{Command, Machine};
 use quicraft_transport::openraft_010::MemorySnapshots;
 use quicraft_transport::{GroupId, Transport};
 use tokio::time::{Instant, sleep};
-
-use crate::{GroupName, GroupSpec, RaftManager, RaftManagerConfig, RequestOptions, raft_config};
 
 const ENTRY_BYTES: u64 = 64 << 10;
 const LOG_BYTES_MAX: u64 = 16 * ENTRY_BYTES;
@@ -38,11 +39,9 @@ async fn large_entries_are_purged_by_size_and_a_full_disk_releases_the_rest() {
     let credentials = CredentialStore::new(issued.credentials(&authority).unwrap());
     let transport = Transport::builder(credentials).bind("127.0.0.1:0".parse().unwrap());
     let transport = transport.start().unwrap();
-    let config = RaftManagerConfig {
-        log_bytes_max: LOG_BYTES_MAX,
-        disk_reserve_bytes: Some(u64::MAX),
-        ..RaftManagerConfig::default()
-    };
+    let mut config = RaftManagerConfig::default();
+    config.log_bytes_max = LOG_BYTES_MAX;
+    config.disk_reserve_bytes = Some(u64::MAX);
     let manager = RaftManager::new(transport.handle(), config).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let mut options = LogStoreOptions::default();
