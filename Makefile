@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline ir-lines test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -239,6 +239,9 @@ guard: ## Compare hot-path instruction counts with tests/guard/baseline.txt (par
 
 guard-baseline: ## Record the current instruction counts as the baseline, and print the difference.
 	$(GUARD) baseline
+
+ir-lines: ## Count the lines of LLVM IR, which determine the build time, and fail above a limit.
+	tests/ir-lines/run
 
 test: ## Run all tests (part of verify).
 	cargo test --locked

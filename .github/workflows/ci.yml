@@ -51,6 +51,14 @@ jobs:
       - uses: actions/checkout@v4
       - run: make openraft-alpha
 
+  ir-lines:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: make ir-lines
+
   minimum-rust:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
