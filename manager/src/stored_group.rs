@@ -8,7 +8,7 @@ use openraft::{Config, RaftTypeConfig};
 use quicraft_storage::log_store::GroupLog;
 use quicraft_storage::{Checkpoint, Machine, Snapshots, State, Storage, StorageError};
 use quicraft_transport::GroupId;
-use quicraft_transport::openraft_010::LargeValue;
+use quicraft_transport::openraft_010::{LargeValue, decode_own};
 
 use crate::{GroupName, GroupSpec, Meta, MetaCommand, MetaReply, MetaState};
 
@@ -91,7 +91,8 @@ impl State for Meta {
     fn checkpoint(&self) -> io::Result<Checkpoint> {
         let state = self.state();
         Ok(Box::new(move |output: &mut dyn Write| {
-            let bytes = LargeValue::<MetaState>::encode(&state).and_then(LargeValue::verify);
+            let encoded = LargeValue::<MetaState>::encode(&state);
+            let bytes = encoded.and_then(|it| it.verify_with(decode_own));
             output.write_all(&bytes.map_err(io::Error::other)?)
         }))
     }
@@ -99,7 +100,7 @@ impl State for Meta {
     fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes)?;
-        self.install(LargeValue::decode(&bytes).map_err(io::Error::other)?);
+        self.install(decode_own(&bytes).map_err(io::Error::other)?);
         Ok(())
     }
 }

@@ -5,19 +5,20 @@
 //! shape.
 
 use std::fmt;
+use std::sync::Arc;
 
 use quicraft_manager::{MetaCommand, MetaRefusal, MetaReply};
 use quicraft_transport::openraft_010::{Captured, CodecError};
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{Error, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use super::{Command, Response};
 use crate::shard::payload::Payload;
 
 impl From<MetaCommand> for Command {
     fn from(command: MetaCommand) -> Self {
-        Self::Meta(Box::new(command))
+        Self::Meta(Arc::new(command))
     }
 }
 
@@ -31,6 +32,14 @@ impl TryFrom<Response> for MetaReply {
             _ => Err(()),
         }
     }
+}
+
+/// Encodes the contents of [`Command::Meta`].
+pub(super) fn serialize<S: Serializer>(command: &MetaCommand, into: S) -> Result<S::Ok, S::Error> {
+    let captured = command.to_captured(into.is_human_readable());
+    captured
+        .map_err(|error| ser::Error::custom(error.in_full()))
+        .and_then(|it| it.serialize(into))
 }
 
 impl<'de> Deserialize<'de> for Command {
@@ -101,7 +110,6 @@ mod tests {
         GroupName, GroupSelection, MetaState, NewGroup, NodeRecord, ReleaseCommand,
     };
     use quicraft_transport::openraft_010::{ValueForm, decode_value};
-    use serde::Serialize;
     use serde::de::DeserializeOwned;
 
     use super::*;

@@ -8,6 +8,7 @@ mod meta;
 use std::cell::Cell;
 use std::fmt;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::config::standard;
@@ -66,7 +67,7 @@ pub(crate) enum Command {
     /// A shard's command, which consists of a [`Header`] and the application's value.
     Shard(Payload),
     /// A command of the `meta` group.
-    Meta(Box<MetaCommand>),
+    Meta(#[serde(serialize_with = "meta::serialize")] Arc<MetaCommand>),
 }
 
 /// The contents of a [`Command`].

@@ -54,7 +54,17 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     /// Returns [`CodecError::Misread`] if they do not. For example, `Some(None)` decodes as `None`.
     /// Returns [`CodecError::TooDeep`] if the value is nested more than 136 levels deep.
     pub fn verify(self) -> Result<Bytes, CodecError> {
-        let reason = match Self::decode(&self.bytes) {
+        self.verify_with(Self::decode)
+    }
+
+    /// Works like [`Self::verify`] for a value that will be decoded by `decode`. This function is
+    /// public only so that Quicraft's other crates can use it.
+    #[doc(hidden)]
+    pub fn verify_with(
+        self,
+        decode: fn(&[u8]) -> Result<T, CodecError>,
+    ) -> Result<Bytes, CodecError> {
+        let reason = match decode(&self.bytes) {
             Ok(value) if has_digest(&value, self.digest) => {
                 return Ok(self.bytes.freeze());
             }

@@ -108,7 +108,7 @@ pub(super) fn with_depth_limit(error: CodecError) -> CodecError {
 /// The input must be exactly one value, at most [`VALUE_DEPTH_MAX`] levels deep, with at least one
 /// byte for each announced element. This keeps the memory and time for decoding proportional to the
 /// input's length.
-fn check_shape(bytes: &[u8]) -> Result<(), CodecError> {
+pub(super) fn check_shape(bytes: &[u8]) -> Result<(), CodecError> {
     let mut rest = bytes;
     pass_value(&mut rest, 0)?;
     match rest.len() {
@@ -118,7 +118,7 @@ fn check_shape(bytes: &[u8]) -> Result<(), CodecError> {
 }
 
 /// Skips one value at nesting level `depth`.
-fn pass_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeError> {
+pub(super) fn pass_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeError> {
     let marker = Marker::from_u8(take::<1>(rest)?[0]);
     let (data, elements) = follows(marker, rest)?;
     *rest = rest.get(data..).ok_or(ShapeError::Short)?;
