@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -92,27 +93,37 @@ impl Drop for Server {
     }
 }
 
-pub(crate) async fn on_port(address: SocketAddr, router: Router) -> Result<Server, ServeError> {
-    let listener = TcpListener::bind(address).await;
-    let listener = listener.map_err(|source| ServeError::Port { address, source })?;
-    Ok(Server {
-        address: listener.local_addr().ok(),
-        task: tokio::spawn(serve(listener, router, LIFETIME)).abort_handle(),
-        socket: None,
+pub(crate) fn on_port(
+    address: SocketAddr,
+    router: Router,
+) -> BoxFuture<'static, Result<Server, ServeError>> {
+    Box::pin(async move {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.map_err(|source| ServeError::Port { address, source })?;
+        Ok(Server {
+            address: listener.local_addr().ok(),
+            task: tokio::spawn(serve(listener, router, LIFETIME)).abort_handle(),
+            socket: None,
+        })
     })
 }
 
-pub(crate) async fn on_socket(directory: &Path, router: Router) -> Result<Server, ServeError> {
-    let path = directory.join(SOCKET);
-    match bind_socket(directory).await {
-        Ok(listener) => Ok(Server {
-            // A backup or a membership change may take any time.
-            task: tokio::spawn(serve(listener, router, Duration::MAX)).abort_handle(),
-            address: None,
-            socket: Some(path),
-        }),
-        Err(source) => Err(ServeError::Socket { path, source }),
-    }
+pub(crate) fn on_socket(
+    directory: &Path,
+    router: Router,
+) -> BoxFuture<'_, Result<Server, ServeError>> {
+    Box::pin(async move {
+        let path = directory.join(SOCKET);
+        match bind_socket(directory).await {
+            Ok(listener) => Ok(Server {
+                // A backup or a membership change may take any time.
+                task: tokio::spawn(serve(listener, router, Duration::MAX)).abort_handle(),
+                address: None,
+                socket: Some(path),
+            }),
+            Err(source) => Err(ServeError::Socket { path, source }),
+        }
+    })
 }
 
 #[cfg(unix)]

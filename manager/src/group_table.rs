@@ -3,7 +3,7 @@
 //! A running group is either *active* or *resting*. A resting group is asleep and healthy, so the
 //! tasks that poll groups skip it, and it costs no CPU time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quicraft_transport::GroupId;
@@ -23,7 +23,7 @@ pub(crate) struct GroupTable(Mutex<Groups>);
 #[derive(Default)]
 struct Groups {
     by_name: BTreeMap<GroupName, Slot>,
-    names: BTreeMap<GroupId, GroupName>,
+    names: HashMap<GroupId, GroupName>,
     /// The running groups that are not resting.
     active: BTreeMap<GroupName, Arc<dyn GroupOperations>>,
     counts: GroupCounts,

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use futures_util::future::BoxFuture;
 use quicraft_manager::backup::{BackupError, BackupFile, BackupSummary};
 use tempfile::{NamedTempFile, TempPath};
 use tokio::fs::{self, File};
@@ -73,16 +74,22 @@ impl Spooled {
 }
 
 impl Input {
-    pub(crate) async fn open(path: &Path, inspect: Inspect<'_>) -> Result<Self, FileError> {
-        let is_pipe = |it: std::fs::Metadata| !it.is_file() && !it.is_dir();
-        let copy = match is_standard_stream(path) || fs::metadata(path).await.is_ok_and(is_pipe) {
-            true => Some(spool(open(path).await?).await?),
-            false => None,
-        };
-        let file = BackupFile::open(copy.as_ref().map_or(path, |it| &it.path), inspect).await;
-        Ok(Self {
-            file: file.map_err(unusable(path))?,
-            _copy: copy,
+    pub(crate) fn open<'a>(
+        path: &'a Path,
+        inspect: Inspect<'a>,
+    ) -> BoxFuture<'a, Result<Self, FileError>> {
+        Box::pin(async move {
+            let is_pipe = |it: std::fs::Metadata| !it.is_file() && !it.is_dir();
+            let copy = match is_standard_stream(path) || fs::metadata(path).await.is_ok_and(is_pipe)
+            {
+                true => Some(spool(open(path).await?).await?),
+                false => None,
+            };
+            let file = BackupFile::open(copy.as_ref().map_or(path, |it| &it.path), inspect).await;
+            Ok(Self {
+                file: file.map_err(unusable(path))?,
+                _copy: copy,
+            })
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Bootstraps the groups that this node is responsible for. Each group is bootstrapped once, on one
 //! node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,12 +57,12 @@ fn has_members(group: &Arc<dyn GroupOperations>) -> Result<(), String> {
 pub(super) struct GroupBootstrap<'a> {
     cluster: &'a Cluster,
     /// The time since which each group has been waiting to be bootstrapped, by ID.
-    since: BTreeMap<u64, Instant>,
+    since: HashMap<u64, Instant>,
 }
 
 impl<'a> GroupBootstrap<'a> {
-    pub(super) const fn new(cluster: &'a Cluster) -> Self {
-        let since = BTreeMap::new();
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        let since = HashMap::new();
         Self { cluster, since }
     }
 

@@ -4,7 +4,7 @@
 //! Each node decides only about the groups that it leads, so no coordinator has to be reachable.
 //! While all links are up and every leader is in its preferred zone, no message is sent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use quicraft_transport::GroupId;
@@ -37,9 +37,9 @@ struct Tenure {
 /// The state that is kept from one round to the next.
 struct Steering<'a> {
     leaders: Leaders<'a>,
-    tenures: BTreeMap<GroupName, Tenure>,
+    tenures: HashMap<GroupName, Tenure>,
     /// The time of each recently failed transfer.
-    failed: BTreeMap<GroupName, Instant>,
+    failed: HashMap<GroupName, Instant>,
 }
 
 impl Steering<'_> {
@@ -162,8 +162,8 @@ pub(crate) async fn steer_leaders(directory: Directory, meta: Meta) {
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut steering = Steering {
         leaders: Leaders::new(&directory),
-        tenures: BTreeMap::new(),
-        failed: BTreeMap::new(),
+        tenures: HashMap::new(),
+        failed: HashMap::new(),
     };
     while directory.cluster().is_some() {
         rounds.tick().await;

@@ -8,7 +8,7 @@ mod history;
 mod report;
 mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use quicraft_transport::{NodeId, TransportHandle};
@@ -37,8 +37,8 @@ pub(crate) struct Peers {
 #[derive(Default)]
 struct State {
     /// The latest report of each node, or `None` if the node failed to respond, with its time.
-    reports: BTreeMap<u64, (Instant, Option<Report>)>,
-    histories: BTreeMap<u64, History>,
+    reports: HashMap<u64, (Instant, Option<Report>)>,
+    histories: HashMap<u64, History>,
     /// The IDs of the groups that this node has failed to open.
     unopened: BTreeSet<u64>,
     /// The number of calls that carry out each operation on this node, and their latest progress.

@@ -155,38 +155,49 @@ impl StoppedNode {
     ///
     /// If the future is dropped, the output is incomplete and does not pass verification.
     pub async fn export(
-        mut self,
+        self,
         cluster: &str,
         mut output: impl AsyncWrite + Send + Unpin,
     ) -> Result<BackupSummary, RecoveryError> {
-        let (node, uid) = (self.me, self.directory.cluster_uid());
-        if let Some(journal) = Journal::repeatable(&self.directory)?
-            && journal.finished.is_none()
-        {
-            let earlier = journal.operation;
-            return Err(RecoveryError::OtherOperation { node, earlier });
-        }
-        if uid == 0 {
-            return Err(RecoveryError::NoData { node });
-        }
-        let mut heads = self.heads().await?;
-        self.check_damage(|_| false)?;
-        heads.sort_by_key(|head| head.group.id != self.meta_id);
-        let header = self.header(cluster, heads.len());
-        let mut writer = Writer::start(&mut output, header, WAIT_MAX).await?;
-        for head in heads {
-            // A group without data is listed, so that a recovery can report that it has no copy.
-            if head.group.last_index.is_none() {
-                let snapshot = GroupSnapshot::empty(head);
-                writer.group(snapshot, &mut |_| {}).await?;
-                continue;
+        self.export_boxed(cluster, &mut output).await
+    }
+
+    fn export_boxed<'a>(
+        mut self,
+        cluster: &'a str,
+        output: &'a mut (dyn AsyncWrite + Send + Unpin),
+    ) -> BoxFuture<'a, Result<BackupSummary, RecoveryError>> {
+        Box::pin(async move {
+            let (node, uid) = (self.me, self.directory.cluster_uid());
+            if let Some(journal) = Journal::repeatable(&self.directory)?
+                && journal.finished.is_none()
+            {
+                let earlier = journal.operation;
+                return Err(RecoveryError::OtherOperation { node, earlier });
             }
-            let failed = RecoveryError::of(&head.group.name);
-            let (group, _) = self.group(&head.group.name, head.group.id).await?;
-            let exported = group.replica.export(head, &mut writer).await;
-            exported.map_err(failed)?;
-        }
-        Ok(writer.finish().await?)
+            if uid == 0 {
+                return Err(RecoveryError::NoData { node });
+            }
+            let mut heads = self.heads().await?;
+            self.check_damage(|_| false)?;
+            heads.sort_by_key(|head| head.group.id != self.meta_id);
+            let header = self.header(cluster, heads.len());
+            let mut writer = Writer::start(output, header, WAIT_MAX).await?;
+            for head in heads {
+                // A group without data is listed, so that a recovery can report that it has no
+                // copy.
+                if head.group.last_index.is_none() {
+                    let snapshot = GroupSnapshot::empty(head);
+                    writer.group(snapshot, &mut |_| {}).await?;
+                    continue;
+                }
+                let failed = RecoveryError::of(&head.group.name);
+                let (group, _) = self.group(&head.group.name, head.group.id).await?;
+                let exported = group.replica.export(head, &mut writer).await;
+                exported.map_err(failed)?;
+            }
+            Ok(writer.finish().await?)
+        })
     }
 
     /// Returns the header for an export of `groups` groups.

@@ -2,7 +2,7 @@
 //! a task of its own, so a slow copy holds up no other group. The steps of moves that become due
 //! together share one command in the meta group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ struct Work {
     /// The groups without a factor whose latest attempt has failed.
     unmatched: BTreeSet<GroupName>,
     /// The furthest point that each slow move has reached, and since when.
-    stored: BTreeMap<GroupName, (Reached, Instant)>,
+    stored: HashMap<GroupName, (Reached, Instant)>,
 }
 
 impl Controller {
