@@ -4,7 +4,7 @@ use std::io;
 
 use thiserror::Error;
 
-use crate::{CertificateRefusal, ClusterName, InvalidTrust, NodeId, PeerRole};
+use crate::{CertificateRefusal, ClusterName, InvalidTrust, NodeId, PeerRole, Serial};
 
 /// An error from loading or validating credentials.
 ///
@@ -140,5 +140,38 @@ pub enum CredentialError {
         found: NodeId,
         /// The node that the settings expect.
         expected: NodeId,
+    },
+    /// A directory contains no node certificate, or several.
+    #[error(
+        "{directory} must contain exactly one node certificate, named node-N.crt or tls.crt, but \
+         it has {found:?}; create one with `quicraft-certs node issue`, or remove the others"
+    )]
+    NotOneCertificate {
+        /// The path of the directory.
+        directory: String,
+        /// The names of the node certificates in the directory.
+        found: Vec<String>,
+    },
+    /// The CRL file that the current credentials were loaded from no longer exists.
+    #[error(
+        "{file} has been removed, so revoked certificates would be accepted; put it back, or \
+         restart the node to run without a CRL"
+    )]
+    CrlRemoved {
+        /// The path of the CRL file.
+        file: String,
+    },
+    /// A CRL lacks a revocation of the CRL in use, and is not its successor.
+    #[error(
+        "{file} is outdated and lacks revocations that are in force; install the current CRL, or \
+         revoke the certificates again ({count} in all, the first with the serial number {first})"
+    )]
+    CrlOutdated {
+        /// The path of the CRL file.
+        file: String,
+        /// The number of revocations that the file lacks.
+        count: usize,
+        /// The lowest serial number that the file lacks.
+        first: Serial,
     },
 }

@@ -1,8 +1,7 @@
-//! Holds the paths of a node's credential files, and reads the files after checking their size and
-//! permissions.
+//! Finds a node's credential files, and reads them after checking their size and permissions.
 
 use std::fs::{self, File, Metadata};
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -21,6 +20,9 @@ const MAX_CERTIFICATE_BYTES: usize = 1024 * 1024;
 /// The maximum size of a CRL file in bytes, enough for about 400,000 revoked certificates.
 const MAX_CRL_BYTES: usize = 16 * 1024 * 1024;
 
+/// The name of the CRL file next to a CA bundle.
+const CRL_FILE: &str = "crl.pem";
+
 /// The paths of a node's credential files, all in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -32,7 +34,7 @@ pub struct CredentialFiles {
     /// The certificate's unencrypted private key, in PKCS#8, SEC1 or PKCS#1 format.
     pub key: PathBuf,
     /// The CRL file, which must contain a CRL for every CA in every chain. Defaults to `None`,
-    /// which disables revocation checks.
+    /// which disables revocation checks unless [`watch_for_crl`](Self::watch_for_crl) finds a file.
     pub crl: Option<PathBuf>,
     /// Whether to accept a key file that other users on this machine can read or modify. Defaults
     /// to `false`.
@@ -42,6 +44,9 @@ pub struct CredentialFiles {
     ///
     /// This has no effect on platforms without Unix permissions.
     pub allow_insecure_key_permissions: bool,
+    /// Whether `crl.pem` next to the CA bundle is used once it exists, if `crl` is `None`. Defaults
+    /// to `false`.
+    pub watches_for_crl: bool,
 }
 
 impl CredentialFiles {
@@ -54,10 +59,70 @@ impl CredentialFiles {
             key: key.into(),
             crl: None,
             allow_insecure_key_permissions: false,
+            watches_for_crl: false,
         }
     }
 
-    /// Sets the path of the CRL file.
+    /// Finds the files in a directory that `quicraft-certs` or cert-manager has written.
+    ///
+    /// The directory must contain `ca.crt`, and either `node-N.crt` and `node-N.key` or `tls.crt`
+    /// and `tls.key`. Its `crl.pem` is used [as soon as it exists](Self::watch_for_crl).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`CredentialError`] if the directory cannot be read, or does not contain exactly
+    /// one node certificate.
+    pub fn in_directory(directory: impl AsRef<Path>) -> Result<Self, CredentialError> {
+        let path = directory.as_ref();
+        let directory = path.display().to_string();
+        let names = fs::read_dir(path).and_then(|entries| {
+            let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+            names.collect::<io::Result<Vec<_>>>()
+        });
+        let mut found = names.map_err(|source| CredentialError::Read {
+            file: directory.clone(),
+            source,
+        })?;
+        found.retain(|name| is_node_certificate(name));
+        found.sort();
+        let [cert] = &found[..] else {
+            return Err(CredentialError::NotOneCertificate { directory, found });
+        };
+        let cert = path.join(cert);
+        let key = cert.with_extension("key");
+        Ok(Self::new(path.join("ca.crt"), cert, key).watch_for_crl())
+    }
+
+    /// Uses the file `crl.pem` next to the CA bundle if it exists, even if it is created after the
+    /// node has started. A path that is set with [`with_crl`](Self::with_crl) takes precedence.
+    #[must_use]
+    pub const fn watch_for_crl(mut self) -> Self {
+        self.watches_for_crl = true;
+        self
+    }
+
+    /// Returns the path at which the CRL file is expected, whether or not the file exists.
+    pub fn crl_path(&self) -> Option<PathBuf> {
+        let beside = || self.ca.with_file_name(CRL_FILE);
+        self.crl
+            .clone()
+            .or_else(|| self.watches_for_crl.then(beside))
+    }
+
+    /// Returns these paths, with `crl` set if the file that they watch for exists now.
+    pub(crate) fn resolved(&self) -> Self {
+        // A dangling link or an I/O error must fail the load, and not switch revocations off.
+        let is_absent = |path: &PathBuf| {
+            fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        };
+        let crl = self.crl_path();
+        Self {
+            crl: crl.filter(|path| self.crl.is_some() || !is_absent(path)),
+            ..self.clone()
+        }
+    }
+
+    /// Sets the path of the CRL file, which must exist.
     #[must_use]
     pub fn with_crl(mut self, crl: impl Into<PathBuf>) -> Self {
         self.crl = Some(crl.into());
@@ -71,11 +136,11 @@ impl CredentialFiles {
     /// metadata of a file becomes unreadable or readable again. On Unix, a change is detected even
     /// if the new file has the same size and modification time.
     pub fn stamp(&self) -> FileStamp {
-        let paths = [&self.ca, &self.cert, &self.key]
-            .into_iter()
-            .chain(&self.crl);
+        let crl = self.crl_path();
+        let paths = [&self.ca, &self.cert, &self.key].into_iter().chain(&crl);
         let look = |path: &PathBuf| {
-            let data = fs::metadata(path).ok()?;
+            let data = fs::metadata(path).or_else(|_| fs::symlink_metadata(path));
+            let data = data.ok()?;
             Some((data.len(), data.modified().ok()?, version(&data)))
         };
         FileStamp(paths.map(look).collect())
@@ -87,6 +152,12 @@ impl CredentialFiles {
         self.allow_insecure_key_permissions = allow;
         self
     }
+}
+
+fn is_node_certificate(name: &str) -> bool {
+    let id = name.strip_prefix("node-");
+    let id = id.and_then(|rest| rest.strip_suffix(".crt"));
+    name == "tls.crt" || id.is_some_and(|id| id.parse::<u64>().is_ok())
 }
 
 /// The metadata of the credential files at one point in time. Compare two values to detect that a

@@ -108,6 +108,7 @@ impl Credentials {
         files: &CredentialFiles,
         settings: &CredentialSettings,
     ) -> Result<Self, CredentialError> {
+        let files = &files.resolved();
         // Read the key first, because an exposed key is the most serious error. All buffers are
         // zeroed on drop, in case a certificate file also contains a key.
         let key = read_file(
@@ -126,6 +127,44 @@ impl Credentials {
         }
         let pem = CredentialPem::new(&ca, &cert, &key).with_crl(&crl);
         Self::build(&pem, settings, files)
+    }
+
+    /// Loads the credentials that are to replace these, and checks that no revocation is lost by
+    /// mistake.
+    ///
+    /// A CRL with a higher number may omit a revocation, because many CAs stop listing a
+    /// certificate once it has expired.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Credentials::load`]. Also returns [`CredentialError::CrlRemoved`] if
+    /// the CRL file that `files` watches for is gone, and [`CredentialError::CrlOutdated`] if a CRL
+    /// that is not newer than the current CRL lacks one of its revocations.
+    pub fn reload(
+        &self,
+        files: &CredentialFiles,
+        settings: &CredentialSettings,
+    ) -> Result<Self, CredentialError> {
+        let next = Self::load(files, settings)?;
+        let Some(file) = files.crl_path().as_deref().map(name) else {
+            return Ok(next);
+        };
+        let (current, offered) = (&self.trust.lists, &next.trust.lists);
+        if offered.is_empty() && !current.is_empty() {
+            return Err(CredentialError::CrlRemoved { file });
+        }
+        for list in current {
+            let offered = offered.iter().find(|it| it.replaces(list));
+            let outdated = offered.filter(|it| !it.succeeds(list));
+            let mut lost = outdated
+                .into_iter()
+                .flat_map(|it| list.revoked.difference(&it.revoked));
+            if let Some(first) = lost.next().cloned() {
+                let count = lost.count() + 1;
+                return Err(CredentialError::CrlOutdated { file, count, first });
+            }
+        }
+        Ok(next)
     }
 
     /// Parses and validates credentials from PEM data in memory.

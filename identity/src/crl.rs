@@ -1,23 +1,30 @@
 //! Parses certificate revocation lists (CRLs) and tracks when they expire. Each CRL is parsed once,
 //! when it is loaded. It expires when its update is overdue by more than a grace period.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustls_pki_types::{CertificateRevocationListDer, UnixTime};
 use webpki::{CertRevocationList, OwnedCertRevocationList};
 use x509_parser::prelude::CertificateRevocationList;
 
+use crate::Serial;
 use crate::clock::{after, from_timestamp};
+use crate::crypto::sha256;
 use crate::der::parse_der;
 use crate::refusal::excerpt;
 
-/// A parsed CRL, along with the dates that webpki does not expose.
+/// A parsed CRL, along with the fields that webpki does not expose.
 #[derive(Debug)]
 pub(crate) struct RevocationList {
     pub(crate) list: CertRevocationList<'static>,
     pub(crate) issuer_text: String,
     pub(crate) this_update: UnixTime,
     pub(crate) next_update: UnixTime,
+    /// The CRL number, unless it is absent or does not fit.
+    pub(crate) number: Option<u64>,
+    pub(crate) revoked: BTreeSet<Serial>,
+    pub(crate) summary: CrlSummary,
 }
 
 impl RevocationList {
@@ -26,10 +33,29 @@ impl RevocationList {
         let list = OwnedCertRevocationList::from_der(der).map_err(|error| error.to_string())?;
         let dates: CertificateRevocationList<'_> = parse_der(der)?;
         let next_update = dates.next_update().ok_or("it has no nextUpdate")?;
+        let (list, entries) = (
+            CertRevocationList::from(list),
+            dates.iter_revoked_certificates(),
+        );
+        let revoked = BTreeSet::from_iter(entries.map(|it| Serial::from_der(it.raw_serial())));
+        let this_update = from_timestamp(dates.last_update().timestamp());
+        let scope = [
+            list.issuer(),
+            list.issuing_distribution_point().unwrap_or_default(),
+        ];
+        let serials = String::from_iter(revoked.iter().map(|serial| format!("{serial}\n")));
         Ok(Self {
-            list: list.into(),
+            summary: CrlSummary {
+                scope_hash: sha256(&scope.concat()),
+                this_update: this_update.as_secs(),
+                revoked: revoked.len(),
+                revoked_hash: sha256(serials.as_bytes()),
+            },
+            list,
+            revoked,
+            number: dates.crl_number().and_then(|it| u64::try_from(it).ok()),
             issuer_text: excerpt(&dates.issuer().to_string()),
-            this_update: from_timestamp(dates.last_update().timestamp()),
+            this_update,
             next_update: from_timestamp(next_update.timestamp()),
         })
     }
@@ -44,6 +70,16 @@ impl RevocationList {
     pub(crate) fn replaces(&self, older: &Self) -> bool {
         self.issuer() == older.issuer()
             && self.list.issuing_distribution_point() == older.list.issuing_distribution_point()
+    }
+
+    /// Returns whether the CA issued this CRL in the knowledge of `other`. The numbers decide if
+    /// there are any, because a CA that was restored from a backup repeats its numbers with later
+    /// dates.
+    pub(crate) fn succeeds(&self, other: &Self) -> bool {
+        match self.number.zip(other.number) {
+            Some((own, other)) => own > other,
+            None => self.this_update > other.this_update,
+        }
     }
 
     /// Returns whether the CRL's update is overdue by at least the grace period `grace`. New
@@ -71,6 +107,21 @@ impl RevocationList {
             stage,
         }
     }
+}
+
+/// The facts by which the CRLs of different nodes can be compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CrlSummary {
+    /// The SHA-256 hash of the issuer's name and the distribution point. CRLs with the same hash
+    /// are versions of one list.
+    pub scope_hash: [u8; 32],
+    /// The time of issue, as a Unix timestamp.
+    pub this_update: u64,
+    /// The number of revoked certificates.
+    pub revoked: usize,
+    /// The SHA-256 hash of the revoked serial numbers, in ascending order and one per line.
+    pub revoked_hash: [u8; 32],
 }
 
 /// The length of the warning period that precedes a CRL's next update.

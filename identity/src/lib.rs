@@ -73,7 +73,7 @@ pub use cluster::{ClusterName, InvalidClusterName};
 pub use credential_error::CredentialError;
 pub use credential_files::{CredentialFiles, FileStamp, read_private_key, read_public};
 pub use credentials::{CredentialPem, CredentialSettings, Credentials, private_key_hash};
-pub use crl::{CRL_NOTICE, CrlDue, CrlStage, CrlStaleness};
+pub use crl::{CRL_NOTICE, CrlDue, CrlStage, CrlStaleness, CrlSummary};
 pub use expiry::{CredentialPart, EXPIRY_NOTICE_MAX, Expiry};
 pub use identity::{InvalidUri, NodeIdentity};
 pub use node_id::{InvalidNodeId, NodeId};

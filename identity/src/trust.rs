@@ -9,7 +9,7 @@ use thiserror::Error;
 use x509_parser::prelude::{GeneralName, X509Certificate};
 
 use crate::ClusterName;
-use crate::crl::{CrlDue, CrlStage, CrlStaleness, RevocationList};
+use crate::crl::{CrlDue, CrlStage, CrlStaleness, CrlSummary, RevocationList};
 use crate::der::{parse_der, validity};
 use crate::pem_reader::read_pem;
 use crate::refusal::excerpt;
@@ -192,6 +192,11 @@ impl Trust {
         self.lists.len()
     }
 
+    /// Returns a summary of each CRL in use, the newest first.
+    pub fn crl_summaries(&self) -> impl Iterator<Item = CrlSummary> {
+        self.lists.iter().map(|list| list.summary)
+    }
+
     /// Returns details of the most overdue CRL, or `None` if no CRL is overdue.
     pub fn crl_staleness(&self, now: UnixTime) -> Option<CrlStaleness> {
         let due = self.crl_due(now)?;
@@ -277,7 +282,8 @@ impl fmt::Debug for Trust {
 /// Operators may append each new CRL to the same file. The older CRLs in that file must not be
 /// used, and must not be reported as overdue.
 fn newest_of_each(mut lists: Vec<RevocationList>) -> Vec<RevocationList> {
-    lists.sort_by_key(|list| Reverse(list.this_update));
+    // The number orders CRLs that were issued within the same second.
+    lists.sort_by_key(|list| Reverse((list.this_update, list.number)));
     let mut newest: Vec<RevocationList> = Vec::new();
     for list in lists {
         if !newest.iter().any(|newer| newer.replaces(&list)) {

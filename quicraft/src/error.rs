@@ -123,15 +123,6 @@ impl StdError for Error {
 pub(crate) enum Problem {
     #[error("the node has no certificate; call credentials() on its builder")]
     NoCredentials,
-    #[error(
-        "{} must contain exactly one node certificate, named node-N.crt or tls.crt, but it has \
-         {found:?}; create one with `quicraft-certs node issue`, or use credential_files()",
-        directory.display()
-    )]
-    NoCertificate {
-        directory: PathBuf,
-        found: Vec<String>,
-    },
     #[error("the certificate is for node {node}, which is not in the list passed to members()")]
     NotListed { node: u64 },
     #[error("cannot bind {address} (UDP); stop the program that uses it, or use another address")]
@@ -256,7 +247,6 @@ impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
         let kind = match problem {
             Problem::NoCredentials
-            | Problem::NoCertificate { .. }
             | Problem::NotListed { .. }
             | Problem::Bind { .. }
             | Problem::OtherNode { .. }

@@ -5,8 +5,7 @@
 use std::sync::Arc;
 
 use quicraft_identity::{
-    CredentialError, CredentialFiles, CredentialSettings, CredentialStore, Credentials, FileStamp,
-    ReplaceError,
+    CredentialError, CredentialFiles, CredentialSettings, CredentialStore, FileStamp, ReplaceError,
 };
 use tokio::time::sleep;
 
@@ -40,7 +39,7 @@ pub(crate) async fn read(
 ) -> Result<(), ReloadError> {
     let (store, files, settings) = (Arc::clone(store), files.clone(), settings.clone());
     let reading = crate::task::spawn_blocking(move || {
-        store.replace(Credentials::load(&files, &settings)?)?;
+        store.replace(store.current().reload(&files, &settings)?)?;
         Ok(())
     });
     reading.await.map_err(|_| ReloadError::Stopped)?

@@ -92,14 +92,17 @@ impl NodeBuilder {
     /// The certificate determines the node's ID and the cluster's name.
     ///
     /// The directory must contain `ca.crt`, and either `node-N.crt` and `node-N.key` or `tls.crt`
-    /// and `tls.key`. Revocations are checked if it also contains `crl.pem` when the node starts.
-    /// The files are reloaded whenever they change.
+    /// and `tls.key`. Revocations are checked as soon as it also contains `crl.pem`. The files are
+    /// reloaded whenever they change.
     pub fn credentials(mut self, directory: impl Into<PathBuf>) -> Self {
         self.credentials = Some(CredentialSource::Directory(directory.into()));
         self
     }
 
     /// Loads the node's certificate from files with any names, and reloads them when they change.
+    ///
+    /// If `files` names no CRL, the file `crl.pem` next to the CA bundle is used as soon as it
+    /// exists.
     pub fn credential_files(mut self, files: CredentialFiles) -> Self {
         self.credentials = Some(CredentialSource::Files(files));
         self
