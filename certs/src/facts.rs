@@ -4,6 +4,7 @@
 //! that nodes perform.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::{
@@ -13,6 +14,10 @@ use x509_parser::public_key::PublicKey;
 
 use crate::internal::{from_timestamp, malformed, parse_der, sha256, validity};
 use crate::{CertificateRefusal, Serial};
+
+/// How far in the past the validity period of a new certificate starts. This margin allows for
+/// clock differences between nodes.
+pub(crate) const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
 /// The contents of a node or CA certificate. Parsing does not verify the certificate.
 ///
@@ -71,6 +76,14 @@ impl CertificateFacts {
     /// Returns [`CertificateRefusal::BadEncoding`] if the input is not a certificate.
     pub fn read(der: &CertificateDer<'_>) -> Result<Self, CertificateRefusal> {
         Ok(Self::of(&parse_der(der).map_err(malformed)?, der))
+    }
+
+    /// Returns the time for which the certificate was issued. This is its validity period without
+    /// the 5 minutes of backdating, which would otherwise be added again by every renewal.
+    pub fn lifetime(&self) -> Duration {
+        let period = Duration::from_secs(self.not_after.saturating_sub(self.not_before));
+        // Another issuer's certificate may be too short to have been backdated.
+        period.saturating_sub(CLOCK_SKEW).max(period / 2)
     }
 
     pub(crate) fn of(certificate: &X509Certificate<'_>, der: &[u8]) -> Self {

@@ -17,7 +17,9 @@ use super::{
     dates, random_serial,
 };
 use crate::internal::{after, malformed, parse_der};
-use crate::{CertificateRefusal, ClusterName, NodeId, NodeIdentity, PeerCertificate};
+use crate::{
+    CertificateFacts, CertificateRefusal, ClusterName, NodeId, NodeIdentity, PeerCertificate,
+};
 
 /// The default validity period of a node's certificate: 90 days. The period is short so that
 /// renewal becomes a routine task.
@@ -29,7 +31,8 @@ const NODE_LIFE: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 pub struct IssueOptions {
     /// The time when the certificate becomes valid. Defaults to 5 minutes ago.
     pub not_before: Option<UnixTime>,
-    /// The last second in which the certificate is valid. Defaults to 90 days from now.
+    /// The last second in which the certificate is valid. Defaults to 90 days from now, but
+    /// [`Authority::reissue`] keeps the lifetime of the old certificate.
     pub not_after: Option<UnixTime>,
     /// Additional DNS names for use by other tools. They must be within the cluster's domain and
     /// must not be wildcards. Empty by default.
@@ -82,7 +85,8 @@ impl Authority {
     }
 
     /// Renews a certificate that this authority issued. The new certificate has the same node ID
-    /// and key as the old certificate. Its dates and additional DNS names come from `options`.
+    /// and key as the old certificate. Its dates and additional DNS names come from `options`, and
+    /// it keeps the old certificate's [lifetime](CertificateFacts::lifetime) by default.
     ///
     /// This method does not check whether the old certificate has expired, is not valid yet or is
     /// revoked.
@@ -98,7 +102,13 @@ impl Authority {
     ) -> Result<NodeCertificate, AuthorityError> {
         let node = self.issued(certificate)?.node();
         let parsed: X509Certificate<'_> = parse_der(certificate).map_err(malformed)?;
-        self.certify(node, options, &read_key(parsed.public_key().raw)?)
+        let lifetime = CertificateFacts::of(&parsed, certificate).lifetime();
+        let mut options = options.clone();
+        let start = options.not_before.unwrap_or_else(|| self.clock.now());
+        options
+            .not_after
+            .get_or_insert_with(|| after(start, lifetime));
+        self.certify(node, &options, &read_key(parsed.public_key().raw)?)
     }
 
     /// Verifies that this authority issued a certificate, and returns the node identity in it. The

@@ -17,6 +17,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
+use crate::facts::CLOCK_SKEW;
 use crate::internal::read_certificates;
 use crate::{CertificateFacts, ClusterName, WallClock, pem_text, read_pem, read_private_key};
 use own::{authority_params, expect_above, malformed, read_key_pair, read_own};
@@ -26,10 +27,6 @@ pub use error::AuthorityError;
 pub use issue::IssueOptions;
 pub use node::{IssuedNode, NodeCertificate};
 pub use request::{CertificateRequest, NodeRequest};
-
-/// How far in the past the validity period of a new certificate starts. This margin allows for
-/// clock differences between nodes.
-const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
 /// A certificate authority (CA) for the nodes of one cluster.
 ///

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use quicraft_certs::{
     Authority, AuthorityFault, CertificateRefusal as Refusal, ClusterName, CredentialError as Bad,
-    CredentialFiles, CredentialPem, CredentialSettings, Credentials, InvalidTrust, NodeId,
-    PeerRole, TrustLimits, Usage, WallClock,
+    CredentialFiles, CredentialPem, CredentialSettings, Credentials, CrlOptions, InvalidTrust,
+    NodeId, PeerRole, Revocation, Serial, TrustLimits, Usage, WallClock,
 };
 use rcgen::{
     ExtendedKeyUsagePurpose as Eku, GeneralSubtree, KeyPair, KeyUsagePurpose, NameConstraints,
@@ -361,6 +361,78 @@ fn crl_file_is_loaded_and_validated() {
             ..
         }
     ));
+}
+
+/// Returns a CRL that was issued at `NOW`, with the given number and one-byte serial numbers.
+fn numbered(fixture: &Fixture, number: u64, serials: &[u8]) -> String {
+    let revoke = |&byte: &u8| Revocation::new(Serial::from_der(&[byte]), at(NOW));
+    let mut options = CrlOptions::default();
+    options.number = Some(number);
+    let revoked = Vec::from_iter(serials.iter().map(revoke));
+    fixture.authority.crl_of(&revoked, &options).unwrap()
+}
+
+#[test]
+fn crl_that_appears_later_is_used_and_may_not_disappear() {
+    for name in ["node-7", "tls"] {
+        let fixture = Fixture::new();
+        for (file, end) in [(&fixture.files.cert, "crt"), (&fixture.files.key, "key")] {
+            fs::rename(file, fixture.dir.path().join(format!("{name}.{end}"))).unwrap();
+        }
+        let files = CredentialFiles::in_directory(fixture.dir.path()).unwrap();
+        let (without, stamp) = (
+            Credentials::load(&files, &settings()).unwrap(),
+            files.stamp(),
+        );
+        assert_eq!(without.trust().crls(), 0);
+        let crl = fixture.put("crl.pem", &numbered(&fixture, 1, &[]));
+        assert_ne!(files.stamp(), stamp);
+        let with = without.reload(&files, &settings()).unwrap();
+        assert_eq!(with.trust().crls(), 1);
+        fs::remove_file(&crl).unwrap();
+        let error = with.reload(&files, &settings()).unwrap_err();
+        assert!(matches!(error, Bad::CrlRemoved { .. }), "{error}");
+        #[cfg(unix)]
+        {
+            std::os::unix::fs::symlink("missing.pem", &crl).unwrap();
+            let error = Credentials::load(&files, &settings()).unwrap_err();
+            assert!(matches!(error, Bad::Read { .. }), "{error}");
+        }
+    }
+}
+
+#[test]
+fn only_a_crl_with_a_higher_number_may_drop_a_revocation() {
+    let fixture = Fixture::new();
+    let files = fixture.files.clone().watch_for_crl();
+    fixture.put("crl.pem", &numbered(&fixture, 5, &[1, 2]));
+    let current = Credentials::load(&files, &settings()).unwrap();
+    let reload = |number, serials: &[u8]| {
+        fixture.put("crl.pem", &numbered(&fixture, number, serials));
+        current.reload(&files, &settings())
+    };
+    for (number, serials) in [(4, &[1][..]), (5, &[1, 3, 4])] {
+        let error = reload(number, serials).unwrap_err();
+        assert!(
+            matches!(error, Bad::CrlOutdated { count: 1, .. }),
+            "{error}"
+        );
+    }
+    reload(4, &[1, 2, 3]).unwrap();
+    reload(6, &[]).unwrap();
+}
+
+#[test]
+fn number_orders_the_crls_of_one_second() {
+    let fixture = Fixture::new();
+    let (first, second) = (numbered(&fixture, 1, &[]), numbered(&fixture, 2, &[9]));
+    let files = fixture.files.clone().watch_for_crl();
+    for text in [format!("{first}{second}"), format!("{second}{first}")] {
+        fixture.put("crl.pem", &text);
+        let credentials = Credentials::load(&files, &settings()).unwrap();
+        let counts = credentials.trust().crl_summaries().map(|it| it.revoked);
+        assert_eq!(Vec::from_iter(counts), [1]);
+    }
 }
 
 #[test]

@@ -100,6 +100,20 @@ fn invalid_requests_are_refused() {
 }
 
 #[test]
+fn repeated_reissues_keep_the_lifetime() {
+    let authority = authority();
+    let mut options = IssueOptions::default();
+    options.not_after = Some(at(NOW + 7_200));
+    let first = authority.issue_with(NodeId::new(7).unwrap(), &options);
+    let mut certificate = first.unwrap().certificate().clone();
+    for _ in 0..3 {
+        let old = der(certificate.certificate_pem());
+        certificate = authority.reissue(&old, &IssueOptions::default()).unwrap();
+        assert_eq!(certificate.not_after(), NOW + 7_200);
+    }
+}
+
+#[test]
 fn reissue_keeps_the_identity_and_key() {
     let authority = authority();
     let first = authority.issue(NodeId::new(7).unwrap()).unwrap();

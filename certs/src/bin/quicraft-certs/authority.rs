@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use quicraft_certs::{
@@ -14,9 +15,9 @@ use zeroize::Zeroizing;
 use crate::date::{DAY, date, time};
 use crate::failure::Failure;
 use crate::folder::{
-    BUNDLE_ALL, CA_FILE, CRL_FILE, certificate_file, commit, expect_free, key_file, lacks_ca,
-    overwrite,
+    BUNDLE_ALL, CA_FILE, CRL_FILE, commit, expect_free, folder_of, lacks_ca, overwrite,
 };
+use crate::lists::Lists;
 use crate::pem::{hex, list_text, untrusted};
 use crate::record::{Entry, Record};
 use crate::refusal::in_words;
@@ -43,9 +44,13 @@ pub(crate) struct AuthorityArgs {
 /// certificate.
 #[derive(Debug, Default, Args)]
 pub(crate) struct LifeArgs {
-    /// Validity period in days [default: 90, or until the CA expires]
+    /// Validity period in days [default: 90, or that of the certificate being renewed, but only
+    /// until the CA expires]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=36_500))]
-    days: Option<u64>,
+    pub(crate) days: Option<u64>,
+    /// The lifetime of the certificate being renewed, which replaces the default of 90 days.
+    #[arg(skip)]
+    pub(crate) former: Option<Duration>,
     /// An additional DNS name within the cluster, for other tools (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) dns: Vec<String>,
@@ -194,6 +199,33 @@ impl OpenAuthority {
             })
     }
 
+    /// Copies the revocations that the record lacks from this CA's CRLs in a file.
+    ///
+    /// A record that was restored from a backup lacks the later revocations. A new CRL would omit
+    /// them, and a renewal would certify a revoked key again.
+    pub(crate) fn import_revocations(&mut self, lists: &Lists, report: &mut Report) {
+        let taken: usize = lists.own.iter().map(|it| self.record.take_over(it)).sum();
+        if taken > 0 {
+            report.warn(format!(
+                "imported {taken} revocations from {} that were missing from the record; if the \
+                 record is an old backup, it also lacks newer certificates, which you can revoke \
+                 with --cert",
+                lists.path.display()
+            ));
+        }
+    }
+
+    /// Imports the revocations from `crl.pem` in the CA's directory and in `folders`, as far as
+    /// those files can be read.
+    pub(crate) fn import_from_folders(&mut self, folders: &[&Path], report: &mut Report) {
+        let own = self.folder.clone();
+        for folder in [&*own].iter().chain(folders) {
+            if let Ok(lists) = Lists::read(&folder.join(CRL_FILE), &self.authority) {
+                self.import_revocations(&lists, report);
+            }
+        }
+    }
+
     /// Fails if the key with the hash `key_hash` belongs to a revoked certificate. Such a key may
     /// be compromised.
     pub(crate) fn refuse_revoked_key(&self, key_hash: &[u8; 32]) -> Result<(), Failure> {
@@ -211,19 +243,22 @@ impl OpenAuthority {
         }
     }
 
-    /// Issues a node certificate and adds it to the CA's record. Then writes the files that the
-    /// node needs to the directory `folder`.
+    /// Issues a node certificate and adds it to the CA's record. Then writes it to
+    /// `certificate_path`, and the other files that the node needs next to it.
     pub(crate) fn certify(
         &mut self,
         node: NodeId,
         key: &Key<'_>,
         life: &LifeArgs,
-        folder: &Path,
+        certificate_path: &Path,
         is_overwriting: bool,
         report: &mut Report,
     ) -> Result<NodeCertificate, Failure> {
-        let (certificate_path, key_path) = (certificate_file(folder, node), key_file(folder, node));
-        expect_free(&certificate_path, is_overwriting)?;
+        let (folder, key_path) = (
+            folder_of(certificate_path),
+            certificate_path.with_extension("key"),
+        );
+        expect_free(certificate_path, is_overwriting)?;
         if matches!(key, Key::New) {
             expect_free(&key_path, is_overwriting)?;
         }
@@ -251,7 +286,7 @@ impl OpenAuthority {
             files.add(&key_path, issued.key_pem(), Audience::Owner)?;
         }
         let text = certificate.certificate_pem();
-        files.add(&certificate_path, text, Audience::Everybody)?;
+        files.add(certificate_path, text, Audience::Everybody)?;
         describe(&certificate, report);
         commit(files, report)?;
         Ok(certificate)
@@ -262,7 +297,8 @@ impl OpenAuthority {
     fn options(&self, life: &LifeArgs, report: &mut Report) -> Result<IssueOptions, Failure> {
         let now = self.authority.now().as_secs();
         let end = self.authority.not_after();
-        let asked = now.saturating_add(life.days.unwrap_or(NODE_DAYS) * DAY);
+        let default = life.former.map_or(NODE_DAYS * DAY, |it| it.as_secs());
+        let asked = now.saturating_add(life.days.map_or(default, |days| days * DAY));
         if asked > end && life.days.is_some() {
             return Err(Failure::new(
                 "outlives_ca",

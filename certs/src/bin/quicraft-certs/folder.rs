@@ -15,6 +15,9 @@ pub(crate) const CA_FILE: &str = "ca.crt";
 /// The name of the file that holds the CRLs.
 pub(crate) const CRL_FILE: &str = "crl.pem";
 
+/// The file name of a node's certificate in a Kubernetes Secret.
+pub(crate) const SECRET_FILE: &str = "tls.crt";
+
 /// Text for messages that tells the operator how to combine the CRLs of several CAs. Simply copying
 /// the CRL file of one CA would overwrite the CRLs of the others.
 pub(crate) const BUNDLE_ALL: &str = "`quicraft-certs bundle` with one --crl for each CA";

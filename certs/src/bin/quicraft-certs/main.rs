@@ -6,6 +6,7 @@ mod commands;
 mod date;
 mod failure;
 mod folder;
+mod lists;
 mod pem;
 mod record;
 mod refusal;

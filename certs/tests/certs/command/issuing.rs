@@ -3,11 +3,11 @@
 use std::process::{Command, Stdio};
 
 use quicraft_certs::{
-    CertificateDer, CertificateFacts, ClusterName, NodeId, NodeIdentity, NodeRequest,
+    CertificateDer, CertificateFacts, ClusterName, IssueOptions, NodeId, NodeIdentity, NodeRequest,
 };
 use rustls_pki_types::pem::PemObject;
 
-use super::workdir::{CA, DAY, Workdir, authority_of, command, now};
+use super::workdir::{CA, DAY, Workdir, at, authority_of, command, now};
 
 fn facts(dir: &Workdir, name: &str) -> CertificateFacts {
     let der = CertificateDer::from_pem_slice(dir.read(name).as_bytes()).unwrap();
@@ -64,7 +64,21 @@ fn days_and_dns_options_are_applied() {
     let node = facts(&dir, "one/node-1.crt");
     ends_after(&node, 3);
     assert_eq!(node.dns_names, ["node-1.prod.example", "raft.prod.example"]);
-    // A renewal keeps the DNS names.
+    // A renewal keeps the lifetime, also if it replaces the key.
+    for options in ["--new-key --out other", "--overwrite"] {
+        dir.ok(&format!("renew --cert one/node-1.crt {CA} {options}"));
+    }
+    for file in ["other/node-1.crt", "one/node-1.crt"] {
+        ends_after(&facts(&dir, file), 3);
+    }
+    assert_eq!(facts(&dir, "one/node-1.crt").dns_names, node.dns_names);
+    // A renewal keeps the DNS names, but not a lifetime that exceeds the CA's.
+    let mut long = IssueOptions::default();
+    long.not_after = Some(at(now() + 90 * DAY));
+    long.extra_dns = vec!["raft.prod.example".to_owned()];
+    let der = CertificateDer::from_pem_slice(dir.read("one/node-1.crt").as_bytes()).unwrap();
+    let long = dir.authority().reissue(&der, &long).unwrap();
+    dir.write("one/node-1.crt", long.certificate_pem());
     dir.warned(
         &format!("renew --cert one/node-1.crt {CA} --overwrite"),
         "expires with its CA",
@@ -312,17 +326,17 @@ fn concurrent_commands_record_every_certificate() {
 #[test]
 fn certificate_with_a_custom_file_name_is_not_renewed_in_place() {
     let dir = Workdir::with_node();
-    std::fs::rename(dir.path("one/node-1.crt"), dir.path("one/tls.crt")).unwrap();
-    let renew = format!("renew --cert one/tls.crt {CA}");
+    std::fs::rename(dir.path("one/node-1.crt"), dir.path("one/svid.crt")).unwrap();
+    let renew = format!("renew --cert one/svid.crt {CA}");
     for options in ["", "--overwrite", "--overwrite --new-key"] {
         dir.fails(
             &format!("{renew} {options}"),
             1,
-            "one/tls.crt is not named node-1.crt, so it cannot be renewed in place; choose an \
+            "one/svid.crt is not named node-1.crt, so it cannot be renewed in place; choose an \
              output directory with --out",
         );
     }
-    assert_eq!(dir.names("one"), ["ca.crt", "node-1.key", "tls.crt"]);
+    assert_eq!(dir.names("one"), ["ca.crt", "node-1.key", "svid.crt"]);
     dir.ok(&format!("{renew} --out new"));
     assert_eq!(dir.names("new"), ["ca.crt", "node-1.crt"]);
 }

@@ -8,6 +8,7 @@ mod mistakes;
 mod openssl;
 mod readme;
 mod refreshing;
+mod restored;
 mod revoking;
 mod rotating;
 mod workdir;

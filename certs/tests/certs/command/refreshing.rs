@@ -1,5 +1,8 @@
 //! Tests for `refresh`, and for the access to files that are replaced.
 
+use quicraft_certs::{CertificateDer, CertificateFacts};
+use rustls_pki_types::pem::PemObject;
+
 use super::workdir::{CA, DAY, Workdir, issued, now};
 
 /// Gives node 1 in `one` a certificate that has only a day left.
@@ -68,4 +71,51 @@ fn renewed_files_keep_their_owner_and_mode() {
     ));
     assert_ne!(dir.read(files[1]), key);
     assert_eq!(access(), before);
+}
+
+#[test]
+fn refresh_keeps_the_lifetime_unless_it_is_told_otherwise() {
+    for (option, days) in [("", 10), ("--days 5", 10), ("--cert-days 20", 20)] {
+        let dir = Workdir::with_node();
+        age_certificate(&dir);
+        dir.ok(&format!("refresh {CA} {option} one"));
+        let der = CertificateDer::from_pem_slice(dir.read("one/node-1.crt").as_bytes()).unwrap();
+        let left = CertificateFacts::read(&der).unwrap().not_after - now();
+        assert!(
+            (days * DAY - 600..=days * DAY).contains(&left),
+            "{option}: {left}"
+        );
+    }
+}
+
+#[test]
+fn directory_of_a_kubernetes_secret_is_checked_and_refreshed() {
+    let dir = Workdir::with_node();
+    for end in ["crt", "key"] {
+        let (from, to) = (format!("one/node-1.{end}"), format!("one/tls.{end}"));
+        std::fs::rename(dir.path(&from), dir.path(&to)).unwrap();
+    }
+    dir.ok(&format!(
+        "renew --cert one/tls.crt {CA} --new-key --overwrite"
+    ));
+    assert!(dir.ok("doctor one").contains("node/1"));
+    let old = issued(&dir.authority(), now() - 9 * DAY, now() + DAY);
+    dir.write("one/tls.crt", old.certificate_pem());
+    dir.ok(&format!("refresh {CA} one"));
+    assert_eq!(dir.json("needs-renewal --cert one/tls.crt").0, 1);
+    assert_eq!(
+        dir.names("one"),
+        ["ca.crt", "crl.pem", "tls.crt", "tls.key"]
+    );
+}
+
+#[cfg(unix)]
+#[test]
+fn refresh_writes_through_a_linked_crl() {
+    let dir = Workdir::with_node();
+    dir.ok(&format!("crl {CA} --out shared.pem"));
+    std::os::unix::fs::symlink("../shared.pem", dir.path("one/crl.pem")).unwrap();
+    dir.ok(&format!("refresh {CA} one"));
+    assert!(dir.path("one/crl.pem").is_symlink());
+    assert_eq!(dir.read("shared.pem"), dir.read("certs/crl.pem"));
 }

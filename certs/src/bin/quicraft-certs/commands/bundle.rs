@@ -1,5 +1,6 @@
 //! The `bundle` command, which combines several trusted CAs for use during a CA rotation.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -68,6 +69,7 @@ impl Bundle {
             TrustLimits::default(),
         )?;
         expect_fresh(&trust, &mut report)?;
+        expect_revocations_kept(&self.out.join(CRL_FILE), &members, &lists)?;
 
         let mut files = StagedFiles::new(overwrite(self.overwrite));
         // Commit the CRLs first, because a node would refuse a new CA that has no CRL yet.
@@ -195,6 +197,40 @@ impl Bundle {
         }
         Ok(lists)
     }
+}
+
+/// Fails if the file at `path` revokes a certificate that nodes would accept again with `lists`.
+/// The revocations of a CA that is left out of the bundle are no longer needed.
+fn expect_revocations_kept(
+    path: &Path,
+    members: &[Member<'_>],
+    lists: &[CertificateRevocationListDer<'static>],
+) -> Result<(), Failure> {
+    // A file that is missing or damaged has no revocations to keep.
+    let present = match crls(path) {
+        Err(failure) if path.is_file() && File::open(path).is_err() => return Err(failure),
+        present => present.unwrap_or_default(),
+    };
+    for Member { der, facts, .. } in members {
+        // Like a node, use only the newest CRL of each CA.
+        let revoked = |lists: &[CertificateRevocationListDer<'_>]| {
+            let own = lists.iter().filter(|list| is_crl_of(list, der));
+            let own = own.filter_map(|list| CrlFacts::read(list).ok());
+            let newest = own.max_by_key(|it| (it.this_update, it.number));
+            newest.map(|it| it.revoked).unwrap_or_default()
+        };
+        if let Some(serial) = revoked(&present).difference(&revoked(lists)).next() {
+            let what = format!(
+                "revokes certificate {serial} of {}, but the new CRL does not; regenerate that \
+                 CA's CRL with `quicraft-certs crl --import {}`, or remove the file if the \
+                 certificates that only it revokes have expired",
+                facts.subject,
+                path.display()
+            );
+            return Err(Failure::at("lost_revocation", path, what));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the validity period of each CA. An expired CA is an error, because it can only have been

@@ -6,9 +6,9 @@ use std::iter;
 use clap::Args;
 
 use crate::authority::AuthorityArgs;
-use crate::commands::crl::former_list;
 use crate::failure::Failure;
 use crate::folder::{CRL_FILE, report_files};
+use crate::lists::Lists;
 use crate::record::Record;
 use crate::report::Report;
 
@@ -33,8 +33,10 @@ impl Adopt {
             ));
         }
         let mut record = Record::new(&authority);
-        if let Some(list) = former_list(&self.authority.ca.join(CRL_FILE), &authority)? {
-            record.take_over(&list);
+        let lists = Lists::read(&self.authority.ca.join(CRL_FILE), &authority)?;
+        lists.expect_replaceable()?;
+        for list in &lists.own {
+            record.take_over(list);
         }
         record.start(&path)?;
         let (cluster, revoked) = (authority.cluster(), record.certificates.len());

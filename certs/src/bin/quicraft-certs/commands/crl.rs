@@ -1,19 +1,15 @@
 //! The `crl` command, which issues a fresh CRL before the previous one becomes stale.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
-use quicraft_certs::{
-    Audience, Authority, CertificateDer, CrlFacts, CrlOptions, Overwrite, Revocation, StagedFiles,
-    is_crl_of,
-};
-use rustls_pki_types::pem::PemObject;
+use quicraft_certs::{Audience, CrlOptions, Overwrite, Revocation, StagedFiles};
 
 use crate::authority::{AuthorityArgs, OpenAuthority};
 use crate::date::{DAY, date, time};
 use crate::failure::Failure;
 use crate::folder::{BUNDLE_ALL, CRL_FILE, commit, overwrite};
-use crate::pem::crls;
+use crate::lists::Lists;
 use crate::report::Report;
 
 /// Regenerate crl.pem. Nodes refuse all peers once their CRL is a day overdue for an update
@@ -35,6 +31,10 @@ pub(crate) struct ListArgs {
     /// Output file [default: crl.pem in the CA's directory]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// Also keep the revocations in this CRL file, such as a node's crl.pem after the CA was
+    /// restored from a backup (repeatable)
+    #[arg(long, value_name = "FILE")]
+    import: Vec<PathBuf>,
     /// Replace the output file even if it contains something other than an older CRL from this CA
     #[arg(long)]
     overwrite: bool,
@@ -57,9 +57,8 @@ impl ListArgs {
     /// Returns the output path for the new CRL, after checking that the file may be written. Call
     /// this before revoking anything.
     ///
-    /// This also copies the revocations from the existing CRL into the CA's record, which may lack
-    /// some of them if it was restored from a backup. Without this step, the new CRL would omit
-    /// those revocations and make the certificates valid again.
+    /// This also imports the revocations from the output file, from the CA's own CRL and from the
+    /// files of `--import`, so that the new CRL keeps them.
     pub(crate) fn expect_target(
         &self,
         open: &mut OpenAuthority,
@@ -67,23 +66,29 @@ impl ListArgs {
     ) -> Result<Target, Failure> {
         let beside = || open.folder.join(CRL_FILE);
         let path = self.out.clone().unwrap_or_else(beside);
-        let former = match former_list(&path, &open.authority) {
-            // With `--overwrite`, the file may be replaced whatever it contains.
+        let former = Lists::read(&path, &open.authority);
+        // With `--overwrite`, the file may be replaced whatever it contains.
+        let former = match former {
             Err(_) if self.overwrite => None,
-            former => former?,
+            former => Some(former?),
         };
-        let taken = former
-            .as_ref()
-            .map_or(0, |list| open.record.take_over(list));
-        if taken > 0 {
-            report.warn(format!(
-                "imported {taken} revocations from {} that were missing from the record; if the \
-                 record is an old backup, it also lacks newer certificates, which you can revoke \
-                 with --cert",
-                path.display()
-            ));
+        if let Some(former) = &former {
+            if !self.overwrite {
+                former.expect_replaceable()?;
+            }
+            open.import_revocations(former, report);
         }
-        Ok((path, overwrite(self.overwrite || former.is_some())))
+        open.import_from_folders(&[], report);
+        for path in &self.import {
+            let lists = Lists::read(path, &open.authority)?;
+            if lists.own.is_empty() {
+                let what = "is missing or has no CRL of this CA; pass a node's crl.pem to --import";
+                return Err(Failure::at("no_crl", path, what));
+            }
+            open.import_revocations(&lists, report);
+        }
+        let is_own = former.is_some_and(|it| !it.own.is_empty());
+        Ok((path, overwrite(self.overwrite || is_own)))
     }
 
     /// Writes a CRL that lists every certificate that the CA's record marks as revoked, and returns
@@ -136,34 +141,4 @@ impl ListArgs {
         ));
         Ok(text)
     }
-}
-
-/// Returns the newest CRL in the file at `path`, or `None` if the file does not exist.
-///
-/// Fails if the file contains no CRL, or contains a CRL from a CA other than `authority`. Replacing
-/// such a file would lose data.
-pub(crate) fn former_list(path: &Path, authority: &Authority) -> Result<Option<CrlFacts>, Failure> {
-    if !path.exists() {
-        return Ok(None);
-    }
-    let own = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes())
-        .map_err(|error| Failure::new("bad_ca", error.to_string()))?;
-    let mut found = Vec::new();
-    for list in crls(path)? {
-        let facts = CrlFacts::read(&list)?;
-        if !is_crl_of(&list, &own) {
-            let what = format!(
-                "contains the CRL of another CA ({}), without which nodes refuse that CA's \
-                 certificates; use a different --out, and combine both using {BUNDLE_ALL}",
-                facts.issuer
-            );
-            return Err(Failure::at("other_crl", path, what));
-        }
-        found.push(facts);
-    }
-    let newest = found.into_iter().max_by_key(|facts| facts.number);
-    newest.map(Some).ok_or_else(|| {
-        let what = "contains no CRL; use a different --out, or add --overwrite to replace it";
-        Failure::at("path_exists", path, what)
-    })
 }

@@ -1,20 +1,21 @@
 //! The `doctor` command, which loads a directory as a node would and reports problems and fixes.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::Args;
 use quicraft_certs::{
     CRL_NOTICE, CertificateDer, CertificateFacts, ClusterName, CredentialError, CredentialFiles,
-    CredentialSettings, Credentials, CrlFacts, NodeId, StagedFiles, WallClock, is_crl_of,
+    CredentialSettings, Credentials, CrlFacts, NodeId, PeerCertificate, StagedFiles, WallClock,
+    is_crl_of,
 };
 use rustls_pki_types::CertificateRevocationListDer;
 use serde_json::json;
 
 use crate::date::{DAY, date, distance};
 use crate::failure::{Failure, explain};
-use crate::folder::{CA_FILE, CRL_FILE, certificate_file, key_file};
+use crate::folder::{CA_FILE, CRL_FILE, SECRET_FILE, certificate_file};
 use crate::pem::{certificates, crls, facts, key_hash};
 use crate::refusal::in_words;
 use crate::report::Report;
@@ -29,7 +30,8 @@ const CA_NOTICE: u64 = 180 * DAY;
 /// Check a node's certificate directory and suggest fixes. Exits with 1 if the node would not start
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
-    /// The directory with ca.crt, node-N.crt, node-N.key and optionally crl.pem
+    /// The directory with ca.crt, node-N.crt and node-N.key (or tls.crt and tls.key), and
+    /// optionally crl.pem
     #[arg(value_name = "DIR")]
     folder: PathBuf,
     /// Check only this node [default: every node in the directory]
@@ -64,6 +66,7 @@ impl Doctor {
         // Check the node given by `--id`, or else every node with a certificate or key in the
         // directory.
         let mut nodes: BTreeSet<NodeId> = names.iter().filter_map(|name| node_of(name)).collect();
+        nodes.extend(node_in(&self.folder.join(SECRET_FILE)));
         if let Some(node) = self.id {
             nodes = BTreeSet::from([node]);
         }
@@ -122,6 +125,12 @@ fn node_of(name: &str) -> Option<NodeId> {
     let (id, end) = name.strip_prefix("node-")?.rsplit_once('.')?;
     let id = id.parse().ok()?;
     ["crt", "key"].contains(&end).then_some(id)
+}
+
+/// Returns the ID of the node whose certificate is in the file at `path`.
+fn node_in(path: &Path) -> Option<NodeId> {
+    let certificate = PeerCertificate::from_chain(&certificates(path).ok()?).ok()?;
+    Some(certificate.identity().node())
 }
 
 /// The problems found, each with a severity, a description and a suggested fix.
@@ -276,18 +285,16 @@ impl Inspection<'_> {
     /// Loads the node's credentials and reports any error. Also warns if the certificate or a CRL
     /// is due to be replaced.
     fn check_node(&self, node: NodeId, findings: &mut Findings, report: &mut Report) {
-        let Doctor {
-            folder, cluster, ..
-        } = self.doctor;
-        let mut files = CredentialFiles::new(
+        let certificate = self.certificate(node);
+        let files = CredentialFiles::new(
             &self.bundle,
-            certificate_file(folder, node),
-            key_file(folder, node),
+            &certificate,
+            certificate.with_extension("key"),
         )
+        .watch_for_crl()
         .allow_insecure_key_permissions(self.doctor.allow_insecure_key_permissions);
-        files.crl = self.crl.exists().then(|| self.crl.clone());
         let mut settings = CredentialSettings::default();
-        settings.expected_cluster.clone_from(cluster);
+        settings.expected_cluster.clone_from(&self.doctor.cluster);
         settings.expected_node = Some(node);
         let credentials = match Credentials::load(&files, &settings) {
             Ok(credentials) => credentials,
@@ -398,7 +405,17 @@ impl Inspection<'_> {
     fn renew(&self, node: NodeId) -> String {
         format!(
             "quicraft-certs renew --cert {} --ca DIR --ca-key FILE --overwrite",
-            certificate_file(&self.doctor.folder, node).display()
+            self.certificate(node).display()
         )
+    }
+
+    /// Returns the path of a node's certificate, in either layout.
+    fn certificate(&self, node: NodeId) -> PathBuf {
+        let folder = &self.doctor.folder;
+        let (usual, secret) = (certificate_file(folder, node), folder.join(SECRET_FILE));
+        match !usual.exists() && secret.exists() {
+            true => secret,
+            false => usual,
+        }
     }
 }

@@ -6,6 +6,7 @@ use clap::Args;
 
 use crate::authority::{AuthorityArgs, Key, LifeArgs};
 use crate::failure::Failure;
+use crate::folder::certificate_file;
 use crate::report::Report;
 use crate::values::NodeArgs;
 
@@ -36,7 +37,7 @@ impl Issue {
             id,
             &Key::New,
             &self.life,
-            &self.out,
+            &certificate_file(&self.out, id),
             self.overwrite,
             &mut report,
         )?;

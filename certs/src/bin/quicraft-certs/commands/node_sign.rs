@@ -7,6 +7,7 @@ use quicraft_certs::{AuthorityError, CertificateRequest, read_public};
 
 use crate::authority::{AuthorityArgs, Key, LifeArgs};
 use crate::failure::Failure;
+use crate::folder::certificate_file;
 use crate::report::Report;
 use crate::values::NodeArgs;
 
@@ -37,12 +38,13 @@ impl Sign {
         let mut open = self.authority.open()?;
         open.expect_cluster(&self.node.cluster)?;
         let request = self.read_request()?;
+        open.import_from_folders(&[&self.out], &mut report);
         open.refuse_revoked_key(&request.key_hash())?;
         let certificate = open.certify(
             self.node.id,
             &Key::Requested(&request),
             &self.life,
-            &self.out,
+            &certificate_file(&self.out, self.node.id),
             self.overwrite,
             &mut report,
         )?;

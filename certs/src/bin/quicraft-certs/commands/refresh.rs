@@ -4,28 +4,33 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quicraft_certs::{Audience, Overwrite, StagedFiles};
+use quicraft_certs::{Audience, CredentialFiles, Overwrite, StagedFiles};
 
-use super::crl::{ListArgs, former_list};
+use super::crl::ListArgs;
 use super::needs_renewal::due;
 use super::renew::Renewal;
 use crate::authority::{AuthorityArgs, OpenAuthority};
-use crate::failure::Failure;
+use crate::failure::{Failure, explain};
 use crate::folder::{CRL_FILE, commit};
+use crate::lists::Lists;
 use crate::pem::first_certificate;
 use crate::report::Report;
 
 /// Regenerate the CRL, copy it to the nodes' directories, and renew the certificates that are due
 ///
-/// Run this daily, for example from cron. Running nodes load the new files by themselves. A problem
-/// with one directory does not affect the others, but makes the command fail at the end.
+/// Run this daily, for example from cron. Running nodes load the new files by themselves. The new
+/// CRL keeps every revocation that is found in any of the directories. A problem with one directory
+/// does not affect the others, but makes the command fail at the end.
 #[derive(Debug, Args)]
 pub(crate) struct Refresh {
     #[command(flatten)]
     authority: AuthorityArgs,
     #[command(flatten)]
     list: ListArgs,
-    /// The nodes' directories, each with a file node-N.crt
+    /// Validity period of renewed certificates in days [default: that of the old certificate]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=36_500))]
+    cert_days: Option<u64>,
+    /// The nodes' directories, each with a file node-N.crt or tls.crt
     #[arg(value_name = "DIR", required = true)]
     directories: Vec<PathBuf>,
 }
@@ -34,12 +39,24 @@ impl Refresh {
     pub(crate) fn run(self) -> Result<Report, Failure> {
         let (mut report, mut open) = (Report::done(), self.authority.open()?);
         let target = self.list.expect_target(&mut open, &mut report)?;
+        // Read every directory before writing to any, so that all get each other's revocations.
+        let import = |directory: &PathBuf| import(&mut open, directory, &mut report);
+        let crl_files = Vec::from_iter(self.directories.iter().map(import));
         // The advice of the single steps does not apply, because this command follows it.
         let crl = self.list.write(&mut open, &target, &mut Report::done())?;
         let mut renewed = Vec::new();
-        for directory in &self.directories {
+        for (directory, crl_file) in self.directories.iter().zip(crl_files) {
             let name = directory.display();
-            match refresh(&mut open, directory, &crl, &mut report) {
+            let refreshed = crl_file.and_then(|file| {
+                refresh(
+                    &mut open,
+                    directory,
+                    (&file, &crl),
+                    self.cert_days,
+                    &mut report,
+                )
+            });
+            match refreshed {
                 Ok(false) => report.line(format!("{name}: new CRL")),
                 Ok(true) => {
                     report.line(format!("{name}: new CRL and new certificate"));
@@ -56,47 +73,45 @@ impl Refresh {
     }
 }
 
+/// Imports the revocations from one node's directory, and returns the CRL file to replace.
+fn import(
+    open: &mut OpenAuthority,
+    directory: &Path,
+    report: &mut Report,
+) -> Result<PathBuf, Failure> {
+    let mut path = directory.join(CRL_FILE);
+    // Replacing a link would cut the node off from later revocations in the link's target.
+    if path.is_symlink() {
+        let dangling = |error| Failure::at("read", &path, format!("is a broken link: {error}"));
+        path = fs::canonicalize(&path).map_err(dangling)?;
+    }
+    let lists = Lists::read(&path, &open.authority)?;
+    open.import_revocations(&lists, report);
+    lists.expect_replaceable()?;
+    Ok(path)
+}
+
 /// Brings one node's directory up to date, and returns whether its certificate was renewed.
 fn refresh(
     open: &mut OpenAuthority,
     directory: &Path,
-    crl: &str,
+    (crl_file, crl): (&Path, &str),
+    days: Option<u64>,
     report: &mut Report,
 ) -> Result<bool, Failure> {
-    let (certificate, crl_file) = (certificate_in(directory)?, directory.join(CRL_FILE));
-    // This refuses a file that also has the CRL of another CA.
-    former_list(&crl_file, &open.authority)?;
+    let found = CredentialFiles::in_directory(directory);
+    let certificate = found
+        .map_err(|error| Failure::new("no_certificate", explain(&error)))?
+        .cert;
     let mut files = StagedFiles::new(Overwrite::Replace);
-    files.add(&crl_file, crl, Audience::Everybody)?;
+    files.add(crl_file, crl, Audience::Everybody)?;
     let mut step = Report::done();
     commit(files, &mut step)?;
     let (_, facts) = first_certificate(&certificate)?;
     let is_due = open.authority.now().as_secs() >= due(facts.not_before, facts.not_after, None);
     if is_due {
-        Renewal::in_place(certificate).run(open, &mut step)?;
+        Renewal::in_place(certificate, days).run(open, &mut step)?;
     }
     report.take_warnings(step);
     Ok(is_due)
-}
-
-fn certificate_in(directory: &Path) -> Result<PathBuf, Failure> {
-    let entries = fs::read_dir(directory).map_err(|error| Failure::at("io", directory, error))?;
-    let is_certificate = |path: &PathBuf| {
-        let id = || {
-            path.file_name()?
-                .to_str()?
-                .strip_prefix("node-")?
-                .strip_suffix(".crt")
-        };
-        id().is_some_and(|id| id.parse::<u64>().is_ok())
-    };
-    let mut found = entries.flatten().map(|it| it.path()).filter(is_certificate);
-    match (found.next(), found.next()) {
-        (Some(path), None) => Ok(path),
-        _ => Err(Failure::at(
-            "no_certificate",
-            directory,
-            "must contain exactly one file node-N.crt",
-        )),
-    }
 }

@@ -7,11 +7,11 @@ use quicraft_certs::NodeId;
 
 use crate::authority::{AuthorityArgs, Key, LifeArgs, OpenAuthority};
 use crate::failure::Failure;
-use crate::folder::{certificate_file, folder_of};
+use crate::folder::{SECRET_FILE, certificate_file, folder_of};
 use crate::pem::first_certificate;
 use crate::report::Report;
 
-/// Renew a node's certificate, keeping its key unless --new-key is given
+/// Renew a node's certificate, keeping its lifetime and key unless --days or --new-key is given
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub(crate) struct Renewal {
     #[arg(long, value_name = "FILE")]
     cert: PathBuf,
     /// Output directory. Without this option, the certificate is renewed in place, which requires
-    /// --overwrite and a --cert file named node-N.crt
+    /// --overwrite and a --cert file named node-N.crt or tls.crt
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Also generate a new key. Any roster that pins the old key must be updated
@@ -49,10 +49,15 @@ impl Renew {
 }
 
 impl Renewal {
-    /// Creates the options that replace `cert` with a certificate for the same key.
-    pub(crate) fn in_place(cert: PathBuf) -> Self {
+    /// Creates the options that replace `cert` with a certificate for the same key, which lasts
+    /// `days` days or else as long as the old certificate.
+    pub(crate) fn in_place(cert: PathBuf, days: Option<u64>) -> Self {
         Self {
             cert,
+            life: LifeArgs {
+                days,
+                ..LifeArgs::default()
+            },
             overwrite: true,
             ..Self::default()
         }
@@ -67,6 +72,8 @@ impl Renewal {
         let or = ", or move the node to this one with `quicraft-certs node issue`";
         let identity = open.issued(&der, &self.cert, or)?;
         let (node, serial) = (identity.node(), &facts.serial);
+        let folder = folder_of(&self.cert);
+        open.import_from_folders(&[folder, self.out.as_deref().unwrap_or(folder)], report);
         if let Some(entry) = open.record.find(serial)
             && entry.revoked.is_some()
         {
@@ -78,7 +85,7 @@ impl Renewal {
                 ),
             ));
         }
-        let folder = &self.folder(node)?;
+        let target = &self.target(node)?;
         let key = if self.new_key {
             Key::New
         } else {
@@ -89,7 +96,8 @@ impl Renewal {
         let own = identity.dns_name();
         let others = facts.dns_names.iter().filter(|name| **name != own);
         self.life.dns.extend(others.cloned());
-        open.certify(node, &key, &self.life, folder, self.overwrite, report)?;
+        self.life.former = Some(facts.lifetime());
+        open.certify(node, &key, &self.life, target, self.overwrite, report)?;
         report.line(format!(
             "the old certificate {serial} stays valid until it expires or is revoked"
         ));
@@ -97,17 +105,17 @@ impl Renewal {
         Ok(())
     }
 
-    /// Returns the directory to write the renewed certificate to.
+    /// Returns the path to write the renewed certificate to.
     ///
-    /// Without `--out`, the existing certificate must be named `node-N.crt`. The new certificate
-    /// always gets that name, so a node that loads a different file would not see it.
-    fn folder(&self, node: NodeId) -> Result<PathBuf, Failure> {
-        let folder = folder_of(&self.cert);
+    /// Without `--out`, the existing certificate must be named `node-N.crt` or `tls.crt`. For other
+    /// names, it is unknown where the node expects its key.
+    fn target(&self, node: NodeId) -> Result<PathBuf, Failure> {
+        let usual = certificate_file(folder_of(&self.cert), node);
+        let is_known =
+            usual.file_name() == self.cert.file_name() || self.cert.ends_with(SECRET_FILE);
         match &self.out {
-            Some(out) => Ok(out.clone()),
-            None if certificate_file(folder, node).file_name() == self.cert.file_name() => {
-                Ok(folder.to_path_buf())
-            }
+            Some(out) => Ok(certificate_file(out, node)),
+            None if is_known => Ok(self.cert.clone()),
             None => Err(Failure::at(
                 "other_name",
                 &self.cert,
