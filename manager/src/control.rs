@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quicraft_transport::link::{CallLane, Request};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use quicraft_transport::{GroupId, NodeId, TransportHandle};
@@ -130,11 +131,21 @@ where
     Q: Serialize + Sync,
     A: DeserializeOwned,
 {
-    let node = NodeId::new(node).map_err(|_| "0 is not a valid node ID")?;
-    let request = Request::new(CONTROL, method, encoded(question)?);
-    let peer = handle.peer(node);
-    let reply = peer.call(CallLane::Call, request, deadline).await?;
+    let reply = call(handle, node, method, encoded(question)?, deadline).await?;
     Ok(RaftCodec::decode(&reply)?)
+}
+
+/// Sends one encoded control request to `node`, and returns the encoded response.
+pub(crate) async fn call(
+    handle: &TransportHandle,
+    node: u64,
+    method: u16,
+    body: Bytes,
+    deadline: Instant,
+) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
+    let node = NodeId::new(node).map_err(|_| "0 is not a valid node ID")?;
+    let (peer, request) = (handle.peer(node), Request::new(CONTROL, method, body));
+    Ok(peer.call(CallLane::Call, request, deadline).await?)
 }
 
 /// Returns whether `node` is known to use an earlier protocol version than 7, which added the

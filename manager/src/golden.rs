@@ -428,7 +428,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
 
 /// Protocol rule M19: the vitals of a node have a fixed encoding.
 fn row_of_vitals() -> Row {
-    use crate::health::{CredentialExpiry, Symptom, Vitals};
+    use crate::health::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 
     let vitals = Vitals {
         is_ready: Some(false),
@@ -445,9 +445,29 @@ fn row_of_vitals() -> Row {
             is_near: true,
         }],
         credential_error: Some("c".to_owned()),
+        crls: Some(vec![CrlInUse {
+            scope_hash: "d".to_owned(),
+            this_update: 5,
+            revoked: 2,
+            revoked_hash: "e".to_owned(),
+        }]),
     };
-    let bytes = "01 00 01 01 61 01 62 01 03 612f31 01 07 00 01 02 6361 09 01 01 01 63";
-    ("VITALS", 18, (encoded(&()), ""), (encoded(&vitals), bytes))
+    let [former, current] = [7, 8].map(|it| encoded(&vitals.clone().for_version(it)));
+    assert_eq!(
+        hex(&former),
+        "010001016101620103612f31010700010263610901010163"
+    );
+    assert_eq!(Vitals::decode(&current).as_ref(), Some(&vitals));
+    assert_eq!(
+        Vitals::decode(&former),
+        Some(Vitals {
+            crls: None,
+            ..vitals
+        })
+    );
+    let bytes = "01 00 01 01 61 01 62 01 03 612f31 01 07 00 01 02 6361 09 01 01 01 63 \
+                 01 01 01 64 05 02 01 65";
+    ("VITALS", 18, (encoded(&()), ""), (current, bytes))
 }
 
 fn copy_progress() -> crate::health::CopyProgress {

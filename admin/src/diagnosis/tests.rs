@@ -148,6 +148,46 @@ fn credentials_warn_before_they_lock_nodes_out() {
     assert!(unreadable.findings[0].cause.chars().count() < 200);
 }
 
+/// Returns the causes for nodes with the given lists. Each list is a CA, a time of issue, and one
+/// letter for each revoked certificate. The remaining nodes are too old to report their lists.
+fn causes_of_crls(nodes: &[&[(&str, u64, &str)]]) -> Vec<String> {
+    let diagnosis = diagnose(5, &[], |id, node| {
+        let list = |&(ca, time, revoked): &(&str, u64, &str)| json!({ "scope_hash": ca, "this_update": time, "revoked": revoked.len(), "revoked_hash": revoked });
+        if let Some((_, lists)) = (1..).zip(nodes).find(|it| it.0 == id) {
+            node["vitals"]["crls"] = lists.iter().map(list).collect();
+        }
+    });
+    let is_warning = diagnosis.severity == Severity::Warning;
+    assert_eq!(
+        is_warning,
+        diagnosis
+            .headline
+            .ends_with("may accept revoked certificates.")
+    );
+    diagnosis.findings.into_iter().map(|it| it.cause).collect()
+}
+
+#[test]
+fn nodes_that_lack_a_revocation_are_named() {
+    assert_eq!(
+        causes_of_crls(&[&[], &[("a", 1, "")], &[]]),
+        ["Nodes 1 and 3 have no revocation list, although node 2 has one."]
+    );
+    // The first node's list is older, newer but from a restored CA, or as long but different.
+    for own in [("a", 1, ""), ("a", 3, ""), ("a", 1, "y")] {
+        assert_eq!(
+            causes_of_crls(&[&[own], &[("b", 2, "vw"), ("a", 2, "x")]]),
+            ["The revocation list of node 1 lacks revocations that node 2 has."]
+        );
+    }
+}
+
+#[test]
+fn lists_with_the_same_revocations_are_no_problem() {
+    assert!(causes_of_crls(&[&[], &[]]).is_empty());
+    assert!(causes_of_crls(&[&[("a", 1, "x")], &[("a", 2, "x"), ("b", 2, "y")]]).is_empty());
+}
+
 #[test]
 fn broken_link_is_reported_once_and_not_for_a_dead_node() {
     let diagnosis = diagnose(5, &[5], |id, node| match id {

@@ -22,3 +22,7 @@ pub const DESCRIPTORS_KEPT_MIN: usize = 64;
 /// The maximum number of groups that the text of a [`Reason`](super::Reason) names. Further groups
 /// are only counted.
 pub const GROUPS_NAMED_MAX: usize = 3;
+
+/// The maximum number of CRLs in a node's [`Vitals`](super::Vitals): 16. A node has one for each CA,
+/// so even a rotation with intermediates needs only four. Further lists are used, but not compared.
+pub const CRLS_REPORTED_MAX: usize = 16;

@@ -37,7 +37,7 @@ pub use quicraft_storage::{
 
 pub(crate) use self::report::nodes;
 pub use self::report::{Health, LowDiskSpace, Reason};
-pub use self::vitals::{CredentialExpiry, Symptom, Vitals};
+pub use self::vitals::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 
 /// Returns how many file descriptors the application's client connections may use, or `None` if the
 /// system reports no limit.

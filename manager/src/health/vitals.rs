@@ -1,10 +1,25 @@
 //! The facts about a node that an operator sees in the cluster's status (PROTOCOL.md, M19).
 
 use quicraft_transport::TransportHandle;
+use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
+use super::limits::CRLS_REPORTED_MAX;
 use super::{Health, Reason};
 use crate::GroupName;
+
+/// The first protocol version whose vitals include the CRLs.
+const CRLS_SINCE: u16 = 8;
+
+/// The fields of [`Vitals`] in protocol version 7.
+type Vitals7 = (
+    Option<bool>,
+    Vec<Symptom>,
+    Option<u64>,
+    Option<u64>,
+    Vec<CredentialExpiry>,
+    Option<String>,
+);
 
 /// A node's readiness, problems, disk and credentials, as returned by
 /// [`RaftManager::vitals_of`](crate::RaftManager::vitals_of).
@@ -23,6 +38,32 @@ pub struct Vitals {
     pub expiries: Vec<CredentialExpiry>,
     /// The reason why the node cannot load its credential files any more, if so.
     pub credential_error: Option<String>,
+    /// The certificate revocation lists that the node uses, or `None` if its version cannot report
+    /// them. A node without any list accepts revoked certificates.
+    #[serde(default)]
+    pub crls: Option<Vec<CrlInUse>>,
+}
+
+/// The [summary](quicraft_transport::certs::CrlSummary) of a CRL that a node uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CrlInUse {
+    /// A hash that is equal for all versions of one CA's list.
+    pub scope_hash: String,
+    /// The time of issue, as a Unix timestamp.
+    pub this_update: u64,
+    /// The number of revoked certificates.
+    pub revoked: u64,
+    /// A hash that is equal for lists that revoke the same certificates.
+    pub revoked_hash: String,
+}
+
+/// [`Vitals`] in the form that a peer's protocol version expects.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum SentVitals {
+    Current(Vitals),
+    Version7(Vitals7),
 }
 
 /// A [`Reason`] in a form that can be sent to another node.
@@ -54,19 +95,63 @@ impl Vitals {
     /// Collects the vitals of this node, apart from the sizes.
     pub(crate) fn new(health: &Health, transport: &TransportHandle) -> Self {
         let store = transport.credentials();
-        let (expiries, now) = (store.current().expiries(), store.now().as_secs());
-        let expiries = expiries.into_iter().map(|it| CredentialExpiry {
-            part: it.part.label().to_owned(),
-            seconds_left: it.at.saturating_sub(now),
-            is_near: now >= it.warns_from,
+        let (credentials, now) = (store.current(), store.now().as_secs());
+        let hex = |hash: [u8; 32]| hash.map(|byte| format!("{byte:02x}")).concat();
+        let crls = credentials.trust().crl_summaries().map(|it| CrlInUse {
+            scope_hash: hex(it.scope_hash),
+            this_update: it.this_update,
+            revoked: it.revoked as u64,
+            revoked_hash: hex(it.revoked_hash),
         });
+        let expiries = credentials
+            .expiries()
+            .into_iter()
+            .map(|it| CredentialExpiry {
+                part: it.part.label().to_owned(),
+                seconds_left: it.at.saturating_sub(now),
+                is_near: now >= it.warns_from,
+            });
         Self {
             is_ready: Some(health.is_ready()),
             symptoms: health.reasons.iter().map(Symptom::new).collect(),
             expiries: expiries.collect(),
             credential_error: store.reload_error(),
+            crls: Some(crls.take(CRLS_REPORTED_MAX).collect()),
             ..Self::default()
         }
+    }
+
+    /// Returns the response for a link of the protocol version `version`.
+    pub(crate) fn for_version(self, version: u16) -> SentVitals {
+        if version >= CRLS_SINCE {
+            return SentVitals::Current(self);
+        }
+        SentVitals::Version7((
+            self.is_ready,
+            self.symptoms,
+            self.data_bytes,
+            self.free_bytes,
+            self.expiries,
+            self.credential_error,
+        ))
+    }
+
+    /// Decodes a response of any protocol version. The length tells the versions apart, which works
+    /// even if the link has been replaced since the response arrived.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        RaftCodec::decode(bytes).ok().or_else(|| {
+            let (is_ready, symptoms, data_bytes, free_bytes, expiries, credential_error) =
+                RaftCodec::decode::<Vitals7>(bytes).ok()?;
+            Some(Self {
+                is_ready,
+                symptoms,
+                data_bytes,
+                free_bytes,
+                expiries,
+                credential_error,
+                crls: None,
+            })
+        })
     }
 
     /// Converts the `concerns` of a node whose version has no vitals.

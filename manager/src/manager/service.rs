@@ -11,6 +11,7 @@ use quicraft_transport::service::{CallContext, Service};
 use quicraft_transport::{Refusal, RefusalCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::{RaftManager, Shared};
 use crate::cluster::broadcast::{self, Act};
@@ -102,7 +103,7 @@ impl Service for ControlService {
                     let condition = cluster.peers().own_condition();
                     encoded(&(manager.monitor().peer_report(), condition))
                 }
-                method::VITALS => encoded(&manager.own_vitals(deadline).await),
+                method::VITALS => vitals(&manager, context.version, deadline).await,
                 method::HEALTH => encoded(&manager.monitor().peer_report()),
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,
@@ -112,6 +113,10 @@ impl Service for ControlService {
         }
         .boxed()
     }
+}
+
+async fn vitals(manager: &RaftManager, version: u16, deadline: Instant) -> Result<Bytes, Refusal> {
+    encoded(&manager.own_vitals(deadline).await.for_version(version))
 }
 
 fn not_now(why: impl std::fmt::Display) -> Refusal {

@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use quicraft::{ErrorKind, Node, NodeBuilder};
+use quicraft::{CredentialFiles, ErrorKind, Node, NodeBuilder};
 use quicraft_certs::{Authority, ClusterName, NodeId};
 use tempfile::TempDir;
 
@@ -11,7 +11,7 @@ use crate::file_state::FileState;
 use crate::{Counters, assert_error, cluster, count, counters, increment, shard};
 
 /// A directory with the certificates of nodes 1 and 2.
-struct Site(TempDir);
+struct Site(TempDir, Authority);
 
 impl Site {
     fn new() -> Self {
@@ -28,7 +28,7 @@ impl Site {
         for name in ["node-1.crt", "node-2.crt"] {
             std::fs::write(both.join(name), "").unwrap();
         }
-        Self(directory)
+        Self(directory, authority)
     }
 
     /// Returns the settings of a node that forms a cluster on its own.
@@ -71,6 +71,28 @@ async fn invalid_settings_are_refused_before_anything_is_written() {
         assert_error(&builder.start().await.unwrap_err(), ErrorKind::Config, text);
     }
     assert!(!site.0.path().join("data").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crl_that_appears_after_the_start_is_loaded_in_every_layout() {
+    let site = Site::new();
+    let file = |name| site.0.path().join("node-1").join(name);
+    let files = CredentialFiles::new(file("ca.crt"), file("node-1.crt"), file("node-1.key"));
+    for builder in [site.node(1), site.node(1).credential_files(files)] {
+        let node = builder.start().await.unwrap();
+        let deadline = tokio::time::Instant::now() + crate::PATIENCE;
+        let crls = async || node.manager().vitals_of(1, deadline).await.unwrap().crls;
+        assert_eq!(crls().await, Some(Vec::new()));
+        let mut events = node.transport().events();
+        let revoked = site.1.crl(&["4A".parse().unwrap()]).unwrap();
+        std::fs::write(file("crl.pem"), revoked).unwrap();
+        while !crls().await.unwrap().iter().any(|it| it.revoked == 1) {
+            let event = tokio::time::timeout_at(deadline, events.recv()).await;
+            drop(event.expect("the CRL is loaded in time"));
+        }
+        node.shutdown().await.unwrap();
+        std::fs::remove_file(file("crl.pem")).unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,17 +1,72 @@
 //! The causes that lie in the nodes' certificates and revocation lists.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use quicraft_manager::health::CrlInUse;
 
 use super::{Cause, nodes_by};
 use crate::approximately;
 use crate::diagnosis::effects::Effect;
-use crate::diagnosis::words::{nodes, quote};
+use crate::diagnosis::words::{count, nodes, nodes_do, quote};
 use crate::overview::{NodeSeen, Overview};
 
-/// Returns the causes that keep nodes from restarting or reconnecting, now or soon.
+/// Returns the causes that keep nodes from restarting or reconnecting, now or soon, and those
+/// that keep a revocation from taking effect.
 pub(super) fn find(overview: &Overview) -> impl Iterator<Item = Cause> {
-    expiring(overview).chain(unreadable(overview))
+    let lists = missing_crl(overview)
+        .into_iter()
+        .chain(outdated_crl(overview));
+    expiring(overview).chain(unreadable(overview)).chain(lists)
+}
+
+/// Returns the CRLs of each node that has reported them. Nodes of earlier versions do not.
+fn crls(overview: &Overview) -> impl Iterator<Item = (u64, &[CrlInUse])> {
+    let nodes = overview.nodes.iter();
+    nodes.filter_map(|it| Some((it.node, it.vitals.as_ref()?.crls.as_deref()?)))
+}
+
+/// Reports the nodes without a CRL, unless the whole cluster does without revocation.
+fn missing_crl(overview: &Overview) -> Option<Cause> {
+    let (peer, _) = crls(overview).find(|it| !it.1.is_empty())?;
+    let ids = BTreeSet::from_iter(crls(overview).filter(|it| it.1.is_empty()).map(|it| it.0));
+    let subject = nodes_do(&ids, "has", "have");
+    let cause = Cause::new(
+        format!("{subject} no revocation list, although node {peer} has one"),
+        "put the current crl.pem next to the CA bundle of each node; see docs/runbook/revoke.md",
+    );
+    (!ids.is_empty()).then(|| cause.affecting(Effect::AcceptingRevoked, &ids))
+}
+
+/// Reports the nodes whose CRL lacks a revocation that another node has from the same CA.
+///
+/// Dates do not decide this. An older list with the same revocations does no harm, and the newer
+/// list of a CA that was restored from a backup is the one that lacks them.
+fn outdated_crl(overview: &Overview) -> Option<Cause> {
+    let all = || crls(overview).flat_map(|(node, lists)| lists.iter().map(move |it| (node, it)));
+    let lacking = all().filter_map(|(node, own)| {
+        let versions = all().filter(|it| it.1.scope_hash == own.scope_hash);
+        let (peer, fullest) = versions.max_by_key(|it| (it.1.revoked, it.1.this_update))?;
+        let revoked = count(own.revoked.try_into().ok()?, "certificate", "certificates");
+        let detail = format!(
+            "node {node}: the list revokes {revoked}, but not all {} that node {peer} knows of",
+            fullest.revoked
+        );
+        (own.revoked_hash != fullest.revoked_hash).then_some((node, peer, detail))
+    });
+    let lacking = Vec::from_iter(lacking);
+    let (peer, ids) = (lacking.first()?.1, lacking.iter().map(|it| it.0).collect());
+    let cause = Cause::new(
+        format!(
+            "the revocation list of {} lacks revocations that node {peer} has",
+            nodes(&ids)
+        ),
+        "run `quicraft-certs refresh` on all nodes' directories; see docs/runbook/revoke.md",
+    );
+    Some(Cause {
+        details: lacking.into_iter().map(|it| it.2).collect(),
+        ..cause.affecting(Effect::AcceptingRevoked, &ids)
+    })
 }
 
 /// Returns the parts of a node's credentials that are near their end, each with its seconds left.
