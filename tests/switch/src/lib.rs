@@ -37,8 +37,6 @@ mod queue;
 mod send_buffer;
 mod socket;
 mod state;
-#[cfg(test)]
-mod tests;
 
 pub use self::conditions::{Conditions, MAX_DATAGRAM_BYTES, megabits};
 pub use self::counters::{Counters, Drops};

@@ -33,6 +33,7 @@ mod remedies;
 mod slow_disks;
 mod slow_paths;
 mod snapshots;
+mod switch;
 mod tasks;
 mod unauthenticated;
 mod upgrade;

@@ -1,5 +1,6 @@
-//! Tests each condition and fault with raw datagrams, so that a simulation which asks for a fault
-//! really gets it.
+//! Tests each condition and fault of the simulated network with raw datagrams, so that a simulation
+//! which asks for a fault really gets it. The tests are here because the network's own crate is
+//! optimised, and therefore slow to compile.
 
 use std::future::poll_fn;
 use std::io::{ErrorKind, IoSliceMut};
@@ -8,13 +9,12 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quicraft_tests::switch::{
+    Conditions, MAX_DATAGRAM_BYTES, SocketOptions, Switch, address, address_v6, host, megabits,
+};
 use quinn::AsyncUdpSocket;
 use quinn::udp::{RecvMeta, Transmit};
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::{
-    Conditions, MAX_DATAGRAM_BYTES, SocketOptions, Switch, address, address_v6, host, megabits,
-};
 
 const MS: Duration = Duration::from_millis(1);
 
