@@ -42,6 +42,15 @@ impl Files {
         self.base.parent().unwrap_or(&self.base)
     }
 
+    /// Creates the parent if necessary. The data directory above it is never created, because that
+    /// would put an empty directory in the place of one that has been renamed.
+    fn create_parent(&self) -> io::Result<()> {
+        match fs::create_dir(self.parent()) {
+            Err(_) if self.parent().is_dir() => Ok(()),
+            created => created,
+        }
+    }
+
     /// Returns whether the directory of a durable state exists and has been synced.
     pub(super) fn is_complete(&self) -> io::Result<bool> {
         Ok(self.durable().try_exists()? && !self.marker().try_exists()?)
@@ -50,12 +59,13 @@ impl Files {
     /// Deletes all files, and creates the empty directory of a state that is not durable.
     pub(super) fn reset_streaming(&self) -> io::Result<()> {
         remove_directory(&self.base)?;
-        fs::create_dir_all(&self.base)
+        self.create_parent()?;
+        fs::create_dir(&self.base)
     }
 
     /// Deletes all files, and creates the empty, incomplete directory of a durable state.
     pub(super) fn reset_durable(&self) -> io::Result<()> {
-        fs::create_dir_all(self.parent())?;
+        self.create_parent()?;
         with_reserve(|| File::create(self.marker()))?;
         sync_directory(self.parent())?;
         remove_directory(&self.base)?;
@@ -87,7 +97,7 @@ impl Files {
 }
 
 /// Removes a directory with all its contents, if it exists.
-pub(super) fn remove_directory(directory: &Path) -> io::Result<()> {
+fn remove_directory(directory: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_dir_all(directory))
 }
 
@@ -116,4 +126,20 @@ pub(crate) fn size_of_files(directory: &Path) -> u64 {
         Err(_) => 0,
     });
     sizes.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reset_does_not_create_a_data_directory_that_is_missing() {
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path().join("data");
+        let files = Files::new(data.join("state/2"));
+        assert!(files.reset_streaming().is_err() && files.reset_durable().is_err());
+        fs::create_dir(data).unwrap();
+        files.reset_streaming().unwrap();
+        files.reset_durable().unwrap();
+    }
 }

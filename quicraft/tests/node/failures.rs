@@ -200,3 +200,25 @@ async fn damaged_snapshot_is_rebuilt_for_a_new_node() {
     }
     cluster.shutdown().await.unwrap();
 }
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn node_stops_if_its_directory_is_deleted_but_not_if_it_is_renamed() {
+    let cluster = cluster(3).await;
+    increment(cluster.node(1), "a").await;
+    let (renamed, moved) = (
+        cluster.directory(2),
+        cluster.directory(2).with_extension("moved"),
+    );
+    fs::rename(&renamed, &moved).unwrap();
+    // Deleting it in place could fail, because the node may create a file meanwhile.
+    let deleted = cluster.directory(3).with_extension("deleted");
+    fs::rename(cluster.directory(3), &deleted).unwrap();
+    fs::remove_dir_all(deleted.join("raft/log")).unwrap();
+    let error = timeout(PATIENCE, cluster.node(3).stopped()).await.unwrap();
+    assert_error(&error, ErrorKind::Storage, "deleted, replaced or unmounted");
+    assert_eq!(increment(cluster.node(2), "a").await, 2);
+    snapshot(cluster.node(2)).await;
+    assert!(moved.join("raft/snapshots/2.snapshot").exists() && !renamed.exists());
+    assert!(cluster.node(2).stopped().now_or_never().is_none());
+}
