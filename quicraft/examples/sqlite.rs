@@ -200,15 +200,7 @@ fn replace_functions(sql: &Connection, time: &Arc<AtomicU64>) -> rusqlite::Resul
             lock(&original).query_one(&query, [], |row| row.get::<_, String>(0))
         })?;
     }
-    for name in [
-        "date",
-        "time",
-        "datetime",
-        "julianday",
-        "unixepoch",
-        "strftime",
-        "timediff",
-    ] {
+    for name in "date time datetime julianday unixepoch strftime timediff".split(' ') {
         let (original, flags) = (
             Arc::clone(&original),
             flags | FunctionFlags::SQLITE_DETERMINISTIC,
@@ -380,6 +372,11 @@ fn collect(statement: &mut Statement<'_>, room: &mut usize) -> rusqlite::Result<
 
 /// Writes the schema and the rows of all tables. The files themselves differ between replicas.
 fn write_contents(sql: &Connection, output: &mut dyn Write) -> Local<()> {
+    // The queries below would not notice a damaged index.
+    let mut damaged = sql.prepare("SELECT name FROM dbstat WHERE pagetype = 'corrupted'")?;
+    if let Some(row) = damaged.raw_query().next()? {
+        return Err(format!("{} has a damaged page", row.get::<_, String>(0)?).into());
+    }
     let mut queries = vec!["SELECT name, sql FROM sqlite_master ORDER BY name, type".to_owned()];
     let mut tables = sql.prepare(
         r#"SELECT format('SELECT %s* FROM "%w" NOT INDEXED', iif(wr, '', '_rowid_, '), name)

@@ -332,7 +332,8 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// After an error, this replica is left out of the comparison.
+    /// Return an error if the state is damaged. The digest is then computed once more. If that fails
+    /// too, while it succeeds on a majority of the voters, this replica stops serving.
     fn digest(&self) -> io::Result<Option<Digest>> {
         Ok(None)
     }

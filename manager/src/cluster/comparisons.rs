@@ -21,13 +21,15 @@ const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// Compares one of this node's groups after another, if the configuration asks for that.
 pub(super) async fn compare_periodically(local: Arc<LocalGroups>) {
-    let mut pause = FIRST_PAUSE;
+    let (mut pause, mut rechecks) = (FIRST_PAUSE, false);
     while let Some(interval) = local.config.compare_interval {
         pause = pause.min(interval);
         sleep(pause).await;
         pause *= 2;
         sleep(local.findings.take_spent() * PAUSE_FACTOR).await;
-        let Some((id, group)) = next_group(&local) else {
+        // A wrong verdict should end soon, but a right one must not displace the other groups.
+        rechecks = !rechecks;
+        let Some((id, group)) = next_group(&local, rechecks) else {
             continue;
         };
         local.findings.record_attempt(id);
@@ -39,12 +41,13 @@ pub(super) async fn compare_periodically(local: Arc<LocalGroups>) {
 }
 
 /// Returns the group that has waited longest, among those that have changed since they last
-/// matched.
-fn next_group(local: &LocalGroups) -> Option<(GroupId, GroupClient)> {
+/// matched. If `rechecks` is `true`, those in which this node is outvoted come first.
+fn next_group(local: &LocalGroups, rechecks: bool) -> Option<(GroupId, GroupClient)> {
     let (mut replicas, cluster) = (local.findings.replicas(), local.peers.cluster());
     // Each node breaks ties in its own way, so that the nodes start with different groups.
     let order = |id: GroupId| shard_hash(&[id.get(), local.me()].map(u64::to_le_bytes).concat());
-    replicas.sort_by_cached_key(|(id, replica)| (replica.tried, order(*id)));
+    let is_urgent = |id| rechecks && local.findings.outvoted_in(id).contains(&local.me());
+    replicas.sort_by_cached_key(|(id, replica)| (!is_urgent(*id), replica.tried, order(*id)));
     replicas.into_iter().find_map(|(id, replica)| {
         let (group, client) = local.hosted(&replica.name).ok()?;
         let status = group.status();

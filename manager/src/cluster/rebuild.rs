@@ -3,12 +3,14 @@
 //! Only a leader sends snapshots, so the source is made the leader. The planners leave the group
 //! alone in the meantime, but an election may still replace the source. The copy is therefore
 //! compared with the source before it votes, and is made again if another leader may have sent it.
+//! The replicas are also compared first, so that nothing is deleted in favour of a damaged source.
 
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, ChangeOptions, supervise};
 use super::{Cluster, Membership, broadcast};
 use crate::change::{GroupGoal, GroupStep};
+use crate::compare::Likeness;
 use crate::control::at_most;
 use crate::error::ClusterError;
 use crate::forward::{GroupClient, method};
@@ -17,20 +19,56 @@ use crate::operations::{Intent, Stage};
 use crate::peers::{Fitness, Table, Trouble};
 use crate::plan::leaders::successor;
 use crate::plan::rank::{Connectivity, Rank};
-use crate::{GroupAction, GroupName, GroupProgress, OperationError, compare};
+use crate::{Comparison, GroupAction, GroupName, GroupProgress, OperationError, compare};
+
+/// The number of comparisons after which a rebuild fails if none has included both the copy and
+/// its source. One may be spoilt by an election or a restart.
+const COMPARISONS_MAX: usize = 5;
 
 /// Replaces the replica of `group` on `node` with a copy of the replica on `source`, or of the
-/// leader's if there is no source.
+/// leader's if there is no source. If `source` is `node` itself, the replica is accepted as it is.
 pub(crate) async fn rebuild(
     membership: &Membership,
     (group, node): (&GroupName, u64),
     source: Option<u64>,
     options: &ChangeOptions,
 ) -> Result<(), ClusterError> {
+    if source == Some(node) {
+        return Box::pin(keep(&membership.cluster, (group, node), options.deadline)).await;
+    }
     let (cluster, mut change) = (&membership.cluster, membership.change(node, options));
     let intent = Box::pin(accept(cluster, (group, node), source, options.deadline)).await?;
     change.begin(&intent).await?;
     supervise(cluster, change.operation, carry_out(change, &intent)).await
+}
+
+/// Withdraws the verdict on a group's only voter, which no comparison could do.
+async fn keep(
+    cluster: &Cluster,
+    (group, node): (&GroupName, u64),
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    let refused = |reason: &dyn ToString| not_rebuilt((group, node), reason.to_string());
+    cluster.current_state(deadline).await?;
+    // Unlike `placed`, this also reaches an outvoted replica on this node.
+    let client = cluster.directory.find(group).map_err(|it| refused(&it))?;
+    let soon = at_most(deadline, cluster.config().step_timeout);
+    let voters = client
+        .progress(soon)
+        .await
+        .map_err(|it| refused(&it))?
+        .voters;
+    if !voters.iter().eq([&node]) {
+        return Err(refused(&format!(
+            "it can be its own source only if it is the only voter, but the voters are {voters:?}; \
+             if it is right, rebuild the other replicas from it"
+        )));
+    }
+    let trusted = client.request::<()>(method::TRUST, &node, soon, |()| false);
+    trusted.await.map_err(|it| refused(&it))?;
+    // This only ends the health report sooner than the next comparison in the background would.
+    drop(compare::request(&client, deadline).await);
+    Ok(())
 }
 
 fn only(group: &GroupName) -> GroupSelection {
@@ -70,6 +108,12 @@ async fn accept(
     {
         return Ok(running.clone());
     }
+    let voters = state.groups.get(group).map(|it| &it.voters);
+    if voters.is_some_and(|it| it.iter().eq([&node])) {
+        let reason = "it is the only voter, so there is nothing to copy; to accept an outvoted \
+                      replica as it is, name it as its own source";
+        return Err(refused(reason.into()));
+    }
     let (groups, role) = (only(group), None);
     state.check(&MetaCommand::Place { node, groups, role })?;
     // Without a record, this call is also how an interrupted rebuild gets its node back.
@@ -80,6 +124,8 @@ async fn accept(
         .directory
         .placed(group)
         .map_err(|it| refused(it.to_string()))?;
+    // If this fails, the comparison after the copy is still required.
+    let compared = compare::request(&client, deadline).await.ok();
     let progress = client
         .progress(at_most(deadline, cluster.config().step_timeout))
         .await;
@@ -89,7 +135,8 @@ async fn accept(
     let patience = deadline.min(cluster.ask_deadline());
     let source = loop {
         let table = cluster.monitor.refresh(members.clone(), deadline).await;
-        match choose_source(&state, &table, (&client, &progress), node, named) {
+        let seen = (&table, compared.as_ref());
+        match choose_source(&state, seen, (&client, &progress), node, named) {
             Err(_) if Instant::now() < patience => cluster.pause().await,
             chosen => break chosen.map_err(refused)?,
         }
@@ -106,7 +153,7 @@ async fn accept(
 /// Returns the node to copy the replica of `node` from, or the reason why there can be no copy.
 fn choose_source(
     state: &MetaState,
-    table: &Table,
+    (table, compared): (&Table, Option<&Comparison>),
     (group, progress): (&GroupClient, &GroupProgress),
     node: u64,
     named: Option<u64>,
@@ -125,6 +172,18 @@ fn choose_source(
             "the group would have no majority in the meantime; start or repair the nodes {down:?}"
         ));
     }
+    let (failed, outvoted) = compared
+        .map(|it| (it.failed(), it.outvoted()))
+        .unwrap_or_default();
+    let is_unreadable = match named {
+        Some(source) => failed.contains(&source),
+        None => working.iter().all(|it| failed.contains(it)),
+    };
+    if let Some(compared) = compared.filter(|_| is_unreadable) {
+        return Err(format!(
+            "a replica whose digest fails cannot be the source ({compared})"
+        ));
+    }
     if let Some(source) = named {
         let reason = format!("node {source} is not one of the other working voters {working:?}");
         return working.contains(&source).then_some(source).ok_or(reason);
@@ -140,6 +199,7 @@ fn choose_source(
     };
     let able = working
         .into_iter()
+        .filter(|it| !failed.contains(it) && !outvoted.contains(it))
         .filter(|&it| rank(it).fitness < Fitness::Unable);
     let leader = able.clone().find(|&it| it == progress.leader);
     let source = leader.or_else(|| successor(able.map(|it| (it, rank(it), 0)), 0));
@@ -336,30 +396,56 @@ impl Rebuild<'_> {
     }
 
     async fn copy(&mut self) -> Result<Option<Stage>, ClusterError> {
-        let (node, name) = (self.change.node, self.group.name().clone());
-        let deadline = self.change.options.deadline;
-        let term = self.await_copy().await?;
-        self.change
-            .report(format_args!("the copy is being compared with its source"));
-        let compared = compare::request(&self.group, deadline).await.ok();
-        let digests = compared.as_ref().map(|it| &it.digests);
-        let [own, source] = [node, self.source].map(|it| digests?.get(&it));
-        let differs = own
-            .zip(source)
-            .is_some_and(|(a, b)| a.release == b.release && a != b);
-        if differs && self.term != Some(term) {
+        let (name, deadline) = (self.group.name().clone(), self.change.options.deadline);
+        let mut attempts = 1;
+        let (term, compared, likeness) = loop {
+            let term = self.await_copy().await?;
+            match self.compare().await {
+                // After the caller's deadline, the operation continues on another node.
+                (_, Likeness::Unknown(why))
+                    if attempts < COMPARISONS_MAX || Instant::now() >= deadline =>
+                {
+                    self.wait_for(format!("the copy has not been compared yet: {why}"))
+                        .await?;
+                }
+                (compared, likeness) => break (term, compared, likeness),
+            }
+            attempts += 1;
+        };
+        if matches!(likeness, Likeness::Different(_)) && self.term != Some(term) {
             return Ok(Some(Stage::Begun));
         }
         self.change.settle_now(|it, _| *it == name).await?;
         // The new vote may decide which of the other replicas are outvoted.
-        if compared.is_some_and(|it| !it.is_match()) {
+        if compared.as_ref().is_some_and(|it| !it.is_match()) {
             drop(compare::request(&self.group, deadline).await);
         }
-        match differs {
-            true => {
-                Err(self.failed("it differs again; check that the state machine is deterministic"))
+        let source = self.source;
+        let is_outvoted = compared.is_some_and(|it| it.outvoted().contains(&source));
+        let reason = match likeness {
+            Likeness::Equal if is_outvoted && !self.is_trusted => {
+                format!("its source, node {source}, has been outvoted since; rebuild both")
             }
-            false => Ok(None),
+            Likeness::Equal => return Ok(None),
+            Likeness::Different(why) => format!("it differs again; {why}"),
+            Likeness::Unknown(why) => format!(
+                "it has a new copy, which could not be compared with its source ({why}); compare \
+                 the replicas later"
+            ),
+        };
+        Err(self.failed(reason))
+    }
+
+    /// Compares the copy with its source.
+    async fn compare(&self) -> (Option<Comparison>, Likeness) {
+        let change = &self.change;
+        change.report(format_args!("the copy is being compared with its source"));
+        match compare::request(&self.group, change.options.deadline).await {
+            Ok(compared) => {
+                let likeness = compared.likeness(change.node, self.source);
+                (Some(compared), likeness)
+            }
+            Err(error) => (None, Likeness::Unknown(error.to_string())),
         }
     }
 

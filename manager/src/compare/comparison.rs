@@ -7,6 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::GroupName;
 
+/// The start of the reason that a member gives if its digest has failed (PROTOCOL.md, M8).
+pub(super) const DIGEST_FAILED: &str = "its digest failed: ";
+
+/// The reason that a member gives if its state cannot be compared at all (PROTOCOL.md, M8).
+pub(super) const NO_DIGEST: &str = "its state machine provides no digest";
+
 /// The digest of one replica's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -32,8 +38,19 @@ pub struct Comparison {
     pub voters: BTreeSet<u64>,
     /// The digest of each replica that provided one, by node ID.
     pub digests: BTreeMap<u64, ReplicaDigest>,
-    /// The members that provided no digest, each with the reason.
+    /// The members that provided no digest, each with the reason. This includes those whose digest
+    /// has [failed](Self::failed).
     pub skipped: BTreeMap<u64, String>,
+}
+
+/// What a comparison shows about a copy and its source. The text explains the result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Likeness {
+    /// Their digests are equal, or the state has no digest.
+    Equal,
+    /// Their digests differ, or one has failed.
+    Different(String),
+    Unknown(String),
 }
 
 impl Comparison {
@@ -42,21 +59,86 @@ impl Comparison {
         self.differing().is_empty()
     }
 
-    /// Returns the nodes whose replicas differ from another one, and do not belong to a majority.
+    /// Returns the nodes whose replicas differ from another one, and do not belong to a majority. A
+    /// digest that has failed differs from any that has succeeded.
     pub fn differing(&self) -> BTreeSet<u64> {
         let majority = self.majority();
-        self.nodes_with(|own| {
+        let mut differing = self.nodes_with(|own| {
             let mut all = self.digests.values();
             Some(own) != majority && all.any(|&it| it.release == own.release && it != own)
-        })
+        });
+        if !self.digests.is_empty() {
+            differing.extend(self.failed());
+        }
+        differing
     }
 
-    /// Returns the nodes whose replicas differ from the one that a majority of the voters has.
-    /// These replicas stop serving. Without such a majority, there is no way to tell which one is
-    /// wrong.
+    /// Returns the nodes whose replicas differ from the one that a majority of the voters has, and
+    /// those whose digest has failed although it has succeeded on a majority. These replicas stop
+    /// serving. Without such a majority, there is no way to tell which one is wrong.
     pub fn outvoted(&self) -> BTreeSet<u64> {
         let majority = self.majority();
-        self.nodes_with(|own| majority.is_some_and(|it| it.release == own.release && it != own))
+        let mut outvoted = self
+            .nodes_with(|own| majority.is_some_and(|it| it.release == own.release && it != own));
+        if self.votes().count() * 2 > self.voters.len() {
+            outvoted.extend(self.failed());
+        }
+        outvoted
+    }
+
+    /// Returns the nodes whose state machines have failed to compute their digest, for example
+    /// because a file is damaged. [`Comparison::skipped`] has the errors.
+    pub fn failed(&self) -> BTreeSet<u64> {
+        let failed = self
+            .skipped
+            .iter()
+            .filter(|it| it.1.starts_with(DIGEST_FAILED));
+        failed.map(|(&node, _)| node).collect()
+    }
+
+    /// Returns whether the replica on `copy` is equal to the one on `source`.
+    pub(crate) fn likeness(&self, copy: u64, source: u64) -> Likeness {
+        let why = |node| {
+            Some(format!(
+                "node {node} was left out: {}",
+                self.skipped.get(&node)?
+            ))
+        };
+        if let Some(failed) = [source, copy]
+            .into_iter()
+            .find(|it| self.failed().contains(it))
+        {
+            return Likeness::Different(why(failed).unwrap_or_default());
+        }
+        if self.skipped.get(&source).is_some_and(|it| it == NO_DIGEST) {
+            return Likeness::Equal;
+        }
+        let (Some(own), Some(theirs)) = (self.digests.get(&copy), self.digests.get(&source)) else {
+            let why = why(copy).or_else(|| why(source));
+            return Likeness::Unknown(why.unwrap_or_else(|| "one of them has left".to_owned()));
+        };
+        // During an upgrade, another replica of the copy's release stands in for the source.
+        let has_twin = || self.digests.iter().any(|it| *it.0 != copy && it.1 == own);
+        match own.release == theirs.release {
+            true if own == theirs => Likeness::Equal,
+            true => Likeness::Different("check that the state machine is deterministic".to_owned()),
+            false if has_twin() => Likeness::Equal,
+            false => Likeness::Unknown("the nodes run different releases".to_owned()),
+        }
+    }
+
+    /// Leaves out the replicas that are already `outvoted`, if they alone make up the majority.
+    /// That happens when a group loses its other voters, which does not make these ones right.
+    pub(super) fn discount(&mut self, outvoted: &BTreeSet<u64>) {
+        let majority = self.majority();
+        let agreeing = &self.nodes_with(|own| Some(own) == majority) & &self.voters;
+        if agreeing.is_subset(outvoted) {
+            for node in agreeing {
+                self.digests.remove(&node);
+                let why = "it is outvoted, and no other voter can confirm its state";
+                self.skipped.insert(node, why.to_owned());
+            }
+        }
     }
 
     /// Returns the nodes that are outvoted after this comparison, given those that were `before`. A
@@ -70,8 +152,12 @@ impl Comparison {
         outvoted
     }
 
+    fn votes(&self) -> impl Iterator<Item = &ReplicaDigest> {
+        self.voters.iter().filter_map(|it| self.digests.get(it))
+    }
+
     fn majority(&self) -> Option<ReplicaDigest> {
-        let votes = || self.voters.iter().filter_map(|it| self.digests.get(it));
+        let votes = || self.votes();
         let has_majority = |own: &_| votes().filter(|it| it == own).count() * 2 > self.voters.len();
         votes().find(has_majority).copied()
     }
@@ -110,6 +196,7 @@ pub(super) fn describe(nodes: &BTreeSet<u64>, are_outvoted: bool) -> String {
     match (&Vec::from_iter(nodes)[..], are_outvoted) {
         ([node], true) => format!("the replica on node {node} differs from the majority"),
         (nodes, true) => format!("the replicas on nodes {nodes:?} differ from the majority"),
+        ([node], false) => format!("the digest fails on node {node}, and there is no majority"),
         (nodes, false) => {
             format!("the replicas on nodes {nodes:?} differ, and none has a majority")
         }
@@ -121,9 +208,16 @@ mod tests {
     use super::*;
 
     /// Returns a comparison of the voters 1 to 3 and the learner 4. Each digit pair is a release
-    /// and a digest, and 0 stands for a node that was skipped.
+    /// and a digest. 0 stands for a node that is down, and 1 for one whose digest has failed.
     fn of(digests: [u64; 4]) -> Comparison {
-        let (skipped, digests): (Vec<_>, Vec<_>) = (1..).zip(digests).partition(|it| it.1 == 0);
+        let (skipped, digests): (Vec<_>, Vec<_>) = (1..).zip(digests).partition(|it| it.1 < 2);
+        let why = |it| {
+            if it == 0 {
+                "down"
+            } else {
+                "its digest failed: bad page"
+            }
+        };
         let digest = |(node, it)| {
             (
                 node,
@@ -138,7 +232,10 @@ mod tests {
             index: 7,
             voters: (1..=3).collect(),
             digests: digests.into_iter().map(digest).collect(),
-            skipped: skipped.iter().map(|it| (it.0, "down".to_owned())).collect(),
+            skipped: skipped
+                .iter()
+                .map(|it| (it.0, why(it.1).to_owned()))
+                .collect(),
         }
     }
 
@@ -158,6 +255,63 @@ mod tests {
             assert!(comparison.differing().iter().eq(differing), "{digests:?}");
             assert!(comparison.outvoted().iter().eq(outvoted), "{digests:?}");
             assert_eq!(comparison.is_match(), differing.is_empty());
+        }
+    }
+
+    /// Protocol rule M8: the start of the error shows that a digest has failed.
+    #[test]
+    fn failed_digest_is_outvoted_only_if_it_succeeds_on_a_majority() {
+        let cases: [(_, &[u64], &[u64]); 6] = [
+            ([1, 11, 11, 1], &[1, 4], &[1, 4]),
+            ([1, 11, 21, 0], &[1], &[1]),
+            ([1, 11, 12, 0], &[1, 2, 3], &[1]),
+            ([1, 11, 0, 11], &[1], &[]),
+            ([1, 1, 11, 0], &[1, 2], &[]),
+            ([1, 1, 1, 1], &[], &[]),
+        ];
+        for (digests, differing, outvoted) in cases {
+            assert!(of(digests).differing().iter().eq(differing), "{digests:?}");
+            assert!(of(digests).outvoted().iter().eq(outvoted), "{digests:?}");
+        }
+    }
+
+    #[test]
+    fn copy_is_like_its_source_only_with_two_equal_digests_or_none() {
+        for (digests, expected) in [
+            ([11, 12, 12, 11], "Equal"),
+            ([11, 21, 0, 21], "Equal"),
+            ([11, 12, 12, 12], "Different"),
+            ([1, 11, 11, 11], "Different"),
+            ([11, 11, 11, 1], "Different"),
+            ([1, 11, 11, 1], "Different"),
+            ([0, 11, 11, 11], "Unknown"),
+            ([11, 11, 11, 0], "Unknown"),
+            ([11, 11, 11, 21], "Unknown"),
+        ] {
+            let likeness = format!("{:?}", of(digests).likeness(4, 1));
+            assert!(likeness.starts_with(expected), "{digests:?}: {likeness}");
+        }
+        let mut without = of([0; 4]);
+        let none = "its state machine provides no digest";
+        without.skipped.insert(1, none.to_owned());
+        assert_eq!(without.likeness(4, 1), Likeness::Equal);
+    }
+
+    #[test]
+    fn outvoted_replicas_neither_clear_themselves_nor_outvote_others() {
+        let cases: [(&[u64], &[u64], &[u64]); 3] = [
+            (&[1], &[1], &[1]),
+            (&[1, 2, 3], &[1, 2], &[1, 2]),
+            (&[1, 2, 3], &[1], &[3, 4]),
+        ];
+        for (voters, before, after) in cases {
+            let (mut comparison, before) = (of([11, 11, 12, 12]), before.iter().copied().collect());
+            comparison.voters = voters.iter().copied().collect();
+            comparison.discount(&before);
+            assert!(
+                comparison.still_outvoted(&before).iter().eq(after),
+                "{comparison}"
+            );
         }
     }
 

@@ -10,6 +10,7 @@ mod comparison;
 mod findings;
 mod round;
 
+pub(crate) use comparison::Likeness;
 pub use comparison::{Comparison, ReplicaDigest};
 pub(crate) use findings::Findings;
 #[cfg(test)]

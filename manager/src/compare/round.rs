@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::comparison::{DIGEST_FAILED, NO_DIGEST};
 use super::{Comparison, Findings, ReplicaDigest};
 use crate::forward::{MemberError, Origin, encoded, method};
 use crate::{GroupClient, GroupProgress, OperationError};
@@ -25,8 +26,6 @@ const COMPARES_SINCE: u16 = 6;
 
 /// The first protocol version whose digests are computed as this node computes them.
 const SAME_DIGESTS_SINCE: u16 = 7;
-
-const NO_DIGEST: &str = "its state machine provides no digest";
 
 /// A request from the leader to a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,13 +116,14 @@ impl Participant {
                 }
             }
         }
-        let comparison = Comparison {
+        let mut comparison = Comparison {
             group: self.origin.name.clone(),
             index,
             voters: progress.voters.into_iter().collect(),
             digests,
             skipped,
         };
+        comparison.discount(&self.findings.outvoted_in(self.origin.id));
         // A member that misses the result learns it from a later comparison.
         let (conclude, missed) = (Step::Conclude(comparison.clone()), &mut BTreeMap::new());
         self.ask_all(&prepared, &conclude, soon(config.ask_timeout), missed)
@@ -246,7 +246,7 @@ impl Participant {
         self.findings.add_spent(taken.took);
         let value = taken
             .value
-            .map_err(|error| format!("its digest failed: {error}"))?;
+            .map_err(|error| format!("{DIGEST_FAILED}{error}"))?;
         let (release, value) = (self.origin.handle.release(), value.ok_or(NO_DIGEST)?);
         Ok((taken.index, ReplicaDigest { release, value }))
     }

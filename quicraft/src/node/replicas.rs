@@ -92,8 +92,8 @@ impl Node {
     /// # Errors
     ///
     /// Returns an error if that node is down, if the shard would have no majority without it, if
-    /// the new replica fails or differs again, or if the change does not finish. See [changing the
-    /// cluster](Node#changing-the-cluster).
+    /// the new replica fails, differs again or cannot be compared with its source, or if the change
+    /// does not finish. See [changing the cluster](Node#changing-the-cluster).
     pub fn rebuild_replica<'a>(
         &'a self,
         shard: &'a GroupName,
@@ -106,11 +106,12 @@ impl Node {
     }
 
     /// Works like [`Node::rebuild_replica`], but copies the replica on the node `source`, even if
-    /// that replica differs from the majority.
+    /// that replica differs from the majority. If `id` is the shard's only voter, it may be its own
+    /// source. Its outvoted replica is then accepted as it is, and serves again.
     ///
     /// # Errors
     ///
-    /// See [`Node::rebuild_replica`]. `source` must be another working voter of the shard.
+    /// See [`Node::rebuild_replica`]. `source` must be a working voter whose digest does not fail.
     pub fn rebuild_replica_from<'a>(
         &'a self,
         shard: &'a GroupName,

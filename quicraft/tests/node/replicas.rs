@@ -211,6 +211,56 @@ async fn outvoted_replica_is_copied_only_if_it_is_named_as_the_source() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn outvoted_replica_that_becomes_the_only_voter_serves_only_once_it_is_accepted() {
+    let mut cluster = TestCluster::start(3, on_request).await.unwrap();
+    let name = name();
+    damage(cluster.node(1)).await;
+    assert_eq!(compare(cluster.node(2)).await.outvoted(), [1].into());
+    let error = cluster.node(2).rebuild_replica_from(&name, 1, 1).await;
+    assert_error(&error.unwrap_err(), ErrorKind::Rejected, "the only voter");
+    for id in 1..=3 {
+        cluster.stop(id).await.unwrap();
+    }
+    cluster.builder(1).recover(&[], |_| true).await.unwrap();
+    cluster.restart(1).await.unwrap();
+
+    let node = cluster.node(1);
+    eventually(|| leader(node) == Some(1)).await;
+    assert!(compare(node).await.skipped[&1].contains("outvoted"));
+    assert_eq!(mismatch(node), Some(true));
+    let directory = tempfile::tempdir().unwrap();
+    node.backup(directory.path().join("backup"))
+        .await
+        .unwrap_err();
+    let error = node.rebuild_replica(&name, 1).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "its own source");
+
+    node.rebuild_replica_from(&name, 1, 1).await.unwrap();
+    eventually(|| mismatch(node).is_none()).await;
+    cluster.restart(1).await.unwrap();
+    assert_eq!(users(cluster.node(1)).query(()).await.unwrap(), 1);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rebuild_fails_if_the_copy_cannot_be_compared() {
+    let mut cluster = TestCluster::start(3, |node| on_request(node).release(1))
+        .await
+        .unwrap();
+    cluster.reconfigure(|node| on_request(node).release(2));
+    cluster.restart(3).await.unwrap();
+    cluster.node(3).wait_until_ready(PATIENCE).await.unwrap();
+    let error = cluster
+        .node(1)
+        .rebuild_replica(&name(), 3)
+        .await
+        .unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "different releases");
+    assert_eq!(compare(cluster.node(1)).await.voters.len(), 3);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replica_that_has_stopped_is_rebuilt_without_a_restart() {
     let cluster = TestCluster::start(3, on_request).await.unwrap();
     let (node, stopped) = (cluster.node(1), cluster.node(3));

@@ -1,18 +1,20 @@
 //! Tests of the SQLite example.
 
 use std::fs;
+use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 
 use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{
-    Context, DurableStateMachine as _, Node, Queryable as _, Shard, StreamingStateMachine,
+    Context, DurableStateMachine as _, ErrorKind, Node, NodeBuilder, Queryable as _, Shard,
+    StreamingStateMachine,
 };
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection};
 
 use crate::sqlite::{Database, Outcome, Script, Value};
-use crate::{PATIENCE, purge_logs};
+use crate::{PATIENCE, assert_error, purge_logs, transfer};
 
 const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, v UNIQUE);
     INSERT INTO t (v) VALUES ('first')";
@@ -45,7 +47,7 @@ fn text(text: &str) -> Value {
 }
 
 async fn cluster() -> TestCluster {
-    let declare = |node: quicraft::NodeBuilder| {
+    let declare = |node: NodeBuilder| {
         node.durable_shards::<Database>("sql", 1, 1_024)
             .queries::<Database>()
     };
@@ -287,4 +289,79 @@ async fn sqllogictest_has_the_same_results_as_on_a_plain_connection() {
         cluster.shutdown().await.unwrap();
         println!("{}: {compared} records are equal", path.display());
     }
+}
+
+/// Starts three nodes that compare only on request. Node 1 leads, and one page of its table or index
+/// `name` is zeroed.
+async fn cluster_with_damaged_leader(name: &str) -> TestCluster {
+    let declare = |node: NodeBuilder| {
+        let node = node.configure_manager(|it| it.compare_interval = None);
+        node.durable_shards::<Database>("sql", 1, 1_024)
+            .queries::<Database>()
+    };
+    let mut cluster = TestCluster::start(3, declare).await.unwrap();
+    let fill = format!(
+        "{SCHEMA}; {ENDLESS} INSERT INTO t (v) SELECT format('%0200d', i) FROM n LIMIT 499"
+    );
+    shard(cluster.node(1))
+        .propose(script(&fill))
+        .await
+        .unwrap()
+        .unwrap();
+    purge_logs(&cluster, shard, 0).await;
+    cluster.stop(1).await.unwrap();
+    let path = cluster.directory(1).join("state/2.durable/data.sqlite");
+    let leaf = "SELECT pageno FROM dbstat WHERE name = ? AND pagetype = 'leaf' LIMIT 1 OFFSET 5";
+    let page = Connection::open(&path)
+        .unwrap()
+        .query_one(leaf, [name], |row| row.get::<_, u32>(0));
+    let mut file = fs::File::options().write(true).open(&path).unwrap();
+    file.seek(SeekFrom::Start(u64::from(page.unwrap() - 1) * 4_096))
+        .unwrap();
+    file.write_all(&[0; 4_096]).unwrap();
+    drop(file);
+    cluster.restart(1).await.unwrap();
+    transfer(cluster.node(2), shard(cluster.node(2)).name(), 1).await;
+    cluster
+}
+
+/// Checks that the node's own replica has every row, in the table and in the index.
+async fn assert_intact(node: &Node) {
+    let count =
+        script("SELECT count(*) FROM t NOT INDEXED WHERE v IN (SELECT v FROM t WHERE v > '')");
+    let counted = shard(node).read(|it| it.query(&count)).await;
+    assert_eq!(value(counted.unwrap()), Value::Integer(500));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_database_reaches_neither_a_backup_nor_a_new_node() {
+    let mut cluster = cluster_with_damaged_leader("sqlite_autoindex_t_1").await;
+    let compared = cluster.node(2).compare_replicas().await.remove(0);
+    assert_eq!(compared.result.unwrap().outvoted(), [1].into());
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup");
+    cluster.node(1).backup(&backup).await.unwrap();
+    cluster.add_node().await.unwrap();
+    assert_intact(cluster.node(4)).await;
+    for id in 1..=4 {
+        cluster.stop(id).await.unwrap();
+    }
+    fs::remove_dir_all(cluster.directory(1)).unwrap();
+    cluster.builder(1).restore(&backup).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    assert_intact(cluster.node(1)).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rebuild_does_not_copy_a_damaged_leader_that_no_comparison_has_found_yet() {
+    let cluster = cluster_with_damaged_leader("t").await;
+    let (node, name) = (cluster.node(2), &"sql/0".parse().unwrap());
+    node.rebuild_replica(name, 3).await.unwrap();
+    assert_intact(cluster.node(3)).await;
+    let error = node.rebuild_replica_from(name, 3, 1).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "t has a damaged page");
+    node.rebuild_replica(name, 1).await.unwrap();
+    assert_intact(cluster.node(1)).await;
+    cluster.shutdown().await.unwrap();
 }

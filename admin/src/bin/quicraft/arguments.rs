@@ -141,7 +141,8 @@ pub(crate) enum Command {
         group: GroupName,
         /// ID of the node
         node: u64,
-        /// ID of the node to copy from, even if its replica is outvoted [default: the leader]
+        /// ID of the node to copy from, even if its replica is outvoted. A group's only voter may be
+        /// its own source, which accepts its replica as it is [default: the leader]
         #[arg(long, value_name = "NODE")]
         from: Option<u64>,
     },

@@ -354,10 +354,16 @@ pub(crate) async fn rebuild(
         .chain([node])
         .try_for_each(|it| check_replica(&overview, group, it))?;
     let from = source.map_or_else(|| "the leader".to_owned(), |it| format!("node {it}"));
-    session.confirm(&format!(
-        "This deletes the replica of {group} on node {node}, and copies it again from {from}."
-    ))?;
-    eprintln!("rebuilding the replica");
+    let is_kept = source == Some(node);
+    session.confirm(&match is_kept {
+        true => format!("This accepts the replica of {group} on node {node}, even if it is wrong."),
+        false => format!(
+            "This deletes the replica of {group} on node {node}, and copies it again from {from}."
+        ),
+    })?;
+    if !is_kept {
+        eprintln!("rebuilding the replica");
+    }
     // A second attempt might delete the new replica, so there is only one.
     let (client, body) = (
         session.client()?,
@@ -365,10 +371,11 @@ pub(crate) async fn rebuild(
     );
     let rebuilt = client.request(Method::POST, "/admin/rebuild", &body, session.timeout());
     let rebuilt: Value = rebuilt.await?;
-    session.print(
-        &rebuilt,
-        &format!("Node {node} has a new replica of {group}."),
-    )
+    let text = match is_kept {
+        true => format!("Node {node} serves its replica of {group}."),
+        false => format!("Node {node} has a new replica of {group}."),
+    };
+    session.print(&rebuilt, &text)
 }
 
 pub(crate) async fn forget(session: &Session, node: u64) -> Result<(), Failure> {
