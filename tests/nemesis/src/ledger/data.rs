@@ -124,6 +124,11 @@ pub struct Ledger {
     pub flaw: Arc<AtomicU64>,
 }
 
+impl Ledger {
+    /// The [flaw](Self::flaw) that makes the digest of a state on disk fail, as a damaged page does.
+    pub const UNREADABLE: u64 = 2;
+}
+
 mod shared_number {
     use serde::{Deserializer, Serializer};
 

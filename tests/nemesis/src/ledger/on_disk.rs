@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use quicraft::{Bookmark, Context, Digest, DurableStateMachine, Queryable, StreamingStateMachine};
@@ -75,6 +76,9 @@ impl StreamingStateMachine for OnDisk {
 
     /// The stream ends in its own checksum, as many file formats do.
     fn digest(&self) -> io::Result<Option<Digest>> {
+        if self.ledger.flaw.load(Ordering::Relaxed) == Ledger::UNREADABLE {
+            return Err(io::Error::other("a page is damaged"));
+        }
         if !self.settings.streams_digests {
             return Digest::of(&self.ledger).map(Some);
         }

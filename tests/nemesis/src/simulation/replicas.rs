@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::observe::Observer;
 use crate::cluster::{Cluster, Hosted};
+use crate::ledger::Ledger;
 
 /// The time allowed for rebuilding a replica in a healthy cluster.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,7 +52,7 @@ pub(super) async fn check(cluster: &Cluster, observer: &mut Observer) {
     }
 }
 
-/// Changes one replica as a bug would, and checks that the product finds and rebuilds it.
+/// Changes one replica as a bug or a bad disk would, and checks that the product finds and rebuilds it.
 pub(super) async fn check_flaw(cluster: &Cluster, observer: &mut Observer) {
     // With fewer replicas, no majority could tell which one is wrong.
     if cluster.nodes().count() >= 3
@@ -68,7 +69,10 @@ async fn find_flaw(cluster: &Cluster, group: &GroupName) -> Result<(), String> {
         node.id,
         node.shard(group).ok_or("the shard is not declared")?,
     );
-    let flawed = shard.read(|it| it.flaw.store(1, Ordering::Relaxed)).await;
+    let flaw = [1, Ledger::UNREADABLE][usize::from(cluster.plan().seed % 7 < 4)];
+    let flawed = shard
+        .read(move |it| it.flaw.store(flaw, Ordering::Relaxed))
+        .await;
     flawed.map_err(|error| format!("node {id} cannot read {group}: {error}"))?;
     let groups = GroupSelection::Some([group.clone()].into());
     let compared = node
