@@ -31,6 +31,12 @@ pub struct RepairReport {
     pub lost: BTreeSet<u64>,
     /// The groups that have no majority without those nodes, sorted by name.
     pub groups: Vec<GroupRecovery>,
+    /// The ID of the operation that is already repairing the loss of these nodes, if there is one. A
+    /// repair then only waits for that operation, and `groups` is empty.
+    pub joins: Option<u64>,
+    /// The node that has the backup and the file's path, if a backup is used. A repair keeps the backup
+    /// of a repair that is still in progress, unless the node with that file is lost too.
+    pub backup: Option<(u64, String)>,
 }
 
 /// The surviving data of one group.
@@ -43,7 +49,10 @@ pub struct GroupRecovery {
     pub voters: BTreeSet<u64>,
     /// All copies of the group.
     pub copies: Vec<GroupCopy>,
-    /// The copy with the most recent log, which is not always the longest log.
+    /// The nodes whose copy is known to differ from that of a majority. Only a repair reports them.
+    pub outvoted: BTreeSet<u64>,
+    /// The copy with the most recent log, which is not always the longest log. A repair chooses an
+    /// outvoted copy only if there is no other.
     pub chosen: Option<GroupCopy>,
     /// The acknowledged writes that may be missing from the chosen copy.
     pub loss: DataLoss,
@@ -149,11 +158,37 @@ fn write_table(f: &mut fmt::Formatter<'_>, groups: &[GroupRecovery]) -> fmt::Res
 impl fmt::Display for RepairReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "Lost nodes: {}", list(&self.lost))?;
-        match self.groups.is_empty() {
-            true => f.write_str("Every group has a majority without them, so no write is lost."),
-            false => write_table(f, &self.groups),
+        if let Some((node, path)) = &self.backup {
+            writeln!(f, "Backup:     {path} on node {node}")?;
         }
+        if let Some(id) = self.joins {
+            return write!(
+                f,
+                "Operation {id} is already repairing this loss, and its choices are final."
+            );
+        }
+        if self.groups.is_empty() {
+            return f.write_str("Every group has a majority without them, so no write is lost.");
+        }
+        write_table(f, &self.groups)?;
+        let mut groups = self.groups.iter();
+        groups.try_for_each(|group| write_outvoted(f, group))
     }
+}
+
+fn write_outvoted(f: &mut fmt::Formatter<'_>, group: &GroupRecovery) -> fmt::Result {
+    let (name, source) = (&group.name, group.chosen.and_then(|it| it.node));
+    for &node in &group.outvoted {
+        write!(f, "\nThe replica of {name} on node {node} is outvoted")?;
+        f.write_str(match source == Some(node) {
+            true => {
+                ", so the group would continue with A WRONG STATE. Pass a backup, which a \
+                 cluster on protocol version 8 prefers to this replica."
+            }
+            false => ", so the group does not continue from it.",
+        })?;
+    }
+    Ok(())
 }
 
 impl fmt::Display for RecoveryReport {

@@ -483,8 +483,20 @@ fn row_of_outcome() -> Row {
     ("OUTCOME", 0x10c, ticket, (done(7_u64), "00 07"))
 }
 
+/// Protocol rule M18: version 8 appends a value to two messages of a repair.
+#[test]
+fn additions_to_the_messages_of_a_repair() {
+    let newest = crate::group::NewestLogs {
+        usable: None,
+        outvoted: Some(bytes::Bytes::from_static(&[8])),
+    };
+    let newest = BTreeMap::from([(7_u64, newest)]);
+    assert_eq!(hex(&encoded(&newest)), "010700010108");
+    assert_eq!(hex(&encoded(&BTreeSet::from([7_u64]))), "0107");
+}
+
 fn rows_of_repairs() -> [Row; 3] {
-    use crate::cluster::repair::service::{Inspect, Inspection, TakeOver};
+    use crate::cluster::repair::messages::{Inspect, Inspection, TakeOver};
 
     let position = || bytes::Bytes::from_static(&[8]);
     let inspect = Inspect {
@@ -497,6 +509,7 @@ fn rows_of_repairs() -> [Row; 3] {
         last_index: Some(9),
         voters: vec![[2].into()],
         can_vote: true,
+        is_outvoted: true,
     };
     let inspection = Inspection {
         connected: None,

@@ -34,6 +34,8 @@ pub(super) struct Response {
 #[derive(Serialize)]
 struct Plan {
     groups: Vec<LostGroup>,
+    /// The ID of the operation that is already repairing this loss, or `null`.
+    joins: Option<u64>,
     /// The whole report as a table.
     text: String,
 }
@@ -41,10 +43,12 @@ struct Plan {
 #[derive(Serialize)]
 struct LostGroup {
     group: GroupName,
-    /// The node with the most recent replica, or `null` if the backup is used or there is no copy.
+    /// The node whose replica is used, or `null` if the backup is used or there is no copy.
     source: Option<u64>,
     last_index: Option<u64>,
     may_lose: String,
+    /// The nodes whose replica is known to be wrong.
+    outvoted: BTreeSet<u64>,
 }
 
 pub(super) async fn repair(
@@ -68,8 +72,12 @@ pub(super) async fn repair(
         source: it.chosen.and_then(|it| it.node),
         last_index: it.chosen.map(|it| it.last_index),
         may_lose: it.loss.to_string(),
+        outvoted: it.outvoted.clone(),
     });
-    let (groups, text) = (groups.collect(), report.to_string());
-    let plan = Some(Plan { groups, text });
+    let plan = Some(Plan {
+        groups: groups.collect(),
+        joins: report.joins,
+        text: report.to_string(),
+    });
     Ok(Json(Response { nodes, plan }))
 }

@@ -42,6 +42,7 @@
 
 mod contents;
 mod error;
+mod file;
 mod frame;
 mod limits;
 mod reader;
@@ -57,8 +58,8 @@ pub(crate) use contents::{GroupHead, RaftHead, decode, encode};
 pub use error::BackupError;
 pub use frame::FORMAT_VERSION;
 pub(crate) use limits::{LEADER_WAIT, SNAPSHOT_RETRY};
-pub(crate) use reader::Reader;
 pub use reader::{BackupFile, verify};
+pub(crate) use reader::{FileReader, Reader};
 #[doc(hidden)]
 pub use syncing_file::SyncingFile;
 pub(crate) use writer::Writer;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, BufReader};
 
+use super::file::{self, Input};
 use super::frame::{FORMAT_VERSION, MAGIC, checksum, kind, payload_max};
 use super::{BackupError, BackupHeader, BackupProgress, BackupSummary, GroupHead, decode};
 
@@ -91,12 +91,7 @@ impl BackupFile {
         path: &Path,
         inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
     ) -> Result<Self, BackupError> {
-        let file = File::open(path).await.map_err(BackupError::Read)?;
-        if !file.metadata().await.map_err(BackupError::Read)?.is_file() {
-            let reason = "it has to be read twice, so it must be a regular file and not a pipe";
-            let error = io::Error::new(io::ErrorKind::InvalidInput, reason);
-            return Err(BackupError::Read(error));
-        }
+        let file = file::open(path).await.map_err(BackupError::Read)?;
         let (summary, heads) = scan(file, inspect).await?;
         Ok(Self {
             path: path.to_owned(),
@@ -111,8 +106,8 @@ impl BackupFile {
     }
 
     /// Starts to read the file again.
-    pub(crate) async fn read(&self) -> Result<Reader<File>, BackupError> {
-        let file = File::open(&self.path).await.map_err(BackupError::Read)?;
+    pub(crate) async fn read(&self) -> Result<FileReader, BackupError> {
+        let file = file::open(&self.path).await.map_err(BackupError::Read)?;
         let (reader, header) = Reader::open(file).await?;
         if header != self.summary.header {
             return Err(reader.damaged("the file was replaced after it was verified"));
@@ -120,6 +115,9 @@ impl BackupFile {
         Ok(reader)
     }
 }
+
+/// A backup file that is being read.
+pub(crate) type FileReader = Reader<Input>;
 
 /// A backup that is being read.
 pub(crate) struct Reader<R> {

@@ -63,13 +63,10 @@ pub(crate) fn cancel(
     deadline: Instant,
 ) -> BoxFuture<'_, Result<(), ClusterError>> {
     Box::pin(async move {
-        if cluster
-            .current_state(deadline)
-            .await?
-            .operations
-            .get(id)
-            .is_some()
-        {
+        let state = cluster.current_state(deadline).await?;
+        if let Some(operation) = state.operations.get(id) {
+            // Before protocol version 8, the log would accept the cancellation of a repair.
+            state.check_cancellation(operation)?;
             let outcome = Outcome::Cancelled;
             let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
             cluster.record_and_apply(end, deadline).await?;

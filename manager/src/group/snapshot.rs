@@ -16,7 +16,7 @@ use quicraft_storage::Copies;
 use quicraft_transport::openraft_010::SnapshotIo;
 use tokio::time::{Instant, timeout_at};
 
-use super::Group;
+use super::{Group, LocalRaft};
 use crate::backup::{GroupSnapshot, LEADER_WAIT, RaftHead, SNAPSHOT_RETRY};
 use crate::{FactoryError, OperationError};
 
@@ -55,6 +55,25 @@ where
     })
 }
 
+/// Builds snapshots until one has the entry at the index `needed`.
+pub(super) async fn build<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &LocalRaft<C, SM>,
+    needed: Option<u64>,
+) -> Result<(), FactoryError> {
+    let is_built = move |metrics: &RaftMetrics<C>| metrics.snapshot.index() >= needed;
+    let build = async {
+        while !is_built(&raft.now.borrow_watched()) {
+            raft.trigger().snapshot().await?;
+            // If the Raft has stopped, the next request fails.
+            let wait = raft.wait(Some(SNAPSHOT_RETRY));
+            drop(wait.metrics(is_built, "a snapshot for a backup").await);
+        }
+        Ok(())
+    };
+    let built = raft.unless_snapshot_fails(build).await;
+    Ok(built.map_err(|error| error.to_string())?)
+}
+
 async fn open<C, SM, S>(
     group: &Group<C, SM>,
     snapshots: &S,
@@ -86,18 +105,7 @@ where
             }
         }
     };
-    let is_built = move |metrics: &RaftMetrics<C>| metrics.snapshot.index() >= needed;
-    let build = async {
-        while !is_built(&raft.now.borrow_watched()) {
-            raft.trigger().snapshot().await?;
-            // If the Raft has stopped, the next request fails.
-            let wait = raft.wait(Some(SNAPSHOT_RETRY));
-            drop(wait.metrics(is_built, "a snapshot for a backup").await);
-        }
-        Ok(())
-    };
-    let built = raft.unless_snapshot_fails(build).await;
-    built.map_err(|error| error.to_string())?;
+    build(raft, needed).await?;
     let open_current = || async {
         let snapshot = raft.get_snapshot().await;
         let snapshot = snapshot.map_err(|error| io::Error::other(error.to_string()))?;

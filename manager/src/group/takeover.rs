@@ -3,9 +3,13 @@
 //! The replica receives the new membership as if a lost node had won one more election and had
 //! committed it. The Raft therefore keeps running, stores the change like any other entry, and later
 //! brings the other survivors up to date as their leader. The caller must have made sure that no
-//! other replica can become the leader, and that none has a more recent log.
+//! other replica can become the leader.
+//!
+//! An outvoted replica may have applied entries that the source lacks. Raft never takes those back,
+//! so the source then relabels its state as a snapshot from after them, which replaces that replica.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,20 +19,34 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::entry::RaftEntry as _;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::type_config::alias::{LeaderIdOf, LogIdOf, SnapshotMetaOf, VoteOf};
+use openraft::type_config::alias::{LeaderIdOf, LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftTerm as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::compat::outcome_of;
 use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink as _};
-use tokio::fs::File;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
-use super::LocalRaft;
-use crate::backup::{GroupHead, RaftHead, Reader, decode, encode};
+use super::{LocalRaft, snapshot};
+use crate::backup::{FileReader, GroupHead, RaftHead, decode, encode};
 use crate::plan::repair::ReplicaState;
 use crate::{ClusterNode, FactoryError, NodeRecord};
 
 type Outcome<T = ()> = Result<T, FactoryError>;
+
+/// The limit on how many terms an outvoted replica may be ahead of the source. Terms cannot be read
+/// from a log ID, so they are tried one by one.
+const TERMS_AHEAD_MAX: usize = 1 << 24;
+
+/// The [positions](ReplicaState::position) of the most recent surviving logs of a lost group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct NewestLogs {
+    /// The most recent replica that is not outvoted. The group must not continue from an older copy.
+    pub(crate) usable: Option<Bytes>,
+    /// The most recent outvoted replica, whose further entries are given up.
+    pub(crate) outvoted: Option<Bytes>,
+}
 
 /// The arguments of [`Repairable::take_over`].
 pub(crate) struct Takeover<'a> {
@@ -38,8 +56,10 @@ pub(crate) struct Takeover<'a> {
     pub(crate) lost: u64,
     /// The [position](ReplicaState::position) at which the replica was found to be without a majority.
     pub(crate) position: &'a Bytes,
-    /// A backup of the group, which is used if it is more recent than the replica.
-    pub(crate) backup: Option<(&'a GroupHead, &'a mut Reader<File>)>,
+    pub(crate) newest: NewestLogs,
+    /// A backup of the group, which is used if it is more recent than the replica, or if the replica is
+    /// outvoted.
+    pub(crate) backup: Option<(&'a GroupHead, &'a mut FileReader)>,
 }
 
 /// The steps of a repair that depend on a group's types.
@@ -95,67 +115,147 @@ where
         self.raft.data_metrics().borrow_watched().last_log.clone()
     }
 
-    /// Returns a leader ID of the node `lost` whose term is higher than both `term` and the replica's.
-    fn next_leader(&self, lost: u64, term: C::Term) -> Outcome<LeaderIdOf<C>> {
+    /// Returns a leader ID of the node `lost` whose term is higher than `term`, than the replica's
+    /// term, and than that of the entry `after`.
+    fn next_leader(
+        &self,
+        lost: u64,
+        term: C::Term,
+        after: Option<&LogIdOf<C>>,
+    ) -> Outcome<LeaderIdOf<C>> {
         let term = self.raft.now.borrow_watched().current_term.max(term);
-        Ok(LeaderIdOf::<C>::new(term.next(), self.raft.id_of(lost)?))
+        let lost = self.raft.id_of(lost)?;
+        let terms = successors(Some(term.next()), |it| Some(it.next())).take(TERMS_AHEAD_MAX);
+        let mut leaders = terms.map(|term| LeaderIdOf::<C>::new(term, lost.clone()));
+        let is_later = |leader: &LeaderIdOf<C>| {
+            after.is_none_or(|it| LogIdOf::<C>::new(leader.to_committed(), 0) > *it)
+        };
+        let too_far = "an outvoted replica is too many terms ahead; name its node as lost too";
+        Ok(leaders.find(is_later).ok_or(too_far)?)
     }
 
-    /// Replaces the replica's state with the snapshot that `reader` is about to return.
-    async fn install(
+    /// Stores the snapshot that `reader` is about to return.
+    async fn receive(
         &self,
-        vote: VoteOf<C>,
-        meta: SnapshotMetaOf<C>,
-        (head, reader): (&GroupHead, &mut Reader<File>),
-    ) -> Outcome {
+        head: &GroupHead,
+        reader: &mut FileReader,
+    ) -> Outcome<SM::SnapshotData> {
         let mut sink = self.snapshots.receive(head.group.snapshot_bytes).await?;
         while let Some(chunk) = reader.next_chunk().await? {
             sink.write(&chunk).await?;
         }
-        let snapshot = sink.finish().await?;
-        let installed = self
-            .raft
-            .install_full_snapshot(vote, Snapshot { meta, snapshot });
-        Ok(installed.await.map(drop)?)
+        Ok(sink.finish().await?)
     }
 
-    async fn force(&self, takeover: Takeover<'_>) -> Outcome {
-        let (raft, mut last) = (&*self.raft, self.last_log_id());
-        if last != last_in::<C>(takeover.position)? {
-            return Err("its log has changed in the meantime".into());
-        }
-        let mut leader = self.next_leader(takeover.lost, C::Term::default())?;
-        if let Some(backup) = takeover.backup
-            && let head = decode::<RaftHead<C>>(&backup.0.raft)?
-            && head.snapshot > last
-        {
-            (leader, last) = (self.next_leader(takeover.lost, head.term)?, head.snapshot);
-            let meta = SnapshotMetaOf::<C> {
-                last_log_id: last.clone(),
-                last_membership: head.membership,
-            };
-            let vote = VoteOf::<C>::from_leader_id(leader.clone(), true);
-            self.install(vote, meta, backup).await?;
-        }
-        let id = LogIdOf::<C>::new(leader.to_committed(), last.next_index());
-        let alone = BTreeMap::from([(raft.node_id().clone(), C::Node::of(takeover.me))]);
-        #[allow(clippy::useless_conversion, reason = "openraft's alpha needs it")]
-        let entry = C::Entry::new_membership(id.clone(), raft.standard.initial(alone).into());
-        let end = Some(id);
-        let response = raft.append_entries(AppendEntriesRequest {
-            vote: VoteOf::<C>::from_leader_id(leader, true),
+    /// Appends `entries` after the entry `last` on behalf of `leader`, and commits the whole log.
+    async fn commit(
+        &self,
+        leader: &LeaderIdOf<C>,
+        last: Option<LogIdOf<C>>,
+        entries: Vec<C::Entry>,
+    ) -> Outcome {
+        let end = entries
+            .last()
+            .map(|it| it.log_id())
+            .or_else(|| last.clone());
+        let response = self.raft.append_entries(AppendEntriesRequest {
+            vote: VoteOf::<C>::from_leader_id(leader.clone(), true),
             prev_log_id: last.clone(),
-            entries: vec![entry],
+            entries,
             leader_commit: end.clone(),
         });
         let response = response.await.map_err(|error| error.to_string())?;
         if outcome_of::<C>(response, last, end.clone()).is_err() {
             return Err("its vote has changed in the meantime".into());
         }
-        // The next call must find the new position.
-        let mut metrics = raft.data_metrics();
+        // The next takeover must find the new position.
+        let mut metrics = self.raft.data_metrics();
         metrics.wait_until(|it| it.last_log >= end).await?;
         Ok(())
+    }
+
+    /// Commits the replica's log up to the entry `last`, and returns a snapshot of the result.
+    async fn own_snapshot(
+        &self,
+        leader: &LeaderIdOf<C>,
+        last: Option<LogIdOf<C>>,
+    ) -> Outcome<SnapshotOf<C, SM::SnapshotData>> {
+        let index = last.index();
+        self.commit(leader, last, Vec::new()).await?;
+        snapshot::build(&self.raft, index).await?;
+        let built = self.raft.get_snapshot().await;
+        let built = built.map_err(|error| error.to_string())?;
+        Ok(built.ok_or("it has neither a log nor a backup")?)
+    }
+
+    /// Gives the replica the state that the group continues with. Returns the leader on whose behalf
+    /// that was done, and the last entry of the log.
+    async fn prepare(
+        &self,
+        takeover: Takeover<'_>,
+    ) -> Outcome<(LeaderIdOf<C>, Option<LogIdOf<C>>)> {
+        let (raft, last) = (&*self.raft, self.last_log_id());
+        if last != last_in::<C>(takeover.position)? {
+            return Err("its log has changed in the meantime".into());
+        }
+        let NewestLogs { usable, outvoted } = &takeover.newest;
+        let usable = usable.as_deref().map_or(Ok(None), last_in::<C>)?;
+        let outvoted = outvoted.as_deref().map_or(Ok(None), last_in::<C>)?;
+        let is_wrong = outvoted.is_some() && raft.origin.is_outvoted();
+        let backup = match takeover.backup {
+            Some((head, reader)) => Some((decode::<RaftHead<C>>(&head.raft)?, head, reader)),
+            None => None,
+        };
+        let backup = backup.filter(|it| is_wrong || it.0.snapshot > last);
+        let kept = backup.as_ref().map_or(&last, |it| &it.0.snapshot).clone();
+        if kept < usable {
+            return Err("the backup no longer has the copy that was chosen; put it back".into());
+        }
+        let given_up =
+            outvoted.filter(|it| is_wrong && backup.is_some() || Some(it) > kept.as_ref());
+        let term = backup.as_ref().map(|it| it.0.term).unwrap_or_default();
+        let leader = self.next_leader(takeover.lost, term, given_up.as_ref())?;
+        let is_replaced = backup.is_some();
+        let mut snapshot = match backup {
+            Some((state, head, reader)) => Snapshot {
+                meta: SnapshotMetaOf::<C> {
+                    last_log_id: state.snapshot,
+                    last_membership: state.membership,
+                },
+                snapshot: self.receive(head, reader).await?,
+            },
+            None if given_up.is_some() => self.own_snapshot(&leader, last.clone()).await?,
+            None => return Ok((leader, last)),
+        };
+        if given_up.is_some() {
+            let indexes = [given_up, kept, last].map(|it| it.next_index());
+            let index = indexes.into_iter().max().unwrap_or_default();
+            snapshot.meta.last_log_id = Some(LogIdOf::<C>::new(leader.to_committed(), index));
+        }
+        let end = snapshot.meta.last_log_id.clone();
+        let vote = VoteOf::<C>::from_leader_id(leader.clone(), true);
+        raft.install_full_snapshot(vote, snapshot).await?;
+        if is_wrong && is_replaced {
+            // openraft ignores a snapshot if it has seen a higher vote, and the state is then still wrong.
+            self.commit(&leader, end.clone(), Vec::new()).await?;
+            let (me, timeout) = (raft.origin.me(), raft.origin.config.ask_timeout);
+            let members = [me].into();
+            let trusted = raft
+                .participant
+                .trust(&members, me, Instant::now() + timeout);
+            trusted.await.map_err(|error| format!("{error:?}"))?;
+        }
+        Ok((leader, end))
+    }
+
+    async fn force(&self, takeover: Takeover<'_>) -> Outcome {
+        let (raft, me) = (&*self.raft, takeover.me);
+        let (leader, last) = self.prepare(takeover).await?;
+        let id = LogIdOf::<C>::new(leader.to_committed(), last.next_index());
+        let alone = BTreeMap::from([(raft.node_id().clone(), C::Node::of(me))]);
+        #[allow(clippy::useless_conversion, reason = "openraft's alpha needs it")]
+        let entry = C::Entry::new_membership(id, raft.standard.initial(alone).into());
+        self.commit(&leader, last, vec![entry]).await
     }
 }
 
@@ -181,6 +281,7 @@ where
                 last_index: head.last.index(),
                 voters: raft.voter_sets(raft.now.borrow_watched().membership_config.membership()),
                 can_vote: raft.restrictions.campaigns(),
+                is_outvoted: raft.origin.is_outvoted(),
             })
         }
         .boxed()

@@ -1,6 +1,7 @@
 //! Serves control requests from other nodes. The service holds only weak references, so leaving the
 //! service registered does not keep the manager or the cluster alive.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -16,8 +17,10 @@ use tokio::time::Instant;
 use super::{RaftManager, Shared};
 use crate::cluster::broadcast::{self, Act};
 use crate::cluster::exports::Exports;
+use crate::cluster::repair::RepairService;
 use crate::cluster::{ClusterRuntime, admission};
 use crate::control::{Close, method};
+use crate::meta::operations::FINAL_REPAIRS_SINCE;
 use crate::{forward, leaders};
 
 /// The control service of this node.
@@ -50,7 +53,7 @@ impl Service for ControlService {
                 || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
             let (manager, runtime) = manager.zip(runtime).ok_or_else(stopped)?;
             let (cluster, deadline) = (&runtime.cluster, context.deadline);
-            let (from, repairs) = (context.from.node().get(), &runtime.membership.repairs);
+            let from = context.from.node().get();
             if matches!(context.method, method::IDENTITY | method::SEAT) {
                 let checked = admission::check_version(cluster, from, context.version);
                 checked.map_err(not_now)?;
@@ -88,16 +91,8 @@ impl Service for ControlService {
                 }
                 method::CLOCK => encoded(&manager.clock().reading()),
                 method::SIZES => encoded(&runtime.replicas.sizes().await),
-                method::INSPECT => {
-                    let inspected = repairs.inspect(&decoded(&body)?, deadline).await;
-                    encoded(&inspected.map_err(not_now)?)
-                }
-                method::BACKUP_CONTENTS => {
-                    let contents = repairs.backup_contents(decoded(&body)?).await;
-                    encoded(&contents.map_err(not_now)?)
-                }
-                method::TAKE_OVER => {
-                    encoded(&repairs.take_over(decoded(&body)?).await.map_err(not_now)?)
+                method::INSPECT | method::BACKUP_CONTENTS | method::TAKE_OVER => {
+                    serve_repair(&runtime.membership.repairs, &context, &body).await
                 }
                 method::CONDITION => {
                     let condition = cluster.peers().own_condition();
@@ -117,6 +112,36 @@ impl Service for ControlService {
 
 async fn vitals(manager: &RaftManager, version: u16, deadline: Instant) -> Result<Bytes, Refusal> {
     encoded(&manager.own_vitals(deadline).await.for_version(version))
+}
+
+/// Serves one of the three requests of a repair.
+async fn serve_repair(
+    repairs: &Arc<RepairService>,
+    context: &CallContext,
+    body: &[u8],
+) -> Result<Bytes, Refusal> {
+    let has_old_messages = context.version < FINAL_REPAIRS_SINCE;
+    match context.method {
+        method::INSPECT => {
+            let inspected = repairs.inspect(&decoded(body)?, context.deadline).await;
+            let inspection = inspected.map_err(not_now)?;
+            match has_old_messages {
+                true => encoded(&inspection),
+                false => encoded(&(&inspection, inspection.outvoted())),
+            }
+        }
+        method::BACKUP_CONTENTS => {
+            let contents = repairs.backup_contents(decoded(body)?).await;
+            encoded(&contents.map_err(not_now)?)
+        }
+        _ => {
+            let (request, newest) = match has_old_messages {
+                true => (decoded(body)?, BTreeMap::new()),
+                false => decoded(body)?,
+            };
+            encoded(&repairs.take_over(request, newest).await.map_err(not_now)?)
+        }
+    }
 }
 
 fn not_now(why: impl std::fmt::Display) -> Refusal {

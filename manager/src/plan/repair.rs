@@ -1,4 +1,4 @@
-//! Decides whether a group has lost its majority, and which replica it continues from.
+//! Decides whether a group has lost its majority, and which copy it continues from.
 //!
 //! Forcing a group that could still elect a leader would split it in two. A group therefore counts as
 //! lost only if Raft's own rules let no surviving replica win an election.
@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use crate::data_loss::GroupCopy;
 
 /// The Raft state of one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +20,10 @@ pub(crate) struct ReplicaState {
     pub(crate) voters: Vec<BTreeSet<u64>>,
     /// This is `false` while the replica has to catch up after a rejoin or a restore.
     pub(crate) can_vote: bool,
+    /// Whether the replica's state is known to differ from that of a majority. Protocol version 8
+    /// sends this separately.
+    #[serde(skip)]
+    pub(crate) is_outvoted: bool,
 }
 
 /// The state of one surviving node's replica of a group.
@@ -38,8 +44,29 @@ pub(crate) enum Verdict {
     Working,
     /// The group may depend on this node, which cannot be inspected for the given reason.
     Undecided(u64, String),
-    /// The group can never elect a leader. Holds the node with the most recent log, if any has one.
-    Lost(Option<u64>),
+    /// The group can never elect a leader.
+    Lost,
+}
+
+/// A copy that a lost group could continue from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Candidate {
+    pub(crate) copy: GroupCopy,
+    /// A higher rank means a more recent log.
+    pub(crate) rank: usize,
+    pub(crate) is_outvoted: bool,
+    /// Whether the copy's node has a role in the group's record.
+    pub(crate) is_recorded: bool,
+}
+
+/// Returns the most recent copy that is not outvoted, or else the most recent outvoted one. A replica
+/// is preferred to an equally recent backup, which would have to be loaded.
+pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
+    let preference = |it: &&Candidate| {
+        let is_replica = it.copy.node.is_some();
+        (!it.is_outvoted, it.rank, is_replica, it.is_recorded)
+    };
+    candidates.iter().max_by_key(preference).map(|it| it.copy)
 }
 
 /// Judges a group that has the `recorded` members. `survivors` has every node that is not lost.
@@ -69,9 +96,7 @@ pub(crate) fn judge(recorded: &BTreeSet<u64>, survivors: &BTreeMap<u64, Survivor
             return Verdict::Undecided(*node, reason.clone());
         }
     }
-    let with_log = replicas().filter(|(_, (state, _))| state.last_index.is_some());
-    let newest = with_log.max_by_key(|&(node, (_, rank))| (rank, recorded.contains(&node)));
-    Verdict::Lost(newest.map(|it| it.0))
+    Verdict::Lost
 }
 
 #[cfg(test)]
@@ -85,6 +110,7 @@ mod tests {
             last_index: (!voters.is_empty()).then_some(9),
             voters,
             can_vote,
+            is_outvoted: false,
         };
         Survivor::Replica { state, rank }
     }
@@ -99,21 +125,18 @@ mod tests {
         let (three, five): (&[u64], &[u64]) = (&[1, 2, 8], &[1, 2, 7, 8, 9]);
         let of = |rank, voters| replica(rank, &[voters], true);
         assert_eq!(verdict(of(0, three), of(1, three)), Verdict::Working);
-        assert_eq!(verdict(of(0, five), of(1, five)), Verdict::Lost(Some(2)));
-        assert_eq!(
-            verdict(of(0, three), Survivor::Empty),
-            Verdict::Lost(Some(1))
-        );
+        assert_eq!(verdict(of(0, five), of(1, five)), Verdict::Lost);
+        assert_eq!(verdict(of(0, three), Survivor::Empty), Verdict::Lost);
         // The first node's membership has a majority, but the second would not vote for its log.
         let joint = replica(1, &[three, &[2, 8, 9]], true);
-        assert_eq!(verdict(of(0, three), joint), Verdict::Lost(Some(2)));
+        assert_eq!(verdict(of(0, three), joint), Verdict::Lost);
         let restored = replica(0, &[three], false);
-        assert_eq!(verdict(of(1, three), restored), Verdict::Lost(Some(1)));
+        assert_eq!(verdict(of(1, three), restored), Verdict::Lost);
         // A learner's newer log does not keep the only voter from leading.
         assert_eq!(verdict(of(0, &[1]), of(1, &[1])), Verdict::Working);
         assert_eq!(
             verdict(replica(0, &[], true), Survivor::Empty),
-            Verdict::Lost(None)
+            Verdict::Lost
         );
     }
 
@@ -123,5 +146,36 @@ mod tests {
         let undecided = Verdict::Undecided(2, "it is down".to_owned());
         assert_eq!(verdict(replica(0, &[&[1, 8, 9]], true), down()), undecided);
         assert_eq!(verdict(replica(0, &[&[1]], true), down()), Verdict::Working);
+    }
+
+    #[test]
+    fn source_is_the_most_recent_copy_that_is_not_outvoted() {
+        let copy = |node, rank, is_outvoted| Candidate {
+            copy: GroupCopy {
+                node,
+                last_index: 9,
+            },
+            rank,
+            is_outvoted,
+            is_recorded: node == Some(1),
+        };
+        let (good, bad) = (
+            |node, rank| copy(Some(node), rank, false),
+            |node, rank| copy(Some(node), rank, true),
+        );
+        let backup = |rank| copy(None, rank, false);
+        for (candidates, expected) in [
+            (vec![good(1, 0), good(2, 1)], Some(2)),
+            (vec![good(1, 0), good(2, 0)], Some(1)),
+            (vec![good(2, 0), backup(0)], Some(2)),
+            (vec![good(1, 0), backup(1)], None),
+            (vec![bad(1, 1), backup(0)], None),
+            (vec![bad(1, 1), good(2, 0)], Some(2)),
+            (vec![bad(1, 0), bad(2, 1)], Some(2)),
+        ] {
+            let chosen = choose_source(&candidates).unwrap();
+            assert_eq!(chosen.node, expected, "{candidates:?}");
+        }
+        assert_eq!(choose_source(&[]), None);
     }
 }

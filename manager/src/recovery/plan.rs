@@ -304,6 +304,7 @@ impl Recovery {
             voters: voters.iter().flatten().copied().collect(),
             loss: data_loss(voters, &described, chosen),
             copies: described,
+            outvoted: BTreeSet::new(),
             chosen,
             deleted: None,
         }

@@ -19,10 +19,9 @@ use openraft::{LogIdOptionExt as _, RaftTypeConfig, StorageHelper};
 use quicraft_transport::openraft_010::compat::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo, SnapshotSink as _};
 use quicraft_transport::{GroupId, NodeId};
-use tokio::fs::File;
 
 use super::RecoveryAction as Action;
-use crate::backup::{GroupHead, GroupSnapshot, RaftHead, Reader, Writer, decode, encode};
+use crate::backup::{FileReader, GroupHead, GroupSnapshot, RaftHead, Writer, decode, encode};
 use crate::health::LogSizes;
 use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, MetaCommand, NodeRecord};
 
@@ -118,7 +117,7 @@ pub(super) trait Replica: Send {
         &'a mut self,
         me: u64,
         head: &'a GroupHead,
-        reader: &'a mut Reader<File>,
+        reader: &'a mut FileReader,
         done: Done<'a>,
     ) -> Work<'a>;
 
@@ -208,7 +207,7 @@ where
         &mut self,
         meta: SnapshotMetaOf<C>,
         bytes: u64,
-        from: &mut Reader<File>,
+        from: &mut FileReader,
     ) -> Outcome {
         let mut sink = self.spec.snapshots.receive(bytes).await?;
         while let Some(chunk) = from.next_chunk().await? {
@@ -300,7 +299,7 @@ where
         &'a mut self,
         me: u64,
         head: &'a GroupHead,
-        reader: &'a mut Reader<File>,
+        reader: &'a mut FileReader,
         done: Done<'a>,
     ) -> Work<'a> {
         async move {

@@ -41,8 +41,12 @@ impl Node {
     /// [`Node::plan_repair`] to an operator first.
     ///
     /// A shard continues from its most recent surviving replica, or from the file `backup` if that is
-    /// more recent. A shard without any copy starts empty. Its fencing tokens keep rising, and
+    /// more recent. An outvoted replica is used only if there is no other copy, and a shard without
+    /// any copy starts empty. Its fencing tokens keep rising, and
     /// [`Context::restored_at`](crate::Context::restored_at) changes.
+    ///
+    /// A repair cannot be cancelled. While it is in progress, another call on any node joins it, and
+    /// the first call's backup stays in use.
     ///
     /// # Errors
     ///

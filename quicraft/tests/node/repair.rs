@@ -1,13 +1,19 @@
 //! Shards that have lost their majority are repaired while the others keep serving.
 
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use quicraft::manager::recovery::DataLoss;
 use quicraft::testing::TestCluster;
-use quicraft::{Context, ErrorKind, Node, NodeBuilder, Shard, StateMachine};
+use quicraft::{
+    Context, ErrorKind, Node, NodeBuilder, Queryable, Shard, StateMachine, StreamingStateMachine,
+};
 use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, RwLock};
 
-use crate::{PATIENCE, assert_error};
+use crate::{PATIENCE, assert_error, eventually};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tickets(u64);
@@ -144,4 +150,194 @@ async fn shard_that_continues_on_a_former_replica_survives_its_restart() {
         1
     );
     cluster.shutdown().await.unwrap();
+}
+
+/// A counter that cannot be loaded while a test holds [`LOADS`].
+struct Gated(u8);
+
+static LOADS: RwLock<()> = RwLock::const_new(());
+static LOAD_BEGAN: Notify = Notify::const_new();
+
+impl StreamingStateMachine for Gated {
+    type Command = ();
+    type Response = u8;
+    type Checkpoint = u8;
+
+    fn create(_: &Path) -> io::Result<Self> {
+        Ok(Self(0))
+    }
+
+    fn apply(&mut self, (): ()) -> io::Result<u8> {
+        self.0 += 1;
+        Ok(self.0)
+    }
+
+    fn checkpoint(&self) -> io::Result<u8> {
+        Ok(self.0)
+    }
+
+    fn save(count: u8, output: &mut dyn Write) -> io::Result<()> {
+        output.write_all(&[count])
+    }
+
+    fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {
+        LOAD_BEGAN.notify_one();
+        let _open = LOADS.blocking_read();
+        input.read_exact(std::slice::from_mut(&mut self.0))
+    }
+}
+
+/// Protocol rule M18: later requests neither end a repair nor change its sources.
+#[tokio::test(flavor = "multi_thread")]
+async fn repair_is_final_while_its_source_loads_the_backup() {
+    let configure = |node: NodeBuilder| node.shards::<Gated>("gated", 10).replicas("gated", 1);
+    let mut cluster = TestCluster::start(5, configure).await.unwrap();
+    let (first, second) = (cluster.node(1).clone(), cluster.node(2).clone());
+    let increment_all = async |node: &Node, expected| {
+        for shard in node.shards::<Gated>("gated").unwrap().iter() {
+            let count = shard.with_timeout(PATIENCE).propose(()).await;
+            assert_eq!(count.unwrap(), expected);
+        }
+    };
+    increment_all(&first, 1).await;
+    let directory = tempfile::tempdir().unwrap();
+    let [path, copy] = ["backup", "copy"].map(|it| directory.path().join(it));
+    first.backup(&path).await.unwrap();
+    std::fs::copy(&path, &copy).unwrap();
+    cluster.kill(5).await.unwrap();
+
+    let closed = LOADS.write().await;
+    let meanwhile = async {
+        LOAD_BEGAN.notified().await;
+        let id = first.operations().unwrap().last().unwrap().id;
+        let refused = second.cancel_operation(id).await.unwrap_err();
+        assert_error(&refused, ErrorKind::Rejected, "too far to be cancelled");
+        let plan = second.plan_repair(&[5], Some(&copy)).await.unwrap();
+        assert_eq!((plan.joins, plan.backup.unwrap().0), (Some(id), 1));
+        let then = async {
+            cluster.kill(4).await.unwrap();
+            let refused = second.plan_repair(&[4], Some(&copy)).await.unwrap_err();
+            assert_error(&refused, ErrorKind::Rejected, "is taking the group over");
+            drop(closed);
+            second.repair(&[4], Some(&copy)).await
+        };
+        tokio::try_join!(second.repair(&[5], Some(&copy)), then)
+    };
+    tokio::try_join!(first.repair(&[5], Some(&path)), meanwhile).unwrap();
+
+    increment_all(&first, 2).await;
+    increment_all(&second, 3).await;
+    cluster.shutdown().await.unwrap();
+}
+
+/// A sum that a test can falsify on one node, through a read.
+#[derive(Default, Serialize, Deserialize)]
+struct Account(AtomicU64);
+
+impl StateMachine for Account {
+    type Command = u64;
+    type Response = ();
+
+    fn apply(&mut self, amount: u64) {
+        *self.0.get_mut() += amount;
+    }
+}
+
+impl Queryable for Account {
+    type Query = ();
+    type Output = u64;
+
+    fn query(&self, (): &()) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+fn account(node: &Node) -> Shard<Account> {
+    let shards = node.shards("account").unwrap();
+    shards.for_key("").with_timeout(PATIENCE)
+}
+
+/// Starts five nodes with an account of 100, whose first replica is outvoted. Returns the nodes that
+/// have a replica, and one that has none.
+async fn with_outvoted_replica(replicas: usize) -> (TestCluster, Vec<u64>, u64) {
+    let configure = move |node: NodeBuilder| {
+        let node = node.shards::<Account>("account", 1).queries::<Account>();
+        node.replicas("account", replicas)
+    };
+    let cluster = TestCluster::start(5, configure).await.unwrap();
+    let replicas = account(cluster.node(1)).replicas();
+    let wrong = account(cluster.node(replicas[0]));
+    wrong.propose(100).await.unwrap();
+    let falsified = wrong.read(|it| it.0.store(666, Ordering::Relaxed));
+    falsified.await.unwrap();
+    cluster.compare_replicas().await.unwrap_err();
+    let mut bypassed = cluster.node(replicas[0]).manager().bypassed_groups();
+    drop(bypassed.wait_for(|it| !it.is_empty()).await.unwrap());
+    let other = (1..=5).find(|it| !replicas.contains(it)).unwrap();
+    (cluster, replicas, other)
+}
+
+/// Checks that every survivor ends up with an account of 100, and accepts a deposit.
+async fn assert_right(cluster: TestCluster) {
+    cluster.wait_until_balanced().await.unwrap();
+    account(cluster.nodes().next().unwrap())
+        .propose(7)
+        .await
+        .unwrap();
+    cluster.compare_replicas().await.unwrap();
+    for node in cluster.nodes() {
+        eventually(|| node.manager().bypassed_groups().borrow().is_empty()).await;
+        let sum = account(node).read(|it| it.query(&())).await;
+        assert_eq!(sum.unwrap(), 107);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn older_backup_replaces_an_outvoted_survivor_on_any_node() {
+    for is_on_survivor in [false, true] {
+        let (mut cluster, replicas, other) = with_outvoted_replica(3).await;
+        let (survivor, lost) = (replicas[0], &replicas[1..]);
+        let caller = cluster
+            .node(if is_on_survivor { survivor } else { other })
+            .clone();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("backup");
+        caller.backup(&path).await.unwrap();
+        account(&caller).propose(1).await.unwrap();
+        // The survivor has applied that deposit after this.
+        cluster.compare_replicas().await.unwrap_err();
+        for &node in lost {
+            cluster.kill(node).await.unwrap();
+        }
+
+        let plan = caller.plan_repair(lost, None).await.unwrap();
+        assert_eq!(plan.groups[0].outvoted, [survivor].into());
+        assert!(plan.to_string().contains("A WRONG STATE"), "{plan}");
+        let plan = caller.plan_repair(lost, Some(&path)).await.unwrap();
+        assert_eq!(plan.groups[0].chosen.unwrap().node, None, "{plan}");
+        caller.repair(lost, Some(&path)).await.unwrap();
+        assert_right(cluster).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn older_replica_replaces_an_outvoted_survivor() {
+    let (mut cluster, replicas, other) = with_outvoted_replica(4).await;
+    let (behind, lost, caller) = (replicas[1], &replicas[2..], cluster.node(other).clone());
+    cluster.stop(behind).await.unwrap();
+    account(&caller).propose(1).await.unwrap();
+    for &node in lost {
+        cluster.kill(node).await.unwrap();
+    }
+    cluster.restart(behind).await.unwrap();
+
+    let plan = caller.plan_repair(lost, None).await.unwrap();
+    assert_eq!(plan.groups[0].chosen.unwrap().node, Some(behind), "{plan}");
+    assert!(
+        matches!(plan.groups[0].loss, DataLoss::After { .. }),
+        "{plan}"
+    );
+    caller.repair(lost, None).await.unwrap();
+    assert_right(cluster).await;
 }

@@ -2,10 +2,15 @@
 //! when each write happens. This module is for Quicraft's own tests and is not a stable API.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
+use quicraft_transport::GroupId;
+
 use super::queue::Queued;
+use super::shared::lock;
 use super::writer::{Batch, Writer};
 use super::{LogStore, LogStoreError, LogStoreOptions};
 pub use crate::disk::{Disk, DiskFile};
@@ -57,4 +62,16 @@ impl ManualWriter {
         self.writer.write_queued()?;
         self.writer.ledger.finish()
     }
+}
+
+/// Returns the indexes and the encodings of a group's entries in `range`, as far as they are in the
+/// cache. The disk is not used, so a simulation that checks the entries is not disturbed.
+pub fn cached_entries(store: &LogStore, group: GroupId, range: Range<u64>) -> Vec<(u64, Bytes)> {
+    let Some(group) = store.inner.shared.group(group) else {
+        return Vec::new();
+    };
+    let state = lock(&group.state);
+    let range = range.start.max(state.tail.range.start)..range.end.min(state.tail.range.end);
+    let entries = range.filter_map(|index| Some((index, state.tail.get(index)?.clone())));
+    entries.collect()
 }

@@ -28,7 +28,9 @@ pub(crate) async fn run(
         return session.print(&plan, report);
     }
     eprintln!("{}\n", printable(report));
-    session.confirm("This removes the lost nodes for good, and cannot be undone.")?;
+    session.confirm(
+        "This removes the lost nodes for good, and can be neither cancelled nor undone.",
+    )?;
     session.change(Method::POST, ROUTE, request(false)).await?;
     session.print(
         &plan,

@@ -339,7 +339,7 @@ impl<'a> Change<'a> {
         target: Target,
     ) -> Result<Next, OperationError> {
         // A repair leaves the other survivors of a group following a leader that is lost.
-        let client = match self.cluster.meta.state().operations.repairs() {
+        let client = match self.cluster.meta.state().operations.repair().is_some() {
             true => self.cluster.directory.placed(group)?,
             false => self.cluster.directory.find(group)?,
         };

@@ -7,8 +7,13 @@
 //! 3. The meta group records one source for each lost group, so that two nodes that carry out the
 //!    repair cannot choose two. The source makes itself the group's only voter.
 //! 4. Every group is made to match its record, which brings the other survivors back.
+//!
+//! A repair is final. It cannot be cancelled, and a request that names no further node joins it. Only
+//! the loss of more nodes begins a new operation, which keeps the backup, and which waits for the
+//! takeovers that the earlier one has started (see [`RepairService`]).
 
-pub(crate) mod service;
+pub(crate) mod messages;
+mod service;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,10 +22,11 @@ use std::path::Path;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use self::messages::TakeOver;
 pub(crate) use self::service::RepairService;
-use self::service::{TakeOver, open_backup};
+use self::service::open_backup;
 use self::survey::{LostGroup, Survey};
-use super::change::{Change, ChangeOptions, match_record, supervise};
+use super::change::{Change, ChangeOptions, match_record};
 use super::{Cluster, Membership};
 use crate::backup::GroupHead;
 use crate::control::{at_most, method};
@@ -28,20 +34,66 @@ use crate::data_loss::RepairReport;
 use crate::error::ClusterError;
 use crate::many::each_group;
 use crate::meta::{MetaCommand, MetaState};
-use crate::operations::{Intent, OperationCommand};
+use crate::operations::{Intent, OperationCommand, Outcome};
+
+const NOT_SWITCHED: &str = "the cluster has not switched to protocol version 7; recover it instead";
 
 fn refused(reason: impl ToString) -> ClusterError {
     let reason = reason.to_string();
     ClusterError::NotRepaired { reason }
 }
 
-fn text_of(path: Option<&Path>) -> Result<Option<String>, ClusterError> {
-    let text = |path: &Path| {
+/// Returns the request to repair the loss of `nodes` with the file `backup` on this node.
+fn request(
+    cluster: &Cluster,
+    nodes: &BTreeSet<u64>,
+    backup: Option<&Path>,
+) -> Result<Intent, ClusterError> {
+    let located = |path: &Path| {
         let absolute = std::path::absolute(path).map_err(refused)?;
-        let text = absolute.into_os_string().into_string();
-        text.map_err(|_| refused(format_args!("the path {} is not UTF-8", path.display())))
+        match absolute.into_os_string().into_string() {
+            Ok(text) => Ok((cluster.me(), text)),
+            Err(_) => Err(refused(format!("the path {} is not UTF-8", path.display()))),
+        }
     };
-    path.map(text).transpose()
+    if nodes.is_empty() {
+        return Err(refused("no lost node was named"));
+    }
+    Ok(Intent::Repair {
+        nodes: nodes.clone(),
+        backup: backup.map(located).transpose()?,
+    })
+}
+
+/// Returns the backup of a repair: the node that has the file, and its path.
+const fn backup_of(intent: &Intent) -> Option<&(u64, String)> {
+    match intent {
+        Intent::Repair { backup, .. } => backup.as_ref(),
+        _ => None,
+    }
+}
+
+/// Returns the groups in the backup of the repair `id`, which is a file on `node`.
+async fn read_backup(
+    membership: &Membership,
+    id: u64,
+    node: u64,
+) -> Result<Vec<GroupHead>, String> {
+    let cluster = &membership.cluster;
+    let deadline = Instant::now() + cluster.config().change_timeout;
+    let heads = match node == cluster.me() {
+        true => membership.repairs.backup_contents(id).await,
+        false => {
+            let asked = cluster.ask(node, method::BACKUP_CONTENTS, &id, deadline);
+            asked.await
+        }
+    };
+    heads.map_err(|error| {
+        format!(
+            "node {node} cannot read the backup: {error}; put a backup of this cluster at that \
+             path, or stop the node and name it as lost too"
+        )
+    })
 }
 
 /// Returns what a repair would do now, or the reason why it cannot be carried out.
@@ -55,18 +107,32 @@ pub(crate) async fn plan(
     let current = cluster.current_state(at_most(deadline, cluster.config().step_timeout));
     let mut state = MetaState::clone(&*current.await?);
     if !state.records_operations() {
-        return Err(refused(
-            "the cluster has not switched to protocol version 7; recover it instead",
-        ));
+        return Err(refused(NOT_SWITCHED));
     }
-    if nodes.is_empty() {
-        return Err(refused("no lost node was named"));
+    let request = request(cluster, nodes, backup)?;
+    let running = state.operations.repair().cloned();
+    let joins = running.as_ref().filter(|it| it.intent.includes(&request));
+    let intent = joins.map_or_else(
+        || state.with_running_repair(request),
+        |it| it.intent.clone(),
+    );
+    let mut report = RepairReport {
+        lost: nodes.clone(),
+        groups: Vec::new(),
+        joins: joins.map(|it| it.id),
+        backup: backup_of(&intent).cloned(),
+    };
+    if joins.is_some() {
+        return Ok(report);
     }
     state.remove_lost(nodes)?;
-    let backup = match text_of(backup)? {
-        Some(path) => open_backup(&path, &state).await.map_err(refused)?.heads,
-        None => Vec::new(),
+    let keeps_backup = running.filter(|it| backup_of(&it.intent) == backup_of(&intent));
+    let backup = match (backup_of(&intent), keeps_backup) {
+        (Some(&(node, _)), Some(running)) => read_backup(membership, running.id, node).await,
+        (Some((_, path)), None) => open_backup(path, &state).await.map(|it| it.heads),
+        (None, _) => Ok(Vec::new()),
     };
+    let backup = backup.map_err(refused)?;
     let survey = Survey {
         cluster,
         local: &membership.repairs,
@@ -84,13 +150,10 @@ pub(crate) async fn plan(
                     "node {node} is not lost, because node {peer} reaches it; remove it instead"
                 )
             }
-            (None, Some(obstacle)) => {
-                format!("{obstacle}; start that node, or name it as lost too")
-            }
+            (None, Some(obstacle)) => obstacle,
             (None, None) => {
-                let groups = findings.lost.into_iter().map(|it| it.report).collect();
-                let lost = nodes.clone();
-                return Ok(RepairReport { lost, groups });
+                report.groups = findings.lost.into_iter().map(|it| it.report).collect();
+                return Ok(report);
             }
         };
         if Instant::now() >= patience {
@@ -100,30 +163,35 @@ pub(crate) async fn plan(
     }
 }
 
-/// Records a repair, unless it is already in progress, and carries it out.
+/// Records a repair or joins the one in progress, and carries it out.
 pub(crate) async fn repair(
     membership: &Membership,
     nodes: BTreeSet<u64>,
     path: Option<&Path>,
     options: &ChangeOptions,
 ) -> Result<(), ClusterError> {
-    let (cluster, me) = (&*membership.cluster, membership.cluster.me());
-    let intent = Intent::Repair {
-        nodes: nodes.clone(),
-        backup: text_of(path)?.map(|path| (me, path)),
-    };
+    let cluster = &*membership.cluster;
+    let request = request(cluster, &nodes, path)?;
     let state = cluster.meta.state();
-    if state.operations.begun(u64::MAX, &intent).is_none() {
+    if state.operations.begun(u64::MAX, &request).is_none() {
         Box::pin(plan(membership, &nodes, path, options.deadline)).await?;
     }
-    let mut change = membership.change(me, options);
-    change.begin(&intent).await?;
-    supervise(
-        cluster,
-        change.operation,
-        carry_out(membership, change, &intent),
-    )
-    .await
+    drop(state);
+    loop {
+        let mut change = membership.change(cluster.me(), options);
+        let state = change.current_state().await?;
+        change
+            .begin(&state.with_running_repair(request.clone()))
+            .await?;
+        let Some(id) = change.operation else {
+            return Err(refused(NOT_SWITCHED));
+        };
+        let result = Box::pin(membership.resume(id, options)).await;
+        // A repair of more nodes has replaced this one, so follow that.
+        if cluster.meta.state().operations.outcome(id) != Some(&Outcome::Cancelled) {
+            return result;
+        }
+    }
 }
 
 /// Carries out the repair `intent`, from wherever it has got to.
@@ -132,7 +200,7 @@ pub(super) async fn carry_out(
     change: Change<'_>,
     intent: &Intent,
 ) -> Result<(), ClusterError> {
-    let (Intent::Repair { backup, .. }, Some(id)) = (intent, change.operation) else {
+    let Some(id) = change.operation else {
         return Ok(());
     };
     let cluster = change.cluster;
@@ -140,7 +208,7 @@ pub(super) async fn carry_out(
         membership,
         cluster,
         id,
-        backup: backup.as_ref(),
+        backup_node: backup_of(intent).map(|it| it.0),
     };
     loop {
         let state = change.current_state().await?;
@@ -162,13 +230,14 @@ struct Repair<'a> {
     membership: &'a Membership,
     cluster: &'a Cluster,
     id: u64,
-    backup: Option<&'a (u64, String)>,
+    /// The node that has the operator's backup.
+    backup_node: Option<u64>,
 }
 
 impl Repair<'_> {
     /// Takes the steps that are possible now. Unless the repair is done, returns what it waits for.
     async fn attempt(&self, state: &MetaState, options: &ChangeOptions) -> Result<(), String> {
-        let mut survey = Survey {
+        let survey = Survey {
             cluster: self.cluster,
             local: &self.membership.repairs,
             state,
@@ -178,19 +247,19 @@ impl Repair<'_> {
         let mut findings = survey.run().await;
         let is_new = |group: &LostGroup| self.source_of(state, group).is_none();
         if findings.lost.iter().any(is_new) {
-            let backup = self.read_backup().await?;
-            if !backup.is_empty() {
-                survey.backup = &backup;
+            if let Some(node) = self.backup_node {
+                let backup = read_backup(self.membership, self.id, node).await?;
+                let survey = Survey {
+                    backup: &backup,
+                    ..survey
+                };
                 findings = survey.run().await;
             }
             self.choose_sources(state, &findings.lost).await?;
         }
         if !findings.lost.is_empty() {
             self.take_over(&findings.lost).await?;
-            return Err(format!(
-                "{} groups are electing a leader",
-                findings.lost.len()
-            ));
+            return Err("the groups are electing their leaders".to_owned());
         }
         findings.obstacle.map_or(Ok(()), Err)?;
         self.match_records(state, options).await
@@ -201,27 +270,10 @@ impl Repair<'_> {
         (repaired.operation == self.id).then_some(repaired.source)
     }
 
-    /// Returns the groups in the operator's backup, if there is one.
-    async fn read_backup(&self) -> Result<Vec<GroupHead>, String> {
-        let Some(&(node, _)) = self.backup else {
-            return Ok(Vec::new());
-        };
-        let deadline = Instant::now() + self.cluster.config().change_timeout;
-        let heads = match node == self.cluster.me() {
-            true => self.membership.repairs.backup_contents(self.id).await,
-            false => {
-                self.cluster
-                    .ask(node, method::BACKUP_CONTENTS, &self.id, deadline)
-                    .await
-            }
-        };
-        heads.map_err(|error| format!("node {node} cannot read the backup: {error}"))
-    }
-
     async fn choose_sources(&self, state: &MetaState, lost: &[LostGroup]) -> Result<(), String> {
         let sources = lost.iter().filter_map(|group| {
             let source = match group.report.chosen {
-                Some(copy) => copy.node.or_else(|| Some(self.backup?.0))?,
+                Some(copy) => copy.node.or(self.backup_node)?,
                 None => *state.groups.get(&group.report.name)?.voters.first()?,
             };
             Some((group.id, source))
@@ -237,33 +289,30 @@ impl Repair<'_> {
     /// Asks the source of each lost group to take it over, if its replica is running by now.
     async fn take_over(&self, lost: &[LostGroup]) -> Result<(), String> {
         let (cluster, state) = (self.cluster, self.cluster.meta.state());
-        let mut requests = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut requests = BTreeMap::<_, (BTreeMap<_, _>, BTreeMap<_, _>)>::new();
         for group in lost {
             if let Some(source) = self.source_of(&state, group)
                 && let Some(position) = group.positions.get(&source)
             {
-                requests
-                    .entry(source)
-                    .or_default()
-                    .insert(group.id, position.clone());
+                let (positions, newest) = requests.entry(source).or_default();
+                positions.insert(group.id, position.clone());
+                newest.insert(group.id, group.newest.clone());
             }
         }
         let deadline = Instant::now() + cluster.config().step_timeout;
-        let asked = requests.into_iter().map(|(node, positions)| async move {
-            let request = TakeOver {
-                operation: self.id,
-                positions,
-            };
-            let taken = match node == cluster.me() {
-                true => self.membership.repairs.take_over(request).await,
-                false => {
-                    cluster
-                        .ask(node, method::TAKE_OVER, &request, deadline)
-                        .await
-                }
-            };
-            taken.map_err(|error| format!("node {node} has not taken over its groups: {error}"))
-        });
+        let asked = requests
+            .into_iter()
+            .map(|(node, (positions, newest))| async move {
+                let request = TakeOver {
+                    operation: self.id,
+                    positions,
+                };
+                let taken = match node == cluster.me() {
+                    true => self.membership.repairs.take_over(request, newest).await,
+                    false => request.send(&newest, cluster, node, deadline).await,
+                };
+                taken.map_err(|error| format!("node {node} has not taken over its groups: {error}"))
+            });
         join_all(Vec::from_iter(asked)).await.into_iter().collect()
     }
 

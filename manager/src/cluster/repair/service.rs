@@ -2,58 +2,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use quicraft_transport::{NodeId, Standing};
-use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::messages::{Inspect, Inspection, TAKING_OVER, TakeOver};
 use crate::backup::{BackupFile, BackupKind, GroupHead};
 use crate::cluster::Cluster;
 use crate::cluster::inventory::Inventory;
-use crate::group::{Repairable, Takeover};
+use crate::group::{NewestLogs, Repairable, Takeover};
 use crate::lock::lock;
 use crate::meta::MetaState;
 use crate::operations::{Intent, Repaired};
-use crate::plan::repair::ReplicaState;
 use crate::{FactoryError, GroupName};
-
-/// A request for the state of all of a node's replicas.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Inspect {
-    pub(crate) lost: BTreeSet<u64>,
-    /// Whether the lost nodes have been removed, so that the node must already refuse them.
-    pub(crate) is_final: bool,
-    /// The positions to rank, by group ID.
-    pub(crate) positions: BTreeMap<u64, Vec<Bytes>>,
-}
-
-/// The response to [`Inspect`].
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Inspection {
-    /// A lost node that can still reach this node. No replica is inspected in that case.
-    pub(crate) connected: Option<u64>,
-    /// The state of each replica and the requested ranks, or the reason why they are unknown.
-    pub(crate) replicas: BTreeMap<u64, Result<(ReplicaState, Vec<usize>), String>>,
-}
-
-/// A request to take over the groups for which a repair has chosen this node.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TakeOver {
-    pub(crate) operation: u64,
-    /// The position at which each replica was inspected, by group ID.
-    pub(crate) positions: BTreeMap<u64, Bytes>,
-}
 
 /// This node's part in repairs.
 pub(crate) struct RepairService {
     cluster: Arc<Cluster>,
     inventory: Arc<Inventory>,
-    /// Held during a takeover.
-    turn: Mutex<()>,
+    /// The IDs of the groups that this node is taking over, until it has finished all of them.
+    ///
+    /// A takeover lists its groups before it checks that its repair is in progress, and an inspection
+    /// reports no state for a listed group. A later repair therefore either waits for the takeover, or
+    /// has ended the earlier repair in time to stop it. It can never choose a second source.
+    taking: Mutex<BTreeSet<u64>>,
 }
 
 impl RepairService {
@@ -61,7 +36,7 @@ impl RepairService {
         Arc::new(Self {
             cluster: Arc::clone(cluster),
             inventory: Arc::clone(inventory),
-            turn: Mutex::new(()),
+            taking: Mutex::default(),
         })
     }
 
@@ -93,6 +68,9 @@ impl RepairService {
         });
         let replicas = groups.map(|(name, group)| async move {
             let inspected = async {
+                if lock(&self.taking).contains(&group.id) {
+                    return Err(TAKING_OVER.into());
+                }
                 let replica = self.replica(name, group.id)?;
                 let state = timeout_at(deadline, replica.inspect()).await;
                 let state = state.map_err(|_| "its replica does not respond")??;
@@ -124,27 +102,35 @@ impl RepairService {
     }
 
     /// Takes the requested groups over. The work continues if the future is dropped.
-    pub(crate) async fn take_over(self: &Arc<Self>, request: TakeOver) -> Result<(), String> {
+    pub(crate) async fn take_over(
+        self: &Arc<Self>,
+        request: TakeOver,
+        newest: BTreeMap<u64, NewestLogs>,
+    ) -> Result<(), String> {
+        match &mut *lock(&self.taking) {
+            taking if taking.is_empty() => taking.extend(request.positions.keys()),
+            // A large backup takes long to load, and the requests that are repeated must not pile up.
+            _ => return Err("it is still taking groups over".to_owned()),
+        }
         let ((done, outcome), this) = (oneshot::channel(), Arc::clone(self));
-        // A large backup takes long to load, and the requests that are repeated must not pile up.
         self.cluster.spawn(async move {
-            let result = match this.turn.try_lock() {
-                Ok(_turn) => this.take_all(request).await,
-                Err(_) => Err("it is still taking groups over".into()),
-            };
+            let ids = Vec::from_iter(request.positions.keys().copied());
+            let result = this.take_all(request, newest).await;
+            lock(&this.taking).retain(|it| ids.binary_search(it).is_err());
             drop(done.send(result.map_err(|error| error.to_string())));
         });
         outcome.await.map_err(|_| "it is shutting down")?
     }
 
-    async fn take_all(&self, request: TakeOver) -> Result<(), FactoryError> {
-        let (
-            cluster,
-            TakeOver {
-                operation,
-                mut positions,
-            },
-        ) = (&self.cluster, request);
+    async fn take_all(
+        &self,
+        TakeOver {
+            operation,
+            mut positions,
+        }: TakeOver,
+        mut newest: BTreeMap<u64, NewestLogs>,
+    ) -> Result<(), FactoryError> {
+        let cluster = &self.cluster;
         let (state, source) = (
             cluster.current_state(cluster.ask_deadline()).await?,
             cluster.me(),
@@ -180,6 +166,7 @@ impl RepairService {
                 me,
                 lost,
                 position,
+                newest: newest.remove(&id).unwrap_or_default(),
                 backup: head.zip(file.as_mut()),
             };
             match self.take_one(group, id, takeover).await {

@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::service::{Inspect, Inspection, RepairService};
+use super::messages::{Inspect, Inspection, TAKING_OVER};
+use super::service::RepairService;
 use crate::GroupName;
 use crate::backup::GroupHead;
 use crate::cluster::Cluster;
-use crate::control::method;
 use crate::data_loss::{GroupCopy, GroupRecovery, data_loss};
+use crate::group::NewestLogs;
 use crate::meta::{GroupRecord, MetaState, NodeStanding};
-use crate::plan::repair::{ReplicaState, Survivor, Verdict, judge};
+use crate::plan::repair::{Candidate, ReplicaState, Survivor, Verdict, choose_source, judge};
 
 type Round = BTreeMap<u64, Result<Inspection, String>>;
 
@@ -25,13 +26,14 @@ pub(super) struct LostGroup {
     pub(super) report: GroupRecovery,
     /// The position of each running replica, by node.
     pub(super) positions: BTreeMap<u64, Bytes>,
+    pub(super) newest: NewestLogs,
 }
 
 /// The result of inspecting the survivors.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) lost: Vec<LostGroup>,
-    /// The reason why some other group cannot be judged, if there is one.
+    /// The reason why some other group cannot be judged and the remedy, if there is such a group.
     pub(super) obstacle: Option<String>,
     /// A lost node that still reaches a survivor, and that survivor.
     pub(super) connected: Option<(u64, u64)>,
@@ -81,12 +83,20 @@ impl Survey<'_> {
             match replicas.judge(record, [&first, &second]) {
                 Verdict::Working => {}
                 Verdict::Undecided(node, reason) => {
-                    let obstacle = || format!("group {name} may depend on node {node}: {reason}");
+                    let remedy = match reason == TAKING_OVER {
+                        true => "wait until that has ended",
+                        false => "start that node, or name it as lost too",
+                    };
+                    let obstacle =
+                        || format!("group {name} may depend on node {node}: {reason}; {remedy}");
                     findings.obstacle.get_or_insert_with(obstacle);
                 }
-                Verdict::Lost(newest) => {
+                Verdict::Lost => {
                     let backup = backups.get(&record.id).copied();
-                    findings.lost.push(replicas.describe(name, newest, backup));
+                    // An older source would not overwrite the more recent log of an outvoted replica.
+                    let avoids_outvoted = self.state.has_final_repairs();
+                    let candidates = replicas.candidates(record, backup, avoids_outvoted);
+                    findings.lost.push(replicas.describe(name, &candidates));
                 }
             }
         }
@@ -108,7 +118,7 @@ impl Survey<'_> {
             async move {
                 let response = match node == cluster.me() {
                     true => self.local.inspect(&request, deadline).await,
-                    false => cluster.ask(node, method::INSPECT, &request, deadline).await,
+                    false => request.send(cluster, node, deadline).await,
                 };
                 (node, response)
             }
@@ -194,42 +204,63 @@ impl<'a> Replicas<'a> {
         judge(&recorded, &survivors.collect())
     }
 
-    /// Describes a lost group whose most recent replica is on the node `newest`.
-    fn describe(
+    /// Returns the replicas that have a log, followed by the backup.
+    fn candidates(
         &self,
-        name: &GroupName,
-        newest: Option<u64>,
+        record: &GroupRecord,
         backup: Option<&GroupHead>,
-    ) -> LostGroup {
-        let copy =
-            |node, index: Option<u64>| index.map(|last_index| GroupCopy { node, last_index });
+        avoids_outvoted: bool,
+    ) -> Vec<Candidate> {
+        let replicas = self.ranked.iter();
+        let replicas = replicas
+            .map(|(&node, &(state, rank))| (Some(node), state.last_index, rank, state.is_outvoted));
+        let backup = backup.map(|it| (None, it.group.last_index, self.last_rank, false));
+        let candidate = |(node, last_index, rank, is_outvoted): (_, Option<_>, _, _)| {
+            let last_index = last_index?;
+            Some(Candidate {
+                copy: GroupCopy { node, last_index },
+                rank,
+                is_outvoted: is_outvoted && avoids_outvoted,
+                is_recorded: node.is_some_and(|it| record.role(it).is_some()),
+            })
+        };
+        replicas.chain(backup).filter_map(candidate).collect()
+    }
+
+    /// Describes a lost group that has the copies `candidates`.
+    fn describe(&self, name: &GroupName, candidates: &[Candidate]) -> LostGroup {
+        let state_of = |copy: GroupCopy| Some(self.ranked.get(&copy.node?)?.0);
+        let chosen = choose_source(candidates);
+        let voters = chosen.and_then(state_of).map_or(&[][..], |it| &it.voters);
+        let intact = candidates.iter().filter(|it| {
+            // A replica that has to catch up may lack writes that it has acknowledged.
+            let can_vote = state_of(it.copy).is_some_and(|it| it.can_vote);
+            can_vote && (!it.is_outvoted || Some(it.copy) == chosen)
+        });
+        let intact = Vec::from_iter(intact.map(|it| it.copy));
+        let newest = |is_outvoted| {
+            let logs = candidates.iter().filter(|it| it.is_outvoted == is_outvoted);
+            let logs = logs.filter_map(|it| Some((it.rank, state_of(it.copy)?)));
+            let (_, state) = logs.max_by_key(|it| it.0)?;
+            Some(state.position.clone())
+        };
         let replicas = self.ranked.iter().map(|(&node, it)| (node, it.0));
-        let copies = replicas
-            .clone()
-            .map(|(node, it)| copy(Some(node), it.last_index));
-        let backup = backup.map(|it| copy(None, it.group.last_index));
-        let copies = Vec::from_iter(copies.chain(backup).flatten());
-        let newest = newest.and_then(|it| self.ranked.get_key_value(&it));
-        let newest = newest.filter(|(_, it)| backup.is_none() || it.1 >= self.last_rank);
-        let chosen = copies
-            .iter()
-            .find(|it| it.node.as_ref() == newest.map(|it| it.0))
-            .copied();
-        let voters = newest.map_or(&[][..], |(_, it)| &it.0.voters);
-        // A replica that has to catch up may lack writes that it has acknowledged.
-        let intact = replicas.clone().filter(|it| it.1.can_vote);
-        let intact =
-            Vec::from_iter(intact.filter_map(|(node, it)| copy(Some(node), it.last_index)));
+        let outvoted = replicas.clone().filter(|it| it.1.is_outvoted);
         LostGroup {
             id: self.id,
             positions: replicas
                 .map(|(node, it)| (node, it.position.clone()))
                 .collect(),
+            newest: NewestLogs {
+                usable: newest(false),
+                outvoted: newest(true),
+            },
             report: GroupRecovery {
                 name: name.clone(),
                 voters: voters.iter().flatten().copied().collect(),
                 loss: data_loss(voters, &intact, chosen),
-                copies,
+                copies: candidates.iter().map(|it| it.copy).collect(),
+                outvoted: outvoted.map(|it| it.0).collect(),
                 chosen,
                 deleted: None,
             },

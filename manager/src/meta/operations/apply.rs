@@ -67,8 +67,12 @@ impl MetaState {
                 let operations = &self.operations;
                 // The outcome of an earlier copy of this command may have been forgotten.
                 let is_late = operations.last_id.saturating_sub(*seen) > ENDED_MAX as u64;
-                match is_late || operations.begun(*seen, intent).is_some() {
-                    true => Ok(()),
+                if is_late || operations.since(*seen).any(|it| it.intent == *intent) {
+                    return Ok(());
+                }
+                match self.has_final_repairs() {
+                    true if operations.begun(*seen, intent).is_some() => Ok(()),
+                    true => self.begin(&self.with_running_repair(intent.clone())),
                     false => self.begin(intent),
                 }
             }
@@ -125,6 +129,17 @@ impl MetaState {
         commands.iter().try_for_each(|it| self.apply_change(it))
     }
 
+    /// Refuses to cancel an operation that can no longer be undone.
+    pub(crate) fn check_cancellation(&self, operation: &Operation) -> Result<(), MetaRefusal> {
+        let Operation { id, intent, .. } = operation;
+        match self.can_cancel(operation) {
+            true => Ok(()),
+            false => Err(MetaRefusal::Invalid(format!(
+                "operation {id} ({intent}) has gone too far to be cancelled"
+            ))),
+        }
+    }
+
     fn end(&mut self, id: u64, outcome: &Outcome) -> Result<(), MetaRefusal> {
         let Some(operation) = self.operations.get(id) else {
             return Ok(());
@@ -133,11 +148,10 @@ impl MetaState {
             self.operations.close(id, Outcome::Done);
             return Ok(());
         }
-        if *outcome == Outcome::Cancelled && !self.can_cancel(operation) {
-            return Err(MetaRefusal::Invalid(format!(
-                "operation {id} ({}) has gone too far to be cancelled",
-                operation.intent
-            )));
+        let is_old_repair =
+            matches!(operation.intent, Intent::Repair { .. }) && !self.has_final_repairs();
+        if *outcome == Outcome::Cancelled && !is_old_repair {
+            self.check_cancellation(operation)?;
         }
         let added = operation.intent.added();
         self.abandon(id, outcome.clone());

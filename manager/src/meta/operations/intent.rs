@@ -118,6 +118,16 @@ impl fmt::Display for Intent {
 }
 
 impl Intent {
+    /// Returns whether a request for `other` only repeats this change.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Repair { nodes, .. }, Self::Repair { nodes: others, .. }) => {
+                others.is_subset(nodes)
+            }
+            _ => self == other,
+        }
+    }
+
     /// Returns the node that this change adds to the cluster, if any.
     pub(crate) const fn added(&self) -> Option<u64> {
         match self {

@@ -16,6 +16,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::intent::{Intent, Stage};
+pub(crate) use self::repair::FINAL_REPAIRS_SINCE;
 pub use self::repair::Repaired;
 use super::{
     GroupRole, GroupSelection, MetaState, NewGroup, NodeStanding, PROTOCOL_SWITCHES_SINCE,
@@ -60,7 +61,7 @@ pub struct Operation {
 pub enum Outcome {
     /// The change is complete.
     Done,
-    /// An operator has cancelled the operation, or has requested a change that contradicts it.
+    /// An operator has cancelled the operation, or has requested a change that replaces it.
     Cancelled,
     /// The change turned out to be impossible, for the given reason, and was undone.
     Failed(String),
@@ -81,6 +82,7 @@ impl fmt::Display for Outcome {
 #[non_exhaustive]
 pub enum OperationCommand {
     /// Records an operation and applies its first stage, unless the same operation is in progress.
+    /// Two repairs are the same if the later one names no further node.
     Begin {
         /// The [latest ID](Operations::last_id) that the proposer knew. A command that is applied
         /// twice has no effect the second time, even if the operation has ended in between.
@@ -121,9 +123,14 @@ pub enum OperationCommand {
 impl Operations {
     /// Returns the operation that a [`OperationCommand::Begin`] with these fields refers to.
     pub(crate) fn begun(&self, seen: u64, intent: &Intent) -> Option<&Operation> {
-        let ended = self.ended.iter().map(|it| &it.0).filter(|it| it.id > seen);
-        let mut all = self.running.iter().chain(ended);
-        all.find(|it| it.intent == *intent)
+        self.since(seen).find(|it| it.intent.includes(intent))
+    }
+
+    /// Returns the operations that are in progress, or have begun after the operation `seen`.
+    fn since(&self, seen: u64) -> impl Iterator<Item = &Operation> {
+        let ended = self.ended.iter().map(|it| &it.0);
+        let ended = ended.filter(move |it| it.id > seen);
+        self.running.iter().chain(ended)
     }
 
     /// Returns the operation `id` if it is in progress.
@@ -162,11 +169,10 @@ impl Operations {
         })
     }
 
-    /// Returns whether a repair is in progress.
-    pub(crate) fn repairs(&self) -> bool {
-        self.running
-            .iter()
-            .any(|it| matches!(it.intent, Intent::Repair { .. }))
+    /// Returns the repair that is in progress. There is at most one.
+    pub(crate) fn repair(&self) -> Option<&Operation> {
+        let mut running = self.running.iter();
+        running.find(|it| matches!(it.intent, Intent::Repair { .. }))
     }
 
     /// Returns whether `node` is drained.
@@ -194,8 +200,8 @@ impl MetaState {
         match &operation.intent {
             Intent::Add { record, .. } => self.standing(record.node) == Some(NodeStanding::Joining),
             Intent::Remove { node } | Intent::Replace { old: node, .. } => self.stays(*node),
-            Intent::Rebuild { .. } | Intent::Drain { .. } | Intent::Repair { .. } => true,
-            Intent::Create { .. } | Intent::Retire { .. } => false,
+            Intent::Rebuild { .. } | Intent::Drain { .. } => true,
+            Intent::Create { .. } | Intent::Retire { .. } | Intent::Repair { .. } => false,
         }
     }
 

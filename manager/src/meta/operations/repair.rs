@@ -4,7 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::Intent;
 use crate::meta::{GroupRole, MetaRefusal, MetaState, NodeStanding};
+
+/// The first protocol version in which a repair can neither be cancelled nor be replaced by its own
+/// repetition, and in which its requests name the outvoted replicas.
+pub(crate) const FINAL_REPAIRS_SINCE: u16 = 8;
 
 /// The record of a group that was continued without its majority, and may have lost writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +22,30 @@ pub struct Repaired {
 }
 
 impl MetaState {
+    /// Returns whether the log enforces that a repair is final. Until then, only the proposers do,
+    /// because a command must have the same effect on older nodes.
+    pub(crate) fn has_final_repairs(&self) -> bool {
+        self.protocol >= Some(FINAL_REPAIRS_SINCE)
+    }
+
+    /// Extends a request for a repair by the nodes of the repair that is in progress. That repair's
+    /// backup is kept unless its node is lost too, so the sources stay the same.
+    pub(crate) fn with_running_repair(&self, mut request: Intent) -> Intent {
+        if let Intent::Repair { nodes, backup } = &mut request
+            && let Some(running) = self.operations.repair()
+            && let Intent::Repair {
+                nodes: earlier,
+                backup: first,
+            } = &running.intent
+        {
+            nodes.extend(earlier);
+            let first = first.clone();
+            let first = first.filter(|(node, _)| self.stays(*node) && !nodes.contains(node));
+            *backup = first.or_else(|| backup.take());
+        }
+        request
+    }
+
     /// Removes `nodes` immediately, even from groups that depend on them.
     pub(crate) fn remove_lost(&mut self, nodes: &BTreeSet<u64>) -> Result<(), MetaRefusal> {
         for &node in nodes {

@@ -254,3 +254,61 @@ fn number_of_operations_in_progress_is_limited() {
     assert!(add(9).unwrap_err().contains("already in progress"));
     assert_eq!(cluster.0.state().standing(9), None);
 }
+
+fn repair(nodes: &[u64], backup: Option<u64>) -> Intent {
+    Intent::Repair {
+        nodes: nodes.iter().copied().collect(),
+        backup: backup.map(|node| (node, format!("backup-{node}"))),
+    }
+}
+
+impl Cluster {
+    fn on_protocol_8() -> Self {
+        let cluster = Self::new();
+        assert_eq!(cluster.0.apply(&MetaCommand::Protocol(8)), MetaReply::Done);
+        cluster
+    }
+
+    fn repair(&self) -> (u64, Intent) {
+        let running = self.0.state().operations.repair().cloned().unwrap();
+        (running.id, running.intent)
+    }
+}
+
+/// Protocol rule M18: the log lets no request end a repair, or change its source.
+#[test]
+fn repeated_repair_joins_the_first_whatever_its_backup() {
+    let cluster = Cluster::on_protocol_8();
+    for backup in [Some(1), Some(2), None] {
+        cluster.begin(repair(&[3], backup)).unwrap();
+        assert_eq!(cluster.repair(), (1, repair(&[3], Some(1))));
+    }
+    for source in [1, 2] {
+        let sources = [(9, source)].into();
+        let choice = OperationCommand::Continue { id: 1, sources };
+        cluster.apply(choice).unwrap();
+        assert_eq!(cluster.0.state().operations.repaired[&9].source, 1);
+    }
+    assert!(cluster.cancel(1).unwrap_err().contains("too far"));
+}
+
+#[test]
+fn repair_of_more_nodes_keeps_the_first_backup_unless_its_node_is_lost() {
+    for (first, expected) in [(Some(1), Some(1)), (Some(2), None), (None, None)] {
+        let cluster = Cluster::on_protocol_8();
+        cluster.begin(repair(&[3], first)).unwrap();
+        cluster.begin(repair(&[2], None)).unwrap();
+        assert_eq!(cluster.repair(), (2, repair(&[2, 3], expected)));
+    }
+}
+
+/// Logs of version 0.1.4 must replay as they first ran, and have the same effect on its nodes.
+#[test]
+fn repair_can_be_replaced_and_cancelled_in_a_log_of_protocol_7() {
+    let cluster = Cluster::new();
+    cluster.begin(repair(&[3], Some(1))).unwrap();
+    cluster.begin(repair(&[3], Some(2))).unwrap();
+    assert_eq!(cluster.repair(), (2, repair(&[3], Some(2))));
+    cluster.cancel(2).unwrap();
+    assert!(cluster.running().is_empty());
+}
