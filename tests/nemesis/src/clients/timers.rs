@@ -66,7 +66,7 @@ impl TimerClients {
                 problems: Arc::default(),
                 first: 1 + (disasters << 20),
                 // In format 2, a backlog moves the time forward.
-                has_backlogs: !cluster.plan().features.has_old_protocol,
+                has_backlogs: !cluster.plan().features.has_old_format(),
                 timers: Arc::default(),
                 last_set: Arc::new(Mutex::new(Instant::now())),
             };

@@ -42,8 +42,8 @@ pub struct Features {
     pub has_wrong_clocks: bool,
     /// Whether the correct clocks differ slightly from each other.
     pub has_skew: bool,
-    /// Whether the nodes start with protocol version 6, and are upgraded.
-    pub has_old_protocol: bool,
+    /// The earlier protocol version that the nodes start with before they are upgraded, if any.
+    pub first_protocol: Option<u16>,
     /// Whether the cluster is restored from a backup or recovered.
     pub has_disaster: bool,
     /// Whether that disaster is instead the loss of two nodes, which the running cluster repairs.
@@ -69,7 +69,7 @@ impl Features {
         let mut percent = |percent| rng.random_ratio(percent, 100);
         let (has_timers, has_releases) = (percent(75), percent(50));
         let (has_old_protocol, has_disaster) = (percent(12), percent(25));
-        let features = Self {
+        let mut features = Self {
             durability,
             has_timers,
             has_few_ids: has_timers && percent(50),
@@ -80,7 +80,7 @@ impl Features {
             // Format 2 does not keep leases under wrong clocks.
             has_wrong_clocks: !has_old_protocol && percent(60),
             has_skew: !has_old_protocol && percent(33),
-            has_old_protocol,
+            first_protocol: has_old_protocol.then_some(6),
             has_disaster,
             // After a disaster, one node briefly has the only copy of every shard.
             loses_states: durability != Durability::Nowhere && !has_disaster && percent(33),
@@ -88,7 +88,12 @@ impl Features {
             has_few_sessions: percent(50),
             has_repair: false,
         };
-        if !(features.has_factor && !has_old_protocol && percent(25)) {
+        let has_repair = features.has_factor && !has_old_protocol && percent(25);
+        // The rules of a repair differ in version 7.
+        if !has_old_protocol && percent(if has_repair { 33 } else { 12 }) {
+            features.first_protocol = Some(7);
+        }
+        if !has_repair {
             return features;
         }
         Self {
@@ -100,6 +105,11 @@ impl Features {
             changes_shards: false,
             ..features
         }
+    }
+
+    /// Returns whether the cluster starts with entries in format 2.
+    pub const fn has_old_format(&self) -> bool {
+        matches!(self.first_protocol, Some(6))
     }
 
     /// Returns whether the states on `node` are durable.
@@ -139,7 +149,8 @@ impl fmt::Display for Features {
             (self.has_zones, "zones"),
             (self.has_wrong_clocks, "wrong clocks"),
             (self.has_skew, "skew"),
-            (self.has_old_protocol, "protocol 6"),
+            (self.first_protocol == Some(6), "protocol 6"),
+            (self.first_protocol == Some(7), "protocol 7"),
             (self.has_disaster && !self.has_repair, "disaster"),
             (self.has_repair, "repair"),
             (self.loses_states, "lost states"),

@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::app::App;
+use super::commits::Commits;
 use super::leaderships::Leaderships;
 use super::plan::{Plan, Preset};
 use super::recovery::OnlineBackup;
@@ -62,6 +63,8 @@ pub struct Cluster {
     pub wall: WallClocks,
     /// The work that only leaders do.
     pub leaderships: Leaderships,
+    /// The entries that nodes have committed through the `quicraft` crate.
+    pub commits: Commits,
 }
 
 impl Deref for Cluster {
@@ -84,7 +87,7 @@ impl Cluster {
         let mut base = cluster::Cluster::new(plan.seed, plan.conditions.clone());
         base.uses_names = plan.has_names;
         let (wall, problems, features) = (WallClocks::new(), Arc::default(), plan.features);
-        let (retention, is_old) = (features.request_limits().0, features.has_old_protocol);
+        let (retention, is_old) = (features.request_limits().0, features.has_old_format());
         Oracle::install(wall.clone(), retention, is_old, Arc::clone(&problems));
         Self {
             base,
@@ -101,6 +104,7 @@ impl Cluster {
             interrupted_snapshots: 0,
             wall,
             leaderships: Leaderships::default(),
+            commits: Commits::default(),
         }
     }
 
@@ -122,6 +126,15 @@ impl Cluster {
             if self.rng.random_ratio(1, FLUSH_TICKS) {
                 node.storage.flush_meta();
             }
+        }
+        self.check_commits();
+    }
+
+    /// Records a problem for each entry that two nodes have committed differently. The observer does
+    /// that for nodes that use the manager directly.
+    pub fn check_commits(&mut self) {
+        for node in self.base.nodes().filter(|_| self.plan.uses_api) {
+            lock(&self.problems).extend(self.commits.check(node));
         }
     }
 

@@ -14,6 +14,7 @@
 
 mod api;
 mod app;
+mod commits;
 mod damage;
 mod features;
 mod hosted;
@@ -28,6 +29,7 @@ mod wall;
 
 pub use self::api::ApiShard;
 pub use self::app::{App, ClientAccess, Node, Opened};
+pub use self::commits::Commits;
 pub use self::damage::Damage;
 pub use self::features::{Durability, Features};
 pub use self::hosted::{Hosted, HostedIn};

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::app::META;
 use super::lifecycle::Cluster;
 use super::plan::{RETIRED, node_ids};
-use crate::disk::{Power, Storage, SyncTime, Tail, with_real_files};
+use crate::disk::{Power, Storage, SyncTime, Tail};
 use crate::kv::{Content, KvMachine, KvTypes};
 
 /// The timeout for each step of an online backup.
@@ -138,7 +138,7 @@ impl Cluster {
             storage.power.fail_after(points);
         }
         let directory = self.base.host(id).directory.path().to_owned();
-        let working = with_real_files(async {
+        let working = async {
             let (node, spec) = if self.plan.uses_api {
                 let (builder, files) = (self.builder(id, &storage), storage.with_snapshot_files()?);
                 builder.simulate_stopped(id, files, directory).await?
@@ -147,7 +147,7 @@ impl Cluster {
                 (node, self.cluster_spec(id))
             };
             work(node, spec, &storage).await
-        });
+        };
         let result = tokio::select! {
             biased;
             _ = power_is_off => Err("the power failed".into()),

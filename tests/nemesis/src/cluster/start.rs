@@ -106,7 +106,7 @@ impl Cluster {
             preset: self.plan.preset,
             // An old node could not join once the cluster has switched.
             protocol: match self.plan.protocol {
-                Protocol::Previous if id > self.plan.nodes => Protocol::Current,
+                Protocol::UpTo(_) if id > self.plan.nodes => Protocol::Current,
                 protocol => protocol,
             },
             managed: self.plan.managed || id > self.plan.nodes,

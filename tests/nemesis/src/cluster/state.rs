@@ -30,8 +30,8 @@ pub enum Protocol {
     /// All versions that this build supports.
     #[default]
     Current,
-    /// All versions except the newest.
-    Previous,
+    /// All versions up to this one.
+    UpTo(u16),
     /// Only the oldest version that this build supports.
     Oldest,
 }
@@ -41,7 +41,7 @@ impl Protocol {
         let spoken = Versions::SPOKEN;
         match self {
             Self::Current => spoken,
-            Self::Previous => Versions::new(spoken.min(), spoken.max() - 1).unwrap_or(spoken),
+            Self::UpTo(max) => Versions::new(spoken.min(), max).unwrap_or(spoken),
             Self::Oldest => Versions::new(spoken.min(), spoken.min()).unwrap_or(spoken),
         }
     }

@@ -8,7 +8,6 @@
 //! - [`StateFiles`]: the files of the states that survive a restart.
 //! - [`GroupDisk`], [`ObservedLog`]: the snapshot and the log of one group.
 
-mod files;
 mod group;
 mod image;
 mod log;
@@ -23,7 +22,6 @@ mod volume;
 use quicraft_manager::log_store::simulation::{Disk, DiskFile};
 use quicraft_tests::lock;
 
-pub use self::files::with_real_files;
 pub use self::group::{DiskView, GroupDisk};
 pub use self::image::{FileDamage, Image};
 pub use self::log::ObservedLog;

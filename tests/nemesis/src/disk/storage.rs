@@ -3,9 +3,11 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use openraft::RaftTypeConfig;
 use quicraft_manager::health::DiskWatch;
@@ -133,6 +135,11 @@ impl Storage {
     /// See [`LogStore::group`].
     pub fn log<C: RaftTypeConfig>(&self, group: GroupId) -> Result<GroupLog<C>, LogStoreError> {
         self.store.group(group)
+    }
+
+    /// Returns the indexes and the encodings of a group's cached entries in `range`.
+    pub fn cached_entries(&self, group: GroupId, range: Range<u64>) -> Vec<(u64, Bytes)> {
+        simulation::cached_entries(&self.store, group, range)
     }
 
     /// Returns the groups that have a log.

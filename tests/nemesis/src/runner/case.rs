@@ -83,8 +83,8 @@ impl Case {
             // A running node finds a damaged entry only if it reads that entry from the disk.
             plan.log.cache_bytes = 2 << 10;
         }
-        if spec.features.has_old_protocol {
-            plan.protocol = Protocol::Previous;
+        if let Some(version) = spec.features.first_protocol {
+            plan.protocol = Protocol::UpTo(version);
         }
         (plan.uses_api, plan.features) = (spec.kind == Kind::Node, spec.features);
         plan.switches_protocol = spec.kind.switches_protocol(seed);
@@ -128,8 +128,6 @@ pub fn simulate<T>(seed: u64, simulation: impl Future<Output = T>) -> T {
         // There are no real sockets, so the I/O driver is not needed.
         .enable_time()
         .start_paused(true)
-        // `disk::with_real_files` relies on file operations running in order.
-        .max_blocking_threads(1)
         .build();
     let runtime = runtime.unwrap_or_else(|error| panic!("no runtime: {error}"));
     runtime.block_on(simulation)

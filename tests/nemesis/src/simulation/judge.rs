@@ -45,14 +45,23 @@ pub(super) fn check_survivors(
     promise: &Promise,
     observer: &mut Observer,
 ) {
-    let must_survive = |proposal: &Proposal| match promise {
+    check_contents(
+        contents,
+        proposals,
+        |it| must_survive(it, promise),
+        observer,
+    );
+}
+
+fn must_survive(proposal: &Proposal, promise: &Promise) -> bool {
+    match promise {
         Promise::AcknowledgedBefore(time) => proposal.is_acknowledged() && proposal.ended < *time,
         Promise::Applied(survivors) => survivors
             .iter()
             .filter_map(|survivor| survivor.get(&proposal.group))
             .any(|content| content.executions(proposal.operation) > 0),
-    };
-    check_contents(contents, proposals, must_survive, observer);
+        Promise::All(promises) => promises.iter().any(|it| must_survive(proposal, it)),
+    }
 }
 
 fn check_contents(

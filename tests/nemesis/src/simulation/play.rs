@@ -407,6 +407,9 @@ async fn survive(
             .await
             .map(|it| (it, Contents::new())),
     };
+    for problem in injector.cluster.problems() {
+        observer.violate(problem);
+    }
     match rebuilt {
         Ok((contents, intact)) => {
             let everything = Promise::AcknowledgedBefore(Instant::now());

@@ -192,8 +192,8 @@ impl SimulationSpec {
         };
         let (nodes, groups, seconds) = match kind {
             Kind::Whole => (5, 8, 60),
-            // The meta group must survive the loss of two nodes.
-            Kind::Node if features.has_repair => (5, 3, 25),
+            // The meta group must survive the loss of two nodes, which should cost several shards.
+            Kind::Node if features.has_repair => (5, 6, 25),
             Kind::Node if features.has_factor => (4 + round(seed) % 2, 3, 25),
             Kind::Node => (3, 2, 25),
             // A fourth node can leave groups while another node is damaged.

@@ -30,6 +30,8 @@ pub(in crate::simulation) enum Promise {
     AcknowledgedBefore(Instant),
     /// All writes that any of these survivors had applied.
     Applied(Vec<Contents>),
+    /// The writes of each of these promises.
+    All(Vec<Self>),
 }
 
 impl Injector {
@@ -132,6 +134,7 @@ impl Injector {
         self.tolerance.start_over();
         self.is_rebuilt = true;
         self.cluster.leaderships.start_over();
+        self.cluster.commits.start_over(BTreeSet::new());
         // Fencing tokens keep rising only if the clocks of the new cluster are right.
         self.cluster.wall.set_right();
         (1..=self.nodes).for_each(|node| self.cluster.wall.set(node, 0));

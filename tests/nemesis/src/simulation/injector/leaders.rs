@@ -29,20 +29,13 @@ impl Injector {
                 let Some(group) = group_name(group) else {
                     return;
                 };
-                // Any running node will do, because it forwards the request to the leader.
-                let asked = self.cluster.nodes().map(|node| node.id).next();
-                let Some(node) = asked.and_then(|id| self.cluster.running(id)) else {
-                    return;
-                };
-                node.run(|manager| async move {
+                // Any member will do, because it forwards the request to the leader.
+                self.call(1, move |manager| async move {
                     drop(manager.transfer(&group, to, deadline).await);
                 });
             }
-            Step::Drain(id) => {
-                let Some(node) = self.cluster.running(id) else {
-                    return;
-                };
-                node.run(move |manager| async move {
+            Step::Drain(id) if self.cluster.running(id).is_some() => {
+                self.call(id, move |manager| async move {
                     drop(manager.drain_node(id, id % 2 == 1, deadline).await);
                 });
             }

@@ -2,28 +2,59 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quicraft_manager::operations::{Intent, Outcome};
+use quicraft_manager::operations::{Intent, Operation, Outcome};
 use quicraft_manager::recovery::{DataLoss, RepairReport};
-use quicraft_manager::{ChangeOptions, NodeStanding};
+use quicraft_manager::storage::SimulatedWork;
+use quicraft_manager::{ChangeOptions, ClusterError, NodeStanding, RaftManager};
+use quicraft_tests::directory::new_directory;
 use quicraft_tests::managed::meta_name;
+use rand::RngExt as _;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Injector;
 use super::disaster::{POLL_INTERVAL, Promise, REACTION, SERVE_TIMEOUT};
 use super::members::CHANGE_TIMEOUT;
 use crate::cluster::{Contents, Node, Tail};
-use crate::simulation::schedule::Disaster;
+use crate::simulation::schedule::{Disaster, Step};
 
 /// The time that one of a [`Disaster`]'s crash points stands for.
 const POINT: Duration = Duration::from_millis(10);
+
+/// The longest time that a survivor takes to load a shard, and for how long that lasts, in milliseconds.
+const SLOW_LOADS: [u16; 2] = [2_000, 10_000];
+
+/// An operator's request for a repair.
+#[derive(Clone)]
+struct Request {
+    lost: BTreeSet<u64>,
+    /// The directory with each survivor's copy of the backup, if there is a backup.
+    backups: Option<PathBuf>,
+}
+
+impl Request {
+    fn backup_on(&self, node: u64) -> Option<PathBuf> {
+        Some(self.backups.as_ref()?.join(format!("backup-{node}")))
+    }
+
+    async fn send(&self, manager: &RaftManager) -> Result<(), ClusterError> {
+        let backup = self.backup_on(manager.transport().node_id().get());
+        let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
+        let lost = self.lost.clone();
+        manager.repair(lost, backup.as_deref(), &options).await
+    }
+}
 
 impl Injector {
     /// Crashes the `lost` nodes. Returns `None`, and crashes nothing, if the meta group needs them.
     pub(super) async fn lose_nodes(&mut self, lost: BTreeSet<u64>) -> Option<Promise> {
         self.heal();
         sleep_until(self.drained + REACTION).await;
+        if self.habits.get_mut().random_ratio(3, 4) {
+            self.back_up_ahead_of_survivors(&lost).await;
+        }
         let can_spare = |node: &Node| {
             let (state, meta) = (node.cluster_state(), node.manager.operations(&meta_name()));
             let mut sets = meta.map(|it| it.sample().voter_sets).unwrap_or_default();
@@ -44,7 +75,55 @@ impl Injector {
         for &survivor in self.members.difference(&lost) {
             applied.push(self.applied_on(survivor).await);
         }
-        Some(Promise::Applied(applied))
+        self.cluster.commits.start_over(lost);
+        let backup = self.cluster.online_backups().pop();
+        let backup = backup.map(|it| Promise::AcknowledgedBefore(it.began));
+        let promises = backup.into_iter().chain([Promise::Applied(applied)]);
+        Some(Promise::All(promises.collect()))
+    }
+
+    /// Takes a backup while all survivors but one are cut off from the nodes that will be `lost`. The
+    /// backup is then more recent than their replicas, so the repair needs it.
+    async fn back_up_ahead_of_survivors(&mut self, lost: &BTreeSet<u64>) {
+        let survivors = Vec::from_iter(self.members.difference(lost).copied());
+        let Some((&connected, others)) = survivors.split_first() else {
+            return;
+        };
+        let paths = others
+            .iter()
+            .flat_map(|&a| lost.iter().flat_map(move |&b| [(a, b), (b, a)]));
+        for (from, to) in paths.clone() {
+            self.play(Step::Cut(from, to)).await;
+        }
+        sleep(3 * REACTION).await;
+        let (count, deadline) = (
+            self.cluster.online_backups().len(),
+            Instant::now() + CHANGE_TIMEOUT,
+        );
+        self.cluster.back_up_online(connected);
+        while self.cluster.online_backups().len() == count && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        for (from, to) in paths {
+            self.play(Step::Heal(from, to)).await;
+        }
+    }
+
+    /// Gives every survivor a copy of the latest backup in `directory`, and makes their loads slow.
+    fn prepare_repair(&self, lost: BTreeSet<u64>, directory: &Path) -> std::io::Result<Request> {
+        let backup = self.cluster.online_backups().pop();
+        let backups = backup.is_some().then(|| directory.to_owned());
+        let (request, [longest, lasts]) = (Request { lost, backups }, SLOW_LOADS);
+        for &node in &self.members {
+            if let Some((path, backup)) = request.backup_on(node).zip(backup.as_ref()) {
+                std::fs::write(path, &backup.bytes)?;
+            }
+            let each = self.habits.borrow_mut().random_range(0..=longest);
+            for (group, _) in (0..).zip(&self.groups) {
+                self.slow_down(group, node, SimulatedWork::Copy, [each, lasts]);
+            }
+        }
+        Ok(request)
     }
 
     /// Repairs the cluster after [`Self::lose_nodes`], and adds two new nodes. Returns the data of all
@@ -54,17 +133,21 @@ impl Injector {
         disaster: Disaster,
         other: u64,
     ) -> Result<(Contents, Contents), Box<dyn Error + Send + Sync>> {
-        let lost = BTreeSet::from([disaster.node, other]);
+        let (lost, directory) = (BTreeSet::from([disaster.node, other]), new_directory());
         self.members.retain(|it| !lost.contains(it));
-        let (caller, report) = self.plan_repair(&lost).await?;
-        self.request_repair(caller, &lost);
+        let request = self.prepare_repair(lost.clone(), directory.path())?;
+        let (caller, report) = self.plan_repair(&request).await?;
+        self.request_repair(caller, &request, Duration::ZERO);
+        if let Some(second) = self.member_from(caller + 1) {
+            self.request_repair(second.id, &request, self.patience());
+        }
         if let Some(points) = disaster.crash_after {
             sleep(POINT * points).await;
             self.restart(caller, Tail::Torn);
         }
         // A lost node that led a shard by itself would go on with that shard's old history.
         let may_return = report.groups.iter().all(|it| it.voters.len() > 1);
-        self.await_repair(caller, &lost, may_return.then_some(other))
+        self.await_repair(caller, &request, may_return.then_some(other))
             .await?;
         let contents = self.read_everywhere().await?;
         let mut intact = contents.clone();
@@ -75,7 +158,11 @@ impl Injector {
             .filter(|it| it.loss != DataLoss::Nothing)
         {
             intact.remove(&state.groups[&group.name].id);
-            self.repairs.count("shards repaired");
+            self.repairs
+                .count(match group.chosen.is_some_and(|it| it.node.is_none()) {
+                    true => "shards repaired from a backup",
+                    false => "shards repaired",
+                });
         }
         self.tolerance.start_over();
         self.cluster.leaderships.start_over();
@@ -87,13 +174,18 @@ impl Injector {
     }
 
     /// Returns a survivor, and its report of what a repair may lose.
-    async fn plan_repair(&self, lost: &BTreeSet<u64>) -> Result<(u64, RepairReport), String> {
+    async fn plan_repair(&self, request: &Request) -> Result<(u64, RepairReport), String> {
         let (caller, deadline) = (
             self.member_from(1).ok_or("no node runs")?,
             Instant::now() + SERVE_TIMEOUT,
         );
+        let (lost, backup) = (&request.lost, request.backup_on(caller.id));
         loop {
-            match caller.manager.plan_repair(lost, None, deadline).await {
+            match caller
+                .manager
+                .plan_repair(lost, backup.as_deref(), deadline)
+                .await
+            {
                 Ok(report) => return Ok((caller.id, report)),
                 Err(error) if Instant::now() >= deadline => return Err(error.to_string()),
                 Err(_) => sleep(REACTION).await,
@@ -101,41 +193,53 @@ impl Injector {
         }
     }
 
-    fn request_repair(&self, caller: u64, lost: &BTreeSet<u64>) {
-        let (lost, options) = (
-            lost.clone(),
-            ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT),
-        );
+    fn request_repair(&self, caller: u64, request: &Request, after: Duration) {
         if let Some(node) = self.cluster.running(caller) {
-            node.run(|it| async move { drop(it.repair(lost, None, &options).await) });
+            let request = request.clone();
+            node.run(|manager| async move {
+                sleep(after).await;
+                drop(request.send(&manager).await);
+            });
         }
     }
 
-    /// Waits until the repair is done, and repeats the request only until it is recorded. The node
-    /// `returning` is started again as soon as that has happened.
+    /// Waits until the repair is done and no call waits for it. Until the repair is recorded, the
+    /// operator repeats the request. Afterwards, the operator tries to cancel it, and the node
+    /// `returning` is started again.
     async fn await_repair(
         &mut self,
         caller: u64,
-        lost: &BTreeSet<u64>,
+        request: &Request,
         mut returning: Option<u64>,
     ) -> Result<(), String> {
         let deadline = Instant::now() + 2 * SERVE_TIMEOUT;
+        let is_repair = |it: &&Operation| matches!(it.intent, Intent::Repair { .. });
         while Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
+            self.cluster.check_commits();
             let node = self.cluster.running(caller).ok_or("the caller is down")?;
-            let (state, is_busy) = (node.cluster_state(), node.is_busy());
-            let mut ended = state.operations.ended.iter();
-            if ended.any(|it| matches!(it.0.intent, Intent::Repair { .. }) && it.1 == Outcome::Done)
-            {
+            let state = node.cluster_state();
+            let is_busy = self.running_members().any(Node::is_busy);
+            let done = state
+                .operations
+                .ended
+                .iter()
+                .filter(|it| it.1 == Outcome::Done);
+            let is_done = done.map(|it| &it.0).any(|it| is_repair(&it));
+            if let Some(running) = state.operations.running.iter().find(is_repair) {
+                let cancelled = node.manager.cancel_operation(running.id, deadline).await;
+                // In protocol version 7, a repair that begins at the same moment replaces this one.
+                if cancelled.is_ok() && node.manager.active_protocol() > Some(7) {
+                    return Err("the repair was cancelled".to_owned());
+                }
+            } else if is_done && !is_busy {
                 return Ok(());
             }
-            if lost
-                .iter()
-                .all(|&it| state.standing(it) == Some(NodeStanding::Removed))
-            {
+            let is_removed = |&it: &u64| state.standing(it) == Some(NodeStanding::Removed);
+            if request.lost.iter().all(is_removed) {
                 returning.take().into_iter().for_each(|it| self.start(it));
             } else if !is_busy {
-                self.request_repair(caller, lost);
+                self.request_repair(caller, request, Duration::ZERO);
             }
         }
         Err(format!("the repair has not finished: {}", self.unsettled()))

@@ -26,11 +26,8 @@ impl Injector {
         let asked = self.cluster.nodes().map(|node| node.id);
         // A removed node no longer knows the cluster.
         let asked = asked.filter(|asked| *asked != id && self.members.contains(asked));
-        let asked = asked.min();
-        let Some(node) = asked.and_then(|asked| self.cluster.running(asked)) else {
-            return;
-        };
-        node.run(move |manager| async move {
+        let Some(by) = asked.min() else { return };
+        self.call(by, move |manager| async move {
             let _outcome = if member {
                 manager
                     .add_node(record, GroupSelection::All, &options)
@@ -78,15 +75,13 @@ impl Injector {
         }
         self.forced_until = options.deadline;
         let groups = GroupSelection::Some(groups);
-        if let Some(node) = self.member_from(place.by) {
-            node.run(move |manager| async move {
-                drop(
-                    manager
-                        .place(place.node, groups, place.role, &options)
-                        .await,
-                );
-            });
-        }
+        self.call(place.by, move |manager| async move {
+            drop(
+                manager
+                    .place(place.node, groups, place.role, &options)
+                    .await,
+            );
+        });
     }
 
     /// Asks the next running member to rebuild a node's replica of a group.
@@ -94,11 +89,9 @@ impl Injector {
         let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
         let group = self.groups[group as usize].clone();
         self.tolerance.allow(&group, node);
-        if let Some(by) = self.member_from(node + 1) {
-            by.run(move |manager| async move {
-                drop(manager.rebuild_replica(&group, node, &options).await);
-            });
-        }
+        self.call(node + 1, move |manager| async move {
+            drop(manager.rebuild_replica(&group, node, &options).await);
+        });
     }
 
     /// Returns the first running member from `id` on, wrapping around. Other nodes may no longer
@@ -120,33 +113,29 @@ impl Injector {
         let voters: Vec<_> = voters.copied().collect();
         let group = NewGroup::new(scratch_group(), voters.clone()).bootstrapped_by(voters[0]);
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        if let Some(node) = self.member_from(founder + 1) {
-            node.run(|manager| async move { drop(manager.create_group(group, deadline).await) });
-        }
+        self.call(founder + 1, move |manager| async move {
+            drop(manager.create_group(group, deadline).await)
+        });
     }
 
     /// Asks the manager of `by`, or of the next running member, to delete the scratch group.
     pub(super) fn delete_group(&mut self, by: u64) {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        if let Some(node) = self.member_from(by) {
-            node.run(|manager| async move {
-                drop(manager.delete_group(&scratch_group(), deadline).await);
-            });
-        }
+        self.call(by, move |manager| async move {
+            drop(manager.delete_group(&scratch_group(), deadline).await);
+        });
     }
 
     /// Asks the manager of `by`, or of the next running member, to set the policy of all groups.
     pub(super) fn set_zone_policy(&mut self, by: u64, policy: ZonePolicy) {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        if let Some(node) = self.member_from(by) {
-            node.run(|manager| async move {
-                drop(
-                    manager
-                        .set_zone_policy(GroupSelection::All, policy, deadline)
-                        .await,
-                );
-            });
-        }
+        self.call(by, move |manager| async move {
+            drop(
+                manager
+                    .set_zone_policy(GroupSelection::All, policy, deadline)
+                    .await,
+            );
+        });
     }
 
     /// Notifies a member of the current address of node `id`.
@@ -155,10 +144,8 @@ impl Injector {
         let addresses = self.cluster.record(id).addresses;
         let asked = self.cluster.nodes().map(|node| node.id);
         let asked = asked.filter(|asked| self.members.contains(asked)).min();
-        let Some(node) = asked.and_then(|asked| self.cluster.running(asked)) else {
-            return;
-        };
-        node.run(move |manager| async move {
+        let Some(by) = asked else { return };
+        self.call(by, move |manager| async move {
             drop(manager.change_address(id, addresses, &options).await);
         });
     }

@@ -1,5 +1,6 @@
 //! Applies steps to a cluster, and clears any remaining faults at the end.
 
+mod calls;
 mod disaster;
 mod leaders;
 mod lost_shards;
@@ -13,6 +14,7 @@ mod scaling;
 mod shards;
 mod tolerance;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -22,6 +24,8 @@ use quicraft_manager::GroupName;
 use quicraft_manager::storage::SimulatedWork;
 use quicraft_manager::zones::ZonePolicy;
 use quicraft_tests::switch::{Conditions, address};
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 use tokio::time::Instant;
 
 pub(super) use self::disaster::Promise;
@@ -73,6 +77,8 @@ pub(super) struct Injector {
     is_rebuilt: bool,
     /// The time until which the operator's latest request for a role may take effect.
     forced_until: Instant,
+    /// The source of the operator's choices that are not part of the schedule.
+    habits: RefCell<SmallRng>,
 }
 
 impl Injector {
@@ -90,6 +96,7 @@ impl Injector {
             tolerance: Tolerance::default(),
             is_rebuilt: false,
             forced_until: Instant::now(),
+            habits: RefCell::new(SmallRng::seed_from_u64(cluster.plan().seed ^ 0x6861_6269)),
             cluster,
             cuts: BTreeMap::new(),
             impairment: Vec::new(),
@@ -311,11 +318,11 @@ impl Injector {
         }
     }
 
-    /// Crashes the nodes that use the previous protocol version, and upgrades them for their next
+    /// Crashes the nodes that use an earlier protocol version, and upgrades them for their next
     /// start.
     pub(super) fn finish_protocol_upgrade(&mut self) {
         for node in 1..=self.nodes {
-            if self.cluster.protocol(node) == Protocol::Previous {
+            if matches!(self.cluster.protocol(node), Protocol::UpTo(_)) {
                 self.cluster.crash(node, Tail::Kept);
                 self.cluster
                     .prepare(node, Next::Protocol(Protocol::Current));

@@ -43,11 +43,10 @@ impl Injector {
         let running = self.running_operations().into_iter();
         let ids = BTreeSet::from_iter(running.filter(is_chosen).map(|it| it.id));
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        for (id, node) in ids
-            .into_iter()
-            .zip(self.member_from(by).into_iter().cycle())
-        {
-            node.run(move |it| async move { drop(it.cancel_operation(id, deadline).await) });
+        for id in ids {
+            self.call(by, move |it| async move {
+                drop(it.cancel_operation(id, deadline).await);
+            });
         }
     }
 

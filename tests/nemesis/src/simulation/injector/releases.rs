@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quicraft_manager::NodeStanding;
+use quicraft_transport::frame::PROTOCOL_VERSION;
 use tokio::time::{Instant, timeout};
 
 use super::Injector;
@@ -50,9 +51,9 @@ impl Injector {
     pub(super) fn activate_release(&mut self, by: u64) {
         self.releases.is_requested = true;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        if let Some(node) = self.member_from(by) {
-            node.run(move |manager| async move { drop(manager.activate_release(deadline).await) });
-        }
+        self.call(by, move |it| async move {
+            drop(it.activate_release(deadline).await);
+        });
     }
 
     /// Retires and creates shards through the node `by`, once it has switched to release 2.
@@ -84,7 +85,7 @@ impl Injector {
         let is_held = |node: &Node| node.cluster_state().release.is_some_and(|it| it.is_held);
         let has_switched = |node: &Node| {
             let has_release = !features.has_releases || node.manager.active_release() == NEW;
-            has_release && node.manager.active_protocol().is_some()
+            has_release && node.manager.active_protocol() == Some(PROTOCOL_VERSION)
         };
         let has_shards = |node: &Node| {
             let groups = &node.cluster_state().groups;
@@ -108,10 +109,10 @@ impl Injector {
 
     /// Describes a switch of the protocol version that has locked a node out.
     pub(in crate::simulation) fn watch_protocol(&self) -> Option<String> {
-        let mut nodes = self.cluster.nodes();
-        nodes.find(|it| it.manager.active_protocol().is_some())?;
-        let mut members = self.members.iter();
-        let old = members.find(|&&it| self.cluster.protocol(it) == Protocol::Previous)?;
+        let nodes = self.cluster.nodes();
+        let active = nodes.filter_map(|it| it.manager.active_protocol()).max()?;
+        let is_old = |id| matches!(self.cluster.protocol(id), Protocol::UpTo(max) if max < active);
+        let old = self.members.iter().find(|&&it| is_old(it))?;
         Some(format!(
             "the cluster has switched its protocol without node {old}"
         ))

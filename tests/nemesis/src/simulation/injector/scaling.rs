@@ -14,20 +14,16 @@ const EVERYWHERE: usize = 100;
 impl Injector {
     pub(super) fn set_replicas(&self, by: u64, replicas: usize) {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        if let Some(node) = self.member_from(by) {
-            node.run(move |it| async move {
-                drop(it.set_replication(FAMILY, replicas, deadline).await)
-            });
-        }
+        self.call(by, move |it| async move {
+            drop(it.set_replication(FAMILY, replicas, deadline).await)
+        });
     }
 
     pub(super) fn pause_rebalancing(&self, by: u64, is_paused: bool) {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        if let Some(node) = self.member_from(by) {
-            node.run(
-                move |it| async move { drop(it.pause_rebalancing(is_paused, deadline).await) },
-            );
-        }
+        self.call(by, move |it| async move {
+            drop(it.pause_rebalancing(is_paused, deadline).await)
+        });
     }
 
     /// Returns whether the replicas have settled. They must first be spread evenly with the initial
@@ -59,7 +55,7 @@ impl Injector {
         self.awaits_only_leaders
     }
 
-    fn running_members(&self) -> impl Iterator<Item = &Node> {
+    pub(super) fn running_members(&self) -> impl Iterator<Item = &Node> {
         self.cluster
             .nodes()
             .filter(|it| self.members.contains(&it.id))
