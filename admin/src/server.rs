@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -15,7 +16,6 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
-use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -93,10 +93,10 @@ impl Drop for Server {
     }
 }
 
-pub(crate) fn on_port(
-    address: SocketAddr,
-    router: Router,
-) -> BoxFuture<'static, Result<Server, ServeError>> {
+/// A server that is starting. Unlike a `BoxFuture`, it keeps the public futures `Sync`.
+type Starting<'a> = Pin<Box<dyn Future<Output = Result<Server, ServeError>> + Send + Sync + 'a>>;
+
+pub(crate) fn on_port(address: SocketAddr, router: Router) -> Starting<'static> {
     Box::pin(async move {
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|source| ServeError::Port { address, source })?;
@@ -108,10 +108,7 @@ pub(crate) fn on_port(
     })
 }
 
-pub(crate) fn on_socket(
-    directory: &Path,
-    router: Router,
-) -> BoxFuture<'_, Result<Server, ServeError>> {
+pub(crate) fn on_socket(directory: &Path, router: Router) -> Starting<'_> {
     Box::pin(async move {
         let path = directory.join(SOCKET);
         match bind_socket(directory).await {
