@@ -207,6 +207,27 @@ impl GroupSnapshot {
     }
 }
 
+// The readers and writers are generic, so they would compile the codecs of these two types again.
+impl BackupHeader {
+    pub(super) fn encode(&self) -> io::Result<Bytes> {
+        encode(self)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        decode(bytes)
+    }
+}
+
+impl GroupHead {
+    pub(crate) fn encode(&self) -> io::Result<Bytes> {
+        encode(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        decode(bytes)
+    }
+}
+
 /// Encodes a value with its field names.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Bytes> {
     let mut bytes = BytesMut::new();

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, BufReader};
 
 use super::file::{self, Input};
 use super::frame::{FORMAT_VERSION, MAGIC, checksum, kind, payload_max};
-use super::{BackupError, BackupHeader, BackupProgress, BackupSummary, GroupHead, decode};
+use super::{BackupError, BackupHeader, BackupProgress, BackupSummary, GroupHead};
 
 /// Reads a whole backup, and verifies its checksums and its structure. Memory use does not depend
 /// on the size of the snapshots.
@@ -153,7 +153,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             return Err(BackupError::Version { found });
         }
         let header = match reader.frame().await? {
-            (kind::HEADER, payload) => decode(&payload).map_err(|error| reader.damaged(error))?,
+            (kind::HEADER, payload) => {
+                BackupHeader::decode(&payload).map_err(|error| reader.damaged(error))?
+            }
             _ => return Err(reader.damaged("the header is missing")),
         };
         Ok((reader, header))
@@ -165,7 +167,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         while self.next_entry().await?.is_some() {}
         match self.frame().await? {
             (kind::GROUP, payload) => {
-                let head: GroupHead = decode(&payload).map_err(|error| self.damaged(error))?;
+                let head = GroupHead::decode(&payload).map_err(|error| self.damaged(error))?;
                 self.left = head.group.snapshot_bytes;
                 Ok(Some(head))
             }

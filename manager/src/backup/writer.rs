@@ -10,9 +10,7 @@ use tokio::time::timeout;
 
 use super::frame::{FORMAT_VERSION, MAGIC, checksum, kind, payload_max};
 use super::limits::CHUNK_BYTES_MAX;
-use super::{
-    BackupError, BackupHeader, BackupProgress, BackupSummary, GroupHead, GroupSnapshot, encode,
-};
+use super::{BackupError, BackupHeader, BackupProgress, BackupSummary, GroupHead, GroupSnapshot};
 
 type Output<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
@@ -32,7 +30,7 @@ impl<'a> Writer<'a> {
         header: BackupHeader,
         limit: Duration,
     ) -> Result<Self, BackupError> {
-        let payload = encode(&header).map_err(BackupError::Write)?;
+        let payload = header.encode().map_err(BackupError::Write)?;
         let mut writer = Self {
             output: BufWriter::new(output),
             limit,
@@ -58,7 +56,7 @@ impl<'a> Writer<'a> {
         progress: &mut (dyn FnMut(BackupProgress<'_>) + Send),
     ) -> Result<(), BackupError> {
         let GroupSnapshot { head, mut chunks } = snapshot;
-        let payload = encode(&head).map_err(BackupError::Write)?;
+        let payload = head.encode().map_err(BackupError::Write)?;
         self.frame(kind::GROUP, &payload).await?;
         let group = &head.group;
         let failed = |reason: String| BackupError::Group {

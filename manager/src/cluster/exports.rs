@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::backup::{GroupHead, GroupSnapshot, decode, encode};
+use crate::backup::{GroupHead, GroupSnapshot};
 use crate::control::method;
 use crate::health::CopyStage;
 use crate::local_groups::LocalGroups;
@@ -143,7 +143,7 @@ async fn open_with(
 ) -> Result<GroupSnapshot, String> {
     let (token, began) = (chance::random(), Instant::now());
     let head = ask(handle, node, request(token, name.clone()), deadline).await?;
-    let head: GroupHead = decode(&head).map_err(|error| error.to_string())?;
+    let head = GroupHead::decode(&head).map_err(|error| error.to_string())?;
     if (&head.group.name, head.group.id) != (name, id) {
         return Err(format!("it sent group {}", head.group.name));
     }
@@ -248,7 +248,7 @@ impl Exports {
         key: (u64, u64),
         snapshot: GroupSnapshot,
     ) -> Response {
-        let head = encode(&snapshot.head).map_err(|error| error.to_string())?;
+        let head = snapshot.head.encode().map_err(|error| error.to_string())?;
         let length = snapshot.head.group.snapshot_bytes;
         if length == 0 {
             return Ok(head);

@@ -218,10 +218,18 @@ impl<'a> Change<'a> {
             .groups
             .iter()
             .filter(|(name, group)| chosen(name, group));
-        let groups: Vec<_> = groups.map(|(name, _)| name.clone()).collect();
+        let groups = groups.map(|(name, _)| name.clone()).collect();
+        drop(state);
+        self.drive_groups(target, groups).await
+    }
+
+    async fn drive_groups(
+        &mut self,
+        target: Target,
+        groups: Vec<GroupName>,
+    ) -> Result<(), ClusterError> {
         let total = groups.len();
         let parallelism = self.options.concurrency(self.cluster.config());
-        drop(state);
         let (change, done) = (&*self, &AtomicUsize::new(0));
         let report = &|waiting: &str| {
             let done = done.load(Ordering::Relaxed);
