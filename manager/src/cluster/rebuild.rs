@@ -124,8 +124,11 @@ async fn accept(
         .directory
         .placed(group)
         .map_err(|it| refused(it.to_string()))?;
-    // If this fails, the comparison after the copy is still required.
-    let compared = compare::request(&client, deadline).await.ok();
+    // If this fails or takes too long, the comparison after the copy is still required.
+    let half = deadline.saturating_duration_since(Instant::now()) / 2;
+    let compared = compare::request(&client, at_most(deadline, half))
+        .await
+        .ok();
     let progress = client
         .progress(at_most(deadline, cluster.config().step_timeout))
         .await;

@@ -191,6 +191,13 @@ impl Findings {
         mismatch.map(|it| it.outvoted.clone()).unwrap_or_default()
     }
 
+    /// Returns the nodes whose replicas of a group have a failing digest or may be wrong.
+    pub(crate) fn differing_in(&self, id: GroupId) -> BTreeSet<u64> {
+        let state = lock(&self.state);
+        let mismatch = state.mismatches.get(&id);
+        mismatch.map(|it| it.differing.clone()).unwrap_or_default()
+    }
+
     /// Returns the group ID and the node of every replica that is known to be outvoted.
     pub(crate) fn outvoted(&self) -> BTreeSet<(u64, u64)> {
         let state = lock(&self.state);

@@ -208,8 +208,13 @@ impl Participant {
     async fn serve(&self, step: &Step, deadline: Instant) -> Response {
         let digests = self.digests.as_ref().ok_or(NO_DIGEST)?;
         match step {
-            Step::Prepare { after } if digests.request(*after) => Ok(None),
-            Step::Prepare { .. } => Err("it is still computing an earlier digest".to_owned()),
+            Step::Prepare { after } => {
+                // This comparison spoils an earlier one, so it must not miss a digest that is failing.
+                let patience = self.origin.config.ask_timeout * 3 / 4;
+                drop(timeout(patience, digests.taken()).await);
+                let is_busy = || "it is still computing an earlier digest".to_owned();
+                digests.request(*after).then_some(None).ok_or_else(is_busy)
+            }
             Step::Collect => self.collect(digests, deadline).await.map(Some),
             Step::Conclude(comparison) => {
                 let mut concluded = self.concluded.lock().await;
