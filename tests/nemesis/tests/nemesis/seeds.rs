@@ -4,7 +4,9 @@
 //! small runs differ tenfold in cost, so measure a seed before you add it.
 
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 use std::process::Command;
+use std::sync::Mutex;
 
 use quicraft_nemesis::runner::{Launcher, Options, parse, run};
 use quicraft_nemesis::simulation::{Kind, SimulationSpec};
@@ -16,16 +18,25 @@ const ONCE: &str = "3,7,11,13,19,22,31,35,61,104,117,119,122";
 /// which between them use every source of randomness and every kind of blocking work.
 const TWICE: &str = "34,41,65,73";
 
-/// Makes small runs of the seeds that these arguments select, and asserts that none fails.
-fn holds(arguments: &str) {
-    let line = format!("{arguments} --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
+/// A seed that repairs shards, which needs five nodes.
+const REPAIR: &str = "168";
+
+/// Makes the runs that these arguments select, asserts that none fails, and returns their summaries.
+fn summaries(arguments: &str) -> String {
+    let line = format!("{arguments} --jobs 2 --shrink 0");
     let options = Options::parse(line.split_whitespace().map(str::to_owned)).unwrap();
     let launcher = Launcher::new(env!("CARGO_BIN_EXE_quicraft-nemesis"));
-    let failed = run(&launcher, &options, |line| println!("{line}")).unwrap();
-    assert!(
-        failed.is_empty(),
-        "seeds {failed:?} failed; see the output above"
-    );
+    let output = Mutex::new(String::new());
+    let print = |line: &str| writeln!(output.lock().unwrap(), "{line}").unwrap();
+    let failed = run(&launcher, &options, print).unwrap();
+    let output = output.into_inner().unwrap();
+    assert!(failed.is_empty(), "seeds {failed:?} failed:\n{output}");
+    output
+}
+
+/// Makes small runs of the seeds that these arguments select, and asserts that none fails.
+fn holds(arguments: &str) {
+    summaries(&format!("{arguments} --nodes 3 --groups 2 --seconds 10"));
 }
 
 /// Returns the names of the kinds of run and of the features that `seeds` select.
@@ -41,10 +52,18 @@ fn selected(seeds: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn seeds_select_every_kind_and_every_feature_that_three_nodes_allow() {
-    let (all, chosen) = (selected("1-1000"), selected(&format!("{ONCE},{TWICE}")));
-    // A repair needs five nodes.
-    assert_eq!(Vec::from_iter(all.difference(&chosen)), ["repair"]);
+fn seeds_select_every_kind_and_every_feature() {
+    let chosen = selected(&format!("{ONCE},{TWICE},{REPAIR}"));
+    assert_eq!(chosen, selected("1-1000"));
+}
+
+#[test]
+fn repair_that_is_repeated_on_other_nodes_has_no_violations() {
+    let summary = summaries(&format!("--seeds {REPAIR} --groups 3 --seconds 6"));
+    assert!(
+        summary.contains("shards repaired"),
+        "choose a seed that loses a shard: {summary}"
+    );
 }
 
 /// No acknowledged write is lost, and the checkers find no violation.

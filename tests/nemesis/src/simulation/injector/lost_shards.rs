@@ -204,8 +204,8 @@ impl Injector {
     }
 
     /// Waits until the repair is done and no call waits for it. Until the repair is recorded, the
-    /// operator repeats the request. Afterwards, the operator tries to cancel it, and the node
-    /// `returning` is started again.
+    /// operator repeats the request. Afterwards, the operator tries to cancel it, repeats it on a third
+    /// node while the sources are loading, and starts the node `returning` again.
     async fn await_repair(
         &mut self,
         caller: u64,
@@ -214,6 +214,7 @@ impl Injector {
     ) -> Result<(), String> {
         let deadline = Instant::now() + 2 * SERVE_TIMEOUT;
         let is_repair = |it: &&Operation| matches!(it.intent, Intent::Repair { .. });
+        let mut third = self.members.last().copied();
         while Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             self.cluster.check_commits();
@@ -234,6 +235,10 @@ impl Injector {
                 }
             } else if is_done && !is_busy {
                 return Ok(());
+            }
+            if let Some(third) = third.take_if(|_| !state.operations.repaired.is_empty()) {
+                let after = self.habits.get_mut().random_range(0..SLOW_LOADS[0] / 2);
+                self.request_repair(third, request, Duration::from_millis(after.into()));
             }
             let is_removed = |&it: &u64| state.standing(it) == Some(NodeStanding::Removed);
             if request.lost.iter().all(is_removed) {
