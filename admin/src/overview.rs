@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quicraft_manager::health::Vitals;
+use quicraft_manager::operations::{Intent, Outcome};
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{
@@ -71,6 +72,9 @@ pub struct Overview {
     /// The operations that are in progress, oldest first.
     #[serde(default)]
     pub operations: Vec<OperationSeen>,
+    /// Whether the latest repair is in progress, or has ended before it was done.
+    #[serde(default)]
+    pub has_unfinished_repair: bool,
     /// The cause and the groups of each finding in the `diagnosis`.
     pub concerns: Vec<Concern>,
     /// The explanation of all the above. A node of an earlier version sends none.
@@ -267,6 +271,7 @@ impl Overview {
             concerns: Vec::new(),
             diagnosis: None,
             operations: operations(manager)?,
+            has_unfinished_repair: has_unfinished_repair(manager)?,
             groups: groups.into_iter().map(GroupSeen::new).collect(),
             links,
             certificate_ends: transport.credentials().current().not_after(),
@@ -309,6 +314,12 @@ fn refusal(transport: &TransportHandle, peer: u64) -> Option<String> {
     let has_linked_since =
         status.state == LinkState::Up || close.is_some_and(|it| it.at > refusal.at);
     (is_recent && !has_linked_since).then(|| refusal.reason.to_owned())
+}
+
+fn has_unfinished_repair(manager: &RaftManager) -> Result<bool, ClusterError> {
+    let mut operations = manager.list_operations()?.into_iter();
+    let latest = operations.rfind(|it| matches!(it.intent, Intent::Repair { .. }));
+    Ok(latest.is_some_and(|it| it.outcome != Some(Outcome::Done)))
 }
 
 fn operations(manager: &RaftManager) -> Result<Vec<OperationSeen>, ClusterError> {

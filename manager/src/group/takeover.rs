@@ -48,6 +48,11 @@ pub(crate) struct NewestLogs {
     pub(crate) outvoted: Option<Bytes>,
 }
 
+/// The error of a takeover whose backup was replaced after the repair had chosen it.
+#[derive(Debug, thiserror::Error)]
+#[error("the file no longer has the copy that was chosen")]
+pub(crate) struct BackupChanged;
+
 /// The arguments of [`Repairable::take_over`].
 pub(crate) struct Takeover<'a> {
     /// This node's record.
@@ -209,7 +214,7 @@ where
         let backup = backup.filter(|it| is_wrong || it.0.snapshot > last);
         let kept = backup.as_ref().map_or(&last, |it| &it.0.snapshot).clone();
         if kept < usable {
-            return Err("the backup no longer has the copy that was chosen; put it back".into());
+            return Err(BackupChanged.into());
         }
         let given_up =
             outvoted.filter(|it| is_wrong && backup.is_some() || Some(it) > kept.as_ref());

@@ -1,10 +1,13 @@
 //! Shards that have lost their majority are repaired while the others keep serving.
 
+use std::future::poll_fn;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::SystemTime;
 
+use quicraft::manager::operations::Intent;
 use quicraft::manager::recovery::DataLoss;
 use quicraft::testing::TestCluster;
 use quicraft::{
@@ -230,6 +233,40 @@ async fn repair_is_final_while_its_source_loads_the_backup() {
     cluster.shutdown().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn repair_fails_if_its_backup_is_gone_and_can_be_repeated() {
+    let (mut cluster, directory) = (cluster(3, 1).await, tempfile::tempdir().unwrap());
+    let lost = shards(cluster.node(1))[0].replicas();
+    let caller = cluster.node(lost[0] % 3 + 1).clone();
+    let [path, moved] = ["backup", "moved"].map(|it| directory.path().join(it));
+    shards(&caller)[0].propose(()).await.unwrap();
+    caller.backup(&path).await.unwrap();
+    cluster.kill(lost[0]).await.unwrap();
+
+    // The repair is only polled after this branch, so it cannot read the file in between.
+    let moves = async {
+        let is_recorded = || {
+            let mut operations = caller.operations().unwrap().into_iter();
+            operations.any(|it| matches!(it.intent, Intent::Repair { .. }))
+        };
+        poll_fn(|_| {
+            if is_recorded() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+        std::fs::rename(&path, &moved).unwrap();
+    };
+    let ((), failed) = tokio::join!(biased; moves, caller.repair(&lost, Some(&path)));
+    let error = format!("{:#}", failed.unwrap_err());
+    assert!(error.contains("run the repair again"), "{error}");
+    caller.repair(&lost, Some(&moved)).await.unwrap();
+    assert_eq!(shards(&caller)[0].propose(()).await.unwrap().0, 2);
+    cluster.shutdown().await.unwrap();
+}
+
 /// A sum that a test can falsify on one node, through a read.
 #[derive(Default, Serialize, Deserialize)]
 struct Account(AtomicU64);
@@ -340,4 +377,19 @@ async fn older_replica_replaces_an_outvoted_survivor() {
     );
     caller.repair(lost, None).await.unwrap();
     assert_right(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repair_ends_and_leaves_its_only_copy_outvoted() {
+    let (mut cluster, replicas, other) = with_outvoted_replica(3).await;
+    let (survivor, lost, caller) = (replicas[0], &replicas[1..], cluster.node(other).clone());
+    for &node in lost {
+        cluster.kill(node).await.unwrap();
+    }
+    caller.repair(lost, None).await.unwrap();
+    let bypassed = cluster.node(survivor).manager().bypassed_groups();
+    assert!(!bypassed.borrow().is_empty());
+    for node in (1..=5).filter(|it| !lost.contains(it)) {
+        cluster.kill(node).await.unwrap();
+    }
 }

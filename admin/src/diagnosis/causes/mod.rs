@@ -69,7 +69,7 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
             is_explained = true;
         }
         if !is_explained {
-            let (text, remedy) = default_cause(group, effect);
+            let (text, remedy) = default_cause(overview, group, effect);
             let cause = unexplained
                 .entry(text)
                 .or_insert_with(|| Cause::new(text, remedy));
@@ -111,11 +111,19 @@ fn effect_on(overview: &Overview, group: &GroupSeen, voters: &Voters) -> Option<
 }
 
 /// Returns the cause and the remedy for trouble in a group that no problem of a node explains.
-fn default_cause(group: &GroupSeen, effect: Effect) -> (&'static str, &'static str) {
+fn default_cause(
+    overview: &Overview,
+    group: &GroupSeen,
+    effect: Effect,
+) -> (&'static str, &'static str) {
     match effect {
         _ if group.health == "unfounded" => (
             "some groups have not been bootstrapped yet",
             "wait a moment; if this lasts, start their nodes, which `quicraft groups` lists",
+        ),
+        Effect::Unavailable if overview.has_unfinished_repair => (
+            "a repair has not finished",
+            "follow it with `quicraft operations`; if it has failed, run `quicraft repair` again",
         ),
         Effect::Unavailable => (
             "some groups have not elected a leader, although their nodes respond",

@@ -10,7 +10,8 @@
 //!
 //! A repair is final. It cannot be cancelled, and a request that names no further node joins it. Only
 //! the loss of more nodes begins a new operation, which keeps the backup, and which waits for the
-//! takeovers that the earlier one has started (see [`RepairService`]).
+//! takeovers that the earlier one has started (see [`RepairService`]). A repair fails only if its
+//! backup is gone, because the operator then has to accept a greater loss.
 
 pub(crate) mod messages;
 mod service;
@@ -88,12 +89,7 @@ async fn read_backup(
             asked.await
         }
     };
-    heads.map_err(|error| {
-        format!(
-            "node {node} cannot read the backup: {error}; put a backup of this cluster at that \
-             path, or stop the node and name it as lost too"
-        )
-    })
+    heads.map_err(|error| format!("node {node} cannot read the backup: {error}"))
 }
 
 /// Returns what a repair would do now, or the reason why it cannot be carried out.
@@ -330,7 +326,11 @@ impl Repair<'_> {
         let names = names.map(|name| (name.clone(), name.clone())).collect();
         let (replicas, options) = (&self.membership.replicas, &options);
         let matched = each_group(names, cluster.config().parallelism, |name| async move {
-            Ok(match_record(cluster, replicas, &name, options, |_, _| true).await)
+            // The controller finishes a move, which cannot be done while its source is outvoted.
+            let moving = state.replica_move(&name).map(|it| [it.from, it.to]);
+            let is_moving = |node| moving.is_some_and(|it| it.contains(&Some(node)));
+            let is_chosen = |node, _| !(is_moving(node) && state.stays(node));
+            Ok(match_record(cluster, replicas, &name, options, is_chosen).await)
         });
         let mut errors = matched
             .await

@@ -13,10 +13,10 @@ use super::messages::{Inspect, Inspection, TAKING_OVER, TakeOver};
 use crate::backup::{BackupFile, BackupKind, GroupHead};
 use crate::cluster::Cluster;
 use crate::cluster::inventory::Inventory;
-use crate::group::{NewestLogs, Repairable, Takeover};
+use crate::group::{BackupChanged, NewestLogs, Repairable, Takeover};
 use crate::lock::lock;
-use crate::meta::MetaState;
-use crate::operations::{Intent, Repaired};
+use crate::meta::{MetaCommand, MetaState};
+use crate::operations::{Intent, OperationCommand, Outcome, Repaired};
 use crate::{FactoryError, GroupName};
 
 /// This node's part in repairs.
@@ -96,9 +96,37 @@ impl RepairService {
             Some(Intent::Repair {
                 backup: Some((node, path)),
                 ..
-            }) if *node == self.cluster.me() => Ok(open_backup(path, &state).await?.heads),
+            }) if *node == self.cluster.me() => {
+                Ok(self.open_or_fail(operation, path, &state).await?.heads)
+            }
             _ => Err("it does not know the repair".to_owned()),
         }
+    }
+
+    async fn open_or_fail(
+        &self,
+        operation: u64,
+        path: &str,
+        state: &MetaState,
+    ) -> Result<BackupFile, String> {
+        match open_backup(path, state).await {
+            Ok(file) => Ok(file),
+            Err(error) => Err(self.fail(operation, &error).await),
+        }
+    }
+
+    /// Ends the repair `id`, which could never finish without its backup, and returns the reason.
+    async fn fail(&self, id: u64, cause: &str) -> String {
+        let (cluster, node) = (&self.cluster, self.cluster.me());
+        let reason = format!(
+            "node {node} cannot use the backup ({cause}); run the repair again, with or without a \
+             backup"
+        );
+        let outcome = Outcome::Failed(reason.clone());
+        let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
+        // If this fails, the repair's next attempt gets here again.
+        drop(cluster.record_and_apply(end, cluster.ask_deadline()).await);
+        reason
     }
 
     /// Takes the requested groups over. The work continues if the future is dropped.
@@ -147,7 +175,10 @@ impl RepairService {
         let (mut first_error, names) = (None, state.groups.iter().map(|it| (it.1.id, it.0)));
         let names = BTreeMap::from_iter(names.filter(|it| positions.contains_key(&it.0)));
         let mut file = match backup.as_ref().filter(|it| it.0 == source) {
-            Some((_, path)) => Some(open_backup(path, &state).await?.read().await?),
+            Some((_, path)) => {
+                let file = self.open_or_fail(operation, path, &state).await?;
+                Some(file.read().await?)
+            }
             None => None,
         };
         // The groups in the backup come first, in the order of the file.
@@ -174,6 +205,12 @@ impl RepairService {
                     target: "quicraft::cluster", node = source, %group,
                     "a repair continues the group on this node alone; writes may have been lost"
                 ),
+                Err(error) if error.is::<BackupChanged>() => {
+                    return Err(self
+                        .fail(operation, &format!("{group}: {error}"))
+                        .await
+                        .into());
+                }
                 Err(error) => drop(first_error.get_or_insert_with(|| format!("{group}: {error}"))),
             }
         }
