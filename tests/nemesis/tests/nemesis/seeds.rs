@@ -27,7 +27,7 @@ fn summaries(arguments: &str) -> String {
     let options = Options::parse(line.split_whitespace().map(str::to_owned)).unwrap();
     let launcher = Launcher::new(env!("CARGO_BIN_EXE_quicraft-nemesis"));
     let output = Mutex::new(String::new());
-    let print = |line: &str| writeln!(output.lock().unwrap(), "{line}").unwrap();
+    let print = |line: String| writeln!(output.lock().unwrap(), "{line}").unwrap();
     let failed = run(&launcher, &options, print).unwrap();
     let output = output.into_inner().unwrap();
     assert!(failed.is_empty(), "seeds {failed:?} failed:\n{output}");
