@@ -241,7 +241,7 @@ where
         let vote = VoteOf::<C>::from_leader_id(leader.clone(), true);
         raft.install_full_snapshot(vote, snapshot).await?;
         if is_wrong && is_replaced {
-            // openraft ignores a snapshot if it has seen a higher vote, and the state is then still wrong.
+            // This fails if openraft has ignored the snapshot because of a higher vote.
             self.commit(&leader, end.clone(), Vec::new()).await?;
             let (me, timeout) = (raft.origin.me(), raft.origin.config.ask_timeout);
             let members = [me].into();

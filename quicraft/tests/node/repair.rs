@@ -387,8 +387,14 @@ async fn repair_ends_and_leaves_its_only_copy_outvoted() {
         cluster.kill(node).await.unwrap();
     }
     caller.repair(lost, None).await.unwrap();
-    let bypassed = cluster.node(survivor).manager().bypassed_groups();
-    assert!(!bypassed.borrow().is_empty());
+    let read = account(cluster.node(survivor))
+        .read(|it| it.query(&()))
+        .await;
+    assert_error(
+        &read.unwrap_err(),
+        ErrorKind::Unavailable,
+        "call rebuild_replica",
+    );
     for node in (1..=5).filter(|it| !lost.contains(it)) {
         cluster.kill(node).await.unwrap();
     }
