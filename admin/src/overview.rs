@@ -1,30 +1,23 @@
 //! The data that the status page and the `quicraft` command display. It summarizes the status reports
 //! of all nodes.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use futures_util::future::join_all;
 use quicraft_manager::health::Vitals;
-use quicraft_manager::operations::{Intent, Outcome};
+use quicraft_manager::operations::{Intent, OperationStatus, Outcome};
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{
-    ClusterError, ClusterStatus, GroupHealth, GroupName, GroupRole, GroupView, LinkStanding,
-    Liveness, MemberView, MetaState, NodeView, RaftManager, Reach,
+    ClusterError, ClusterStatus, GroupHealth, GroupName, GroupRole, GroupVerdict, GroupView,
+    LinkStanding, Liveness, MemberView, MetaState, NodeView, RaftManager, Reach, Voter, VoterState,
 };
-use quicraft_transport::close::CloseCode;
-use quicraft_transport::{LinkState, NodeId, TransportHandle};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::diagnosis::Diagnosis;
 use crate::links::{self, LinkStatus, ReleaseStatus};
 use crate::millis;
-
-/// The age up to which a refused handshake explains why a node is unreachable. A node that is
-/// refused tries again sooner than this.
-const REFUSAL_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The summary of a cluster, which is the response to `GET /admin/overview`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -92,6 +85,9 @@ pub struct OperationSeen {
     pub operation: String,
     /// How far the operation has come, and what it waits for.
     pub progress: String,
+    /// Whether the operation changes the members of some groups, which a drain does not.
+    #[serde(default)]
+    pub changes_members: bool,
 }
 
 /// The progress of one stage of a copy.
@@ -170,6 +166,16 @@ pub struct NodeSeen {
     /// the certificate.
     #[serde(default)]
     pub refusal: Option<String>,
+    /// Whether the node is unreachable because it has shut down gracefully within the last five
+    /// minutes.
+    #[serde(default)]
+    pub is_restarting: bool,
+    /// Whether an operation is removing or replacing the node.
+    #[serde(default)]
+    pub is_departing: bool,
+    /// Whether the node that served the overview has no link to this node, although another has.
+    #[serde(default)]
+    pub is_hidden: bool,
     /// The peers to which the node needs a link, but has none.
     #[serde(default)]
     pub unlinked: Vec<u64>,
@@ -195,6 +201,12 @@ pub struct GroupSeen {
     pub settled: bool,
     /// The current and the desired members.
     pub members: Vec<MemberSeen>,
+    /// The state of the group's voters. A node of version 0.1.4 or earlier sends none.
+    #[serde(default)]
+    pub verdict: Option<GroupVerdict>,
+    /// Whether the application no longer runs the group, which only waits to be retired.
+    #[serde(default)]
+    pub is_unused: bool,
 }
 
 /// The summary of a group member.
@@ -227,20 +239,12 @@ pub struct Concern {
 impl Overview {
     /// Asks every node for its state and its health, and summarizes the responses that arrive by
     /// `deadline`.
-    pub(crate) async fn collect(
-        manager: &RaftManager,
-        deadline: Instant,
-    ) -> Result<Self, ClusterError> {
+    #[doc(hidden)]
+    pub async fn collect(manager: &RaftManager, deadline: Instant) -> Result<Self, ClusterError> {
         let (state, transport) = (manager.cluster_state()?, manager.transport());
         let me = transport.node_id().get();
-        let mut asked: BTreeSet<_> = state.admitted().map(|it| it.record.node).collect();
-        asked.insert(me);
-        let vitals = asked
-            .into_iter()
-            .map(async |node| Some((node, manager.vitals_of(node, deadline).await?)));
-        let (status, vitals) = tokio::join!(manager.status(deadline), join_all(vitals));
-        let mut vitals = BTreeMap::from_iter(vitals.into_iter().flatten());
-        let (status, links) = (status?, links::all(transport));
+        let (status, links) = (manager.status(deadline).await?, links::all(transport));
+        let listed = manager.list_operations()?;
         let mut groups: Vec<_> = status.groups.iter().collect();
         // Sort by ID, which is the order in which the groups were created.
         groups.sort_by_key(|group| group.id);
@@ -250,13 +254,6 @@ impl Overview {
         };
         let nodes = status.nodes.iter().map(|it| NodeSeen {
             release: release_of(it.node),
-            vitals: vitals.remove(&it.node),
-            refusal: it
-                .reach
-                .report()
-                .is_none()
-                .then(|| refusal(transport, it.node))
-                .flatten(),
             ..NodeSeen::new(it, &status, &state)
         });
         let nodes: Vec<_> = nodes.collect();
@@ -270,8 +267,8 @@ impl Overview {
             nodes,
             concerns: Vec::new(),
             diagnosis: None,
-            operations: operations(manager)?,
-            has_unfinished_repair: has_unfinished_repair(manager)?,
+            operations: operations(&listed),
+            has_unfinished_repair: has_unfinished_repair(&listed),
             groups: groups.into_iter().map(GroupSeen::new).collect(),
             links,
             certificate_ends: transport.credentials().current().not_after(),
@@ -301,38 +298,22 @@ impl Overview {
     }
 }
 
-/// Returns the reason why a handshake with `peer` was refused, if that still explains its silence.
-fn refusal(transport: &TransportHandle, peer: u64) -> Option<String> {
-    let status = transport.peer(NodeId::new(peer).ok()?).status();
-    let (refusal, close) = (status.last_refusal?, status.last_close);
-    let is_stale = refusal.reason == CloseCode::StaleIncarnation.label();
-    // A stale node stops dialling, and a node that is stale itself reports that in its health.
-    let is_recent = match is_stale {
-        true => !refusal.by_peer,
-        false => refusal.at.elapsed() < REFUSAL_AGE_MAX,
-    };
-    let has_linked_since =
-        status.state == LinkState::Up || close.is_some_and(|it| it.at > refusal.at);
-    (is_recent && !has_linked_since).then(|| refusal.reason.to_owned())
+fn has_unfinished_repair(operations: &[OperationStatus]) -> bool {
+    let latest = operations
+        .iter()
+        .rfind(|it| matches!(it.intent, Intent::Repair { .. }));
+    latest.is_some_and(|it| it.outcome != Some(Outcome::Done))
 }
 
-fn has_unfinished_repair(manager: &RaftManager) -> Result<bool, ClusterError> {
-    let mut operations = manager.list_operations()?.into_iter();
-    let latest = operations.rfind(|it| matches!(it.intent, Intent::Repair { .. }));
-    Ok(latest.is_some_and(|it| it.outcome != Some(Outcome::Done)))
-}
-
-fn operations(manager: &RaftManager) -> Result<Vec<OperationSeen>, ClusterError> {
-    let running = manager
-        .list_operations()?
-        .into_iter()
-        .filter(|it| it.outcome.is_none());
+fn operations(operations: &[OperationStatus]) -> Vec<OperationSeen> {
+    let running = operations.iter().filter(|it| it.outcome.is_none());
     let seen = running.map(|it| OperationSeen {
         id: it.id,
         operation: it.intent.to_string(),
-        progress: it.progress,
+        progress: it.progress.clone(),
+        changes_members: !matches!(it.intent, Intent::Drain { .. }),
     });
-    Ok(seen.collect())
+    seen.collect()
 }
 
 fn copies(manager: &RaftManager, state: &MetaState) -> Vec<CopySeen> {
@@ -373,10 +354,7 @@ fn zones(nodes: &[NodeSeen], status: &ClusterStatus, state: &MetaState) -> Vec<Z
 impl NodeSeen {
     /// Returns whether the node's health report has the reason with this label.
     pub(crate) fn has_symptom(&self, reason: &str) -> bool {
-        self.vitals
-            .iter()
-            .flat_map(|it| &it.symptoms)
-            .any(|it| it.reason == reason)
+        self.vitals.iter().any(|it| it.has_symptom(reason))
     }
 
     /// Summarizes the node's status report.
@@ -421,15 +399,57 @@ impl NodeSeen {
             zone: view.zone.clone(),
             release: None,
             version: report.map(|it| it.host.version.clone()),
-            vitals: None,
-            refusal: None,
+            vitals: view.vitals.clone(),
+            refusal: view.refusal.clone(),
+            is_restarting: view.is_restarting,
+            is_departing: state.operations.running.iter().any(|it| match it.intent {
+                Intent::Remove { node } | Intent::Replace { old: node, .. } => node == view.node,
+                _ => false,
+            }),
+            is_hidden: report.is_none() && is_hidden(view.node, nodes),
             unlinked: unlinked.iter().map(|it| it.peer).collect(),
             timing: timing.collect(),
         }
     }
 }
 
+/// Returns whether some of the `nodes` have a link to `node`, and others have failed to establish one.
+fn is_hidden(node: u64, nodes: &[NodeView]) -> bool {
+    let links = nodes
+        .iter()
+        .filter_map(|it| it.reach.report())
+        .flat_map(|it| &it.links);
+    let mut links = links.filter(|it| it.peer == node);
+    links.clone().any(|it| it.standing == LinkStanding::Up)
+        && links.any(|it| matches!(it.standing, LinkStanding::Down(_)))
+}
+
 impl GroupSeen {
+    /// Returns whether the group responds to requests, or is not meant to.
+    pub fn is_served(&self) -> bool {
+        self.is_unused || self.verdict().is_served()
+    }
+
+    /// Returns the verdict, or an estimate if the overview comes from an earlier version.
+    pub(crate) fn verdict(&self) -> Cow<'_, GroupVerdict> {
+        if let Some(verdict) = &self.verdict {
+            return Cow::Borrowed(verdict);
+        }
+        let voters = self
+            .members
+            .iter()
+            .filter(|it| ["leader", "voter"].contains(&&*it.role));
+        let mut verdict = GroupVerdict::default();
+        verdict
+            .voters
+            .extend(voters.map(|it| match (&*it.life, self.leader) {
+                ("dead" | "failed", _) => Voter::new(it.node, VoterState::Down),
+                (_, None) => Voter::new(it.node, VoterState::Storing),
+                (_, Some(_)) => Voter::new(it.node, VoterState::Working),
+            }));
+        Cow::Owned(verdict)
+    }
+
     fn new(view: &GroupView) -> Self {
         let members = view.members.iter();
         // If no replica has responded, only the cluster state knows the members' roles.
@@ -449,6 +469,8 @@ impl GroupSeen {
             }
             .to_owned(),
             settled: view.settled,
+            verdict: Some(view.verdict.clone()),
+            is_unused: view.is_unused,
             members: members
                 .map(|member| MemberSeen::new(member, role(member), view.leader))
                 .collect(),

@@ -148,15 +148,26 @@ pub(crate) async fn call(
     Ok(peer.call(CallLane::Call, request, deadline).await?)
 }
 
+/// Returns whether `node` is known to use an earlier protocol version than `version`.
+pub(crate) fn is_before(handle: &TransportHandle, node: u64, version: u16) -> bool {
+    let peer = NodeId::new(node).ok().filter(|&it| it != handle.node_id());
+    let theirs = peer.and_then(|it| handle.peer(it).version());
+    theirs.is_some_and(|it| it < version)
+}
+
 /// Returns whether `node` is known to use an earlier protocol version than 7, which added the
 /// requests of the controller.
 pub(crate) fn is_outdated(handle: &TransportHandle, node: u64) -> bool {
-    let peer = NodeId::new(node).ok().filter(|&it| it != handle.node_id());
-    let version = peer.and_then(|it| handle.peer(it).version());
-    version.is_some_and(|it| it < CONTROLLER_SINCE)
+    is_before(handle, node, CONTROLLER_SINCE)
 }
 
 /// Returns `deadline`, shortened if necessary so that it is at most `limit` from now.
 pub(crate) fn at_most(deadline: Instant, limit: Duration) -> Instant {
     deadline.min(Instant::now() + limit)
+}
+
+/// Returns the moment at which half of the time until `deadline` has passed.
+pub(crate) fn halfway_to(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + deadline.saturating_duration_since(now) / 2
 }

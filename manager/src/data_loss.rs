@@ -1,6 +1,6 @@
 //! Describes what the survivors have and what a recovery or a repair may lose. This module does no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::GroupName;
@@ -31,6 +31,8 @@ pub struct RepairReport {
     pub lost: BTreeSet<u64>,
     /// The groups that have no majority without those nodes, sorted by name.
     pub groups: Vec<GroupRecovery>,
+    /// The groups that the repair cannot help now, each with the reason and the remedy.
+    pub skipped: BTreeMap<GroupName, String>,
     /// The ID of the operation that is already repairing the loss of these nodes, if there is one. A
     /// repair then only waits for that operation, and `groups` is empty.
     pub joins: Option<u64>,
@@ -51,6 +53,8 @@ pub struct GroupRecovery {
     pub copies: Vec<GroupCopy>,
     /// The nodes whose copy is known to differ from that of a majority. Only a repair reports them.
     pub outvoted: BTreeSet<u64>,
+    /// The node whose replica has failed, and is deleted and rebuilt. Only a repair reports one.
+    pub failed: Option<u64>,
     /// The copy with the most recent log, which is not always the longest log. A repair chooses an
     /// outvoted copy only if there is no other.
     pub chosen: Option<GroupCopy>,
@@ -144,7 +148,11 @@ fn write_table(f: &mut fmt::Formatter<'_>, groups: &[GroupRecovery]) -> fmt::Res
     let titles = ["GROUP", "VOTERS", "LAST ENTRY", "MAY LOSE"].map(str::to_owned);
     let groups = groups.iter().map(|it| {
         let (name, loss) = (it.name.to_string(), it.loss.to_string());
-        [name, list(&it.voters), list(&it.copies), loss]
+        let voters = match it.voters.is_empty() {
+            true => "unknown".to_owned(),
+            false => list(&it.voters),
+        };
+        [name, voters, list(&it.copies), loss]
     });
     let rows: Vec<_> = [titles].into_iter().chain(groups).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max();
@@ -167,17 +175,29 @@ impl fmt::Display for RepairReport {
                 "Operation {id} is already repairing this loss, and its choices are final."
             );
         }
-        if self.groups.is_empty() {
+        if self.groups.is_empty() && self.skipped.is_empty() {
             return f.write_str("Every group has a majority without them, so no write is lost.");
         }
-        write_table(f, &self.groups)?;
-        let mut groups = self.groups.iter();
-        groups.try_for_each(|group| write_outvoted(f, group))
+        if !self.groups.is_empty() {
+            write_table(f, &self.groups)?;
+        }
+        for group in &self.groups {
+            write_bad_replicas(f, group)?;
+        }
+        let mut skipped = self.skipped.values();
+        skipped.try_for_each(|reason| write!(f, "\nNot repaired yet: {reason}."))
     }
 }
 
-fn write_outvoted(f: &mut fmt::Formatter<'_>, group: &GroupRecovery) -> fmt::Result {
+fn write_bad_replicas(f: &mut fmt::Formatter<'_>, group: &GroupRecovery) -> fmt::Result {
     let (name, source) = (&group.name, group.chosen.and_then(|it| it.node));
+    if let Some(node) = group.failed {
+        write!(
+            f,
+            "\nThe replica of {name} on node {node} has failed, and WILL BE DELETED. If a restart of \
+             that node brings it back, the group loses less."
+        )?;
+    }
     for &node in &group.outvoted {
         write!(f, "\nThe replica of {name} on node {node} is outvoted")?;
         f.write_str(match source == Some(node) {

@@ -197,6 +197,7 @@ pub use meta::{
     META_VOTERS_MAX, Meta, MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry,
     NodeRecord, NodeStanding, ReleaseCommand, ReleaseState,
 };
+pub use peers::{GroupVerdict, Voter, VoterState};
 #[cfg(feature = "log-store")]
 pub use quicraft_storage::{self as storage, log_store};
 pub use quicraft_transport::openraft_010::raft_config;
@@ -218,6 +219,7 @@ pub use watch::{
 #[doc(hidden)]
 pub use {
     change::{Changed, GroupGoal, GroupStep},
+    error::handshake_advice,
     group::{FollowerSample, GroupSample},
     watch::assemble,
 };

@@ -29,6 +29,7 @@ pub(super) enum Effect {
     Unsettled,
     Unstable,
     Unwell,
+    Unused,
 }
 
 impl Effect {
@@ -60,6 +61,7 @@ impl Effect {
             Self::Lagging => ["has a replica that lags", "have a replica that lags"],
             Self::Unsettled => ["has the wrong members", "have the wrong members"],
             Self::Unstable => ["may hold needless elections"; 2],
+            Self::Unused => ["is no longer used", "are no longer used"],
             Self::Unwell => ["needs attention", "need attention"],
         }
     }

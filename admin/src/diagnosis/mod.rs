@@ -72,7 +72,8 @@ impl Diagnosis {
         causes.sort_by_key(|it| it.effects.worst());
         let mut all = Effects::default();
         causes.iter().for_each(|it| all.merge(&it.effects));
-        let (groups, nodes) = (overview.groups.len(), overview.nodes.len());
+        let groups = overview.groups.iter().filter(|it| !it.is_unused).count();
+        let nodes = overview.nodes.len();
         let served = format!("{} served", count(groups, "group is", "groups are"));
         let served = if groups > 1 {
             format!("all {served}")

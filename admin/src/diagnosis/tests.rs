@@ -7,6 +7,16 @@ use super::*;
 /// Returns the overview of five nodes with `meta` and `shards` shards of three replicas, in which
 /// the nodes `down` do not respond. `change` may alter the other nodes.
 fn diagnose(shards: u64, down: &[u64], change: impl Fn(u64, &mut Value)) -> Diagnosis {
+    diagnose_with(shards, down, change, |_| {})
+}
+
+/// Works like [`diagnose`], and lets `change_shard` alter the first shard.
+fn diagnose_with(
+    shards: u64,
+    down: &[u64],
+    change: impl Fn(u64, &mut Value),
+    change_shard: impl Fn(&mut Value),
+) -> Diagnosis {
     let group = |name: String, voters: Vec<u64>| {
         let up = Vec::from_iter(voters.iter().filter(|it| !down.contains(it)));
         let members = voters.iter().map(|it| {
@@ -36,13 +46,14 @@ fn diagnose(shards: u64, down: &[u64], change: impl Fn(u64, &mut Value)) -> Diag
         change(id, &mut node);
         node
     });
-    let overview = json!({
+    let mut overview = json!({
         "cluster": "test", "node": 1, "formed": true, "can_change": false, "has_http_addresses": false,
         "nodes": Vec::from_iter(nodes), "groups": Vec::from_iter(groups.chain((0..shards).map(shard))),
         "zones": [], "certificate_ends": 0, "release": { "own": 1 }, "active_release": 1,
         "is_release_held": false, "factors": {}, "concerns": [],
         "rebalancing": quicraft_manager::replication::Rebalancing::default(),
     });
+    change_shard(&mut overview["groups"][1]);
     Diagnosis::of(&serde_json::from_value(overview).unwrap())
 }
 
@@ -100,6 +111,70 @@ fn remedy_for_lost_nodes_depends_on_what_has_lost_its_majority() {
         stale.findings[0]
             .cause
             .starts_with("Node 5 has come back with an empty")
+    );
+}
+
+/// Returns a change that gives a shard with a factor of 3 voters in these states.
+fn with_voters(states: &[&str]) -> impl Fn(&mut Value) {
+    move |shard| {
+        let voters = (1..)
+            .zip(states)
+            .map(|(node, state)| json!({ "node": node, "state": state }));
+        shard["verdict"] = json!({ "voters": Vec::from_iter(voters), "factor": 3 });
+    }
+}
+
+#[test]
+fn shard_is_judged_by_its_voters_and_not_by_having_a_leader() {
+    let diagnose = |states| diagnose_with(1, &[], |_, _| {}, with_voters(states));
+    assert_eq!(
+        diagnose(&["storing"; 3]).headline,
+        "1 of 2 groups is unavailable."
+    );
+    let alone = diagnose(&["working"]);
+    assert_eq!(
+        (alone.severity, &*alone.findings[0].cause),
+        (Severity::Warning, "Some groups lack replicas.")
+    );
+    let electing = |shard: &mut Value| {
+        with_voters(&["working"; 3])(shard);
+        shard["leader"] = Value::Null;
+    };
+    assert_eq!(
+        diagnose_with(1, &[], |_, _| {}, electing).severity,
+        Severity::Ok
+    );
+}
+
+#[test]
+fn repair_is_advised_only_if_the_silent_nodes_would_bring_a_shard_back() {
+    let advises = |states| {
+        let diagnosis = diagnose_with(1, &[3], |_, _| {}, with_voters(states));
+        diagnosis
+            .findings
+            .iter()
+            .any(|it| it.remedy.contains("quicraft repair"))
+    };
+    assert!(advises(&["storing", "down", "down"]));
+    assert!(!advises(&["down"; 3]));
+}
+
+#[test]
+fn unused_shard_is_only_a_warning() {
+    let diagnosis = diagnose_with(
+        1,
+        &[],
+        |_, _| {},
+        |shard| {
+            with_voters(&["down"; 3])(shard);
+            shard["is_unused"] = json!(true);
+        },
+    );
+    assert_eq!(diagnosis.severity, Severity::Warning);
+    assert!(
+        diagnosis.findings[0]
+            .remedy
+            .contains("quicraft shards retire")
     );
 }
 

@@ -1,6 +1,6 @@
 //! The route that repairs groups that have lost their majority.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use axum::Json;
@@ -34,6 +34,8 @@ pub(super) struct Response {
 #[derive(Serialize)]
 struct Plan {
     groups: Vec<LostGroup>,
+    /// The groups that the repair cannot help now, each with the reason.
+    skipped: BTreeMap<GroupName, String>,
     /// The ID of the operation that is already repairing this loss, or `null`.
     joins: Option<u64>,
     /// The whole report as a table.
@@ -49,6 +51,8 @@ struct LostGroup {
     may_lose: String,
     /// The nodes whose replica is known to be wrong.
     outvoted: BTreeSet<u64>,
+    /// The node whose failed replica is deleted, or `null`.
+    failed: Option<u64>,
 }
 
 pub(super) async fn repair(
@@ -73,9 +77,11 @@ pub(super) async fn repair(
         last_index: it.chosen.map(|it| it.last_index),
         may_lose: it.loss.to_string(),
         outvoted: it.outvoted.clone(),
+        failed: it.failed,
     });
     let plan = Some(Plan {
         groups: groups.collect(),
+        skipped: report.skipped.clone(),
         joins: report.joins,
         text: report.to_string(),
     });

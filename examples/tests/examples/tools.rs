@@ -161,6 +161,52 @@ async fn status_fits_one_screen_and_has_exit_codes_for_monitoring() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_shows_a_panic_and_does_not_blame_a_restarting_node() {
+    let mut cluster = TestCluster::start(3, names).await.unwrap();
+    let shard = cluster
+        .node(1)
+        .shards::<Names>("names")
+        .unwrap()
+        .for_key("");
+    shard.propose("<".to_owned()).await.unwrap_err();
+    cluster.node(1).failed().await;
+    cluster.node(2).failed().await;
+    drop(cluster.stop(3).await);
+    let output = quicraft(&cluster, "status --check").output().await.unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert!(
+        text.starts_with("CRITICAL: 1 of 4 groups is unavailable"),
+        "{text}"
+    );
+    assert!(
+        text.contains("the name < is invalid") && !text.contains("LogId"),
+        "{text}"
+    );
+    assert!(
+        text.contains("Node 3 has shut down") && !text.contains("quicraft rep"),
+        "{text}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_reports_a_cancellation_and_does_not_ask_again() {
+    let cluster = TestCluster::start(3, names).await.unwrap();
+    let mut adding = quicraft(&cluster, "add 4 127.0.0.1:9");
+    let cancel = async {
+        let id = wait_for("the operation", async || {
+            let mut operations = cluster.node(1).operations().unwrap().into_iter();
+            let adding = operations.find(|it| it.intent.to_string() == "add node 4");
+            adding.map(|it| it.id).ok_or_else(String::new)
+        });
+        cluster.node(2).cancel_operation(id.await).await.unwrap();
+    };
+    let (output, ()) = tokio::join!(adding.output(), cancel);
+    assert_fails(&output.unwrap(), "was cancelled");
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn command_checks_names_and_changes_shards_leaders_and_addresses() {
     let mut cluster = TestCluster::start(2, names).await.unwrap();
     for (arguments, reason) in [

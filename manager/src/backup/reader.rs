@@ -105,6 +105,12 @@ impl BackupFile {
         &self.summary
     }
 
+    /// Reads only the header of the file at `path`.
+    pub(crate) async fn header(path: &Path) -> Result<BackupHeader, BackupError> {
+        let file = file::open(path).await.map_err(BackupError::Read)?;
+        Ok(Reader::open(file).await?.1)
+    }
+
     /// Starts to read the file again.
     pub(crate) async fn read(&self) -> Result<FileReader, BackupError> {
         let file = file::open(&self.path).await.map_err(BackupError::Read)?;

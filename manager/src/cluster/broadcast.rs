@@ -14,7 +14,6 @@ use crate::group::{ActionOutcome, GroupAction};
 use crate::local_groups::LocalGroups;
 use crate::many::each_group;
 use crate::meta::GroupSelection;
-use crate::watch::{ClusterStatus, NodeReport, assemble};
 
 /// A request to run an action on a node's replicas of some groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,22 +40,6 @@ pub struct NodeActed {
     pub node: u64,
     /// The result in each selected group on the node, or the reason why the node did not respond.
     pub groups: Result<Vec<GroupActed>, String>,
-}
-
-/// Assembles the status of the cluster from the `own` report and the reports of all other nodes.
-pub(crate) fn status(
-    cluster: &Cluster,
-    own: NodeReport,
-    deadline: Instant,
-) -> BoxFuture<'_, ClusterStatus> {
-    Box::pin(async move {
-        let state = cluster.meta.state();
-        let nodes = state.admitted().map(|entry| entry.record.node);
-        let mut reports = cluster.ask_all(nodes, method::STATUS, &(), deadline).await;
-        // Include this node's report even if it is not, or no longer, in the cluster.
-        reports.insert(cluster.me(), Ok(own));
-        assemble(reports, &state)
-    })
 }
 
 /// Runs `action` in the selected groups on `nodes`, or on every node if `nodes` is `None`.

@@ -1,16 +1,18 @@
 //! Records that a node is drained, and ends the drain once the node has restarted. While the drain
 //! lasts, the table ranks the node last as a leader, and the node gives up any group that elects it.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, ChangeOptions};
-use super::groups::halfway_to;
 use super::{Cluster, Membership};
+use crate::control::halfway_to;
 use crate::error::ClusterError;
-use crate::meta::MetaRefusal;
+use crate::meta::{MetaRefusal, MetaState};
 use crate::operations::Intent;
-use crate::plan::voters::dependent_on;
+use crate::plan::stops::Stops;
 
 /// Checks that `node` is in the cluster and, unless `is_forced`, that the groups can do without it.
 /// Then records the drain, if the cluster records operations.
@@ -34,45 +36,69 @@ pub(crate) fn record(
         if !state.stays(node) {
             return Err(MetaRefusal::Standing { node, standing }.into());
         }
-        let nodes = state.admitted().map(|it| it.record.node);
-        let nodes = Vec::from_iter(nodes.filter(|&it| !is_forced || it == node));
-        let table = cluster
+        // The drain names the process, which only a link reveals.
+        let probed = cluster
             .monitor
-            .refresh(nodes, halfway_to(options.deadline))
-            .await;
-        // The end of a drain is recorded a moment after the restart, but the next drain may come
-        // sooner.
-        let drained = state
-            .operations
-            .running
-            .iter()
-            .filter_map(|it| match it.intent {
-                Intent::Drain { node, boot } if boot == boot_of(cluster, node) => Some(node),
-                _ => None,
-            });
-        let drained = Vec::from_iter(drained);
-        let dependent = dependent_on(&state, &table, node, &drained).filter(|_| !is_forced);
-        let dependent = Vec::from_iter(dependent);
-        if let Some(&group) = dependent.first() {
-            let (count, group) = (dependent.len(), group.clone());
-            return Err(ClusterError::Indispensable { node, count, group });
+            .refresh([node], halfway_to(options.deadline));
+        probed.await;
+        let (boot, mut change) = (boot_of(cluster, node), membership.change(node, &options));
+        let intent = Intent::Drain { node, boot };
+        if !is_forced {
+            return change.begin_if(&intent, check).await;
         }
-        if !state.records_operations() {
-            return Ok(());
-        }
-        let intent = Intent::Drain {
-            node,
-            boot: boot_of(cluster, node),
-        };
-        match membership.change(node, &options).begin(&intent).await {
-            Err(error) if is_forced => tracing::warn!(
+        if state.records_operations()
+            && let Err(error) = change.begin(&intent).await
+        {
+            tracing::warn!(
                 target: "quicraft::cluster", node = cluster.me(), peer = node, %error,
                 "cannot record a drain, so the node may be given leaders again"
-            ),
-            recorded => recorded?,
+            );
         }
         Ok(())
     })
+}
+
+/// Checks that no group would lose its majority if `intent` began, and the drained nodes stopped.
+pub(super) fn check<'a>(
+    change: &'a Change<'_>,
+    state: &'a MetaState,
+    intent: &'a Intent,
+) -> BoxFuture<'a, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let (cluster, node) = (change.cluster, change.node);
+        let (is_drain, drained) = (
+            matches!(intent, Intent::Drain { .. }),
+            drained(cluster, state),
+        );
+        if !is_drain && drained.is_empty() {
+            return Ok(());
+        }
+        let status = cluster.status(halfway_to(change.options.deadline)).await;
+        let (stops, groups) = (Stops::new(state, drained.clone()), status.groups.iter());
+        let mut endangered = groups.filter(|it| stops.endangers(intent, &it.name, &it.verdict));
+        let Some(group) = endangered.next().map(|it| it.name.clone()) else {
+            return Ok(());
+        };
+        let count = endangered.count() + 1;
+        Err(match is_drain {
+            true => ClusterError::Indispensable { node, count, group },
+            false => ClusterError::Refused(MetaRefusal::Invalid(format!(
+                "cannot {intent}, because group {group} would then need one of the drained nodes \
+                 {drained:?}; restart them first, or end their drains with `quicraft cancel`"
+            ))),
+        })
+    })
+}
+
+/// Returns the nodes that are drained. The end of a drain is recorded a moment after the restart,
+/// but the next drain may come sooner.
+fn drained(cluster: &Cluster, state: &MetaState) -> BTreeSet<u64> {
+    let intents = state.operations.running.iter().map(|it| &it.intent);
+    let drained = intents.filter_map(|it| match *it {
+        Intent::Drain { node, boot } if boot == boot_of(cluster, node) => Some(node),
+        _ => None,
+    });
+    drained.collect()
 }
 
 #[expect(

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::spec::check_group_id;
 use super::{Cluster, factors};
-use crate::control::at_most;
+use crate::control::halfway_to;
 use crate::error::ClusterError;
 use crate::meta::{MetaCommand, MetaState, NewGroup};
 use crate::operations::OperationCommand;
@@ -48,13 +48,6 @@ async fn bootstrap_node(cluster: &Cluster, group: &NewGroup, deadline: Instant) 
         }
     }
     requested
-}
-
-pub(super) fn halfway_to(deadline: Instant) -> Instant {
-    at_most(
-        deadline,
-        deadline.saturating_duration_since(Instant::now()) / 2,
-    )
 }
 
 async fn await_bootstrap(

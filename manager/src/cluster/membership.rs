@@ -138,7 +138,7 @@ impl Membership {
         Box::pin(async move {
             let (mut change, intent) = (self.change(node, options), Intent::Remove { node });
             change.check_removal().await?;
-            change.begin(&intent).await?;
+            change.begin_if(&intent, drain::check).await?;
             let id = change.operation;
             supervise(
                 &self.cluster,
@@ -157,7 +157,7 @@ impl Membership {
     ) -> Result<(), ClusterError> {
         let (node, options) = (change.node, change.options);
         let removed = async {
-            change.evacuate().await?;
+            change.evacuate(&self.planner).await?;
             change.add_substitutes(&self.planner).await?;
             let leave = MetaCommand::Leave { node };
             change.demote(&GroupSelection::All, &leave).await?;

@@ -8,17 +8,17 @@
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, ChangeOptions, supervise};
-use super::{Cluster, Membership, broadcast};
+use super::{Cluster, Membership, broadcast, drain};
 use crate::change::{GroupGoal, GroupStep};
 use crate::compare::Likeness;
-use crate::control::at_most;
+use crate::control::{at_most, halfway_to};
 use crate::error::ClusterError;
 use crate::forward::{GroupClient, method};
 use crate::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
 use crate::operations::{Intent, Stage};
 use crate::peers::{Fitness, Table, Trouble};
 use crate::plan::leaders::successor;
-use crate::plan::rank::{Connectivity, Rank};
+use crate::plan::rank::Rank;
 use crate::{Comparison, GroupAction, GroupName, GroupProgress, OperationError, compare};
 
 /// The number of comparisons after which a rebuild fails if none has included both the copy and
@@ -38,7 +38,7 @@ pub(crate) async fn rebuild(
     }
     let (cluster, mut change) = (&membership.cluster, membership.change(node, options));
     let intent = Box::pin(accept(cluster, (group, node), source, options.deadline)).await?;
-    change.begin(&intent).await?;
+    change.begin_if(&intent, drain::check).await?;
     supervise(cluster, change.operation, carry_out(change, &intent)).await
 }
 
@@ -125,10 +125,7 @@ async fn accept(
         .placed(group)
         .map_err(|it| refused(it.to_string()))?;
     // If this fails or takes too long, the comparison after the copy is still required.
-    let half = deadline.saturating_duration_since(Instant::now()) / 2;
-    let compared = compare::request(&client, at_most(deadline, half))
-        .await
-        .ok();
+    let compared = compare::request(&client, halfway_to(deadline)).await.ok();
     let progress = client
         .progress(at_most(deadline, cluster.config().step_timeout))
         .await;
@@ -169,8 +166,10 @@ fn choose_source(
         group.id(),
         progress.voters.iter().copied().filter(|&it| it != node),
     );
-    let (working, down): (Vec<_>, Vec<_>) = others.partition(|&it| table.can_store(it, id.get()));
-    if working.len() <= down.len() {
+    let (working, down): (Vec<_>, Vec<_>) = others
+        .clone()
+        .partition(|&it| table.can_store(it, id.get()));
+    if !table.judge(id.get(), others).can_commit() {
         return Err(format!(
             "the group would have no majority in the meantime; start or repair the nodes {down:?}"
         ));
@@ -191,15 +190,7 @@ fn choose_source(
         let reason = format!("node {source} is not one of the other working voters {working:?}");
         return working.contains(&source).then_some(source).ok_or(reason);
     }
-    let rank = |it| {
-        Rank::of(
-            state,
-            table,
-            &Connectivity::default(),
-            (group.name(), id),
-            it,
-        )
-    };
+    let rank = |it| Rank::of(state, table, (group.name(), id), it);
     let able = working
         .into_iter()
         .filter(|it| !failed.contains(it) && !outvoted.contains(it))

@@ -29,6 +29,7 @@ use crate::change::{GroupGoal, GroupStep};
 use crate::control::Close;
 use crate::directory::Declared;
 use crate::group::Left;
+use crate::peers::Trouble;
 use crate::{FactoryError, GroupName, OperationError};
 
 /// Opens and deletes replicas for the cluster. The methods are those of the application's
@@ -238,8 +239,14 @@ impl Replicas {
             // If the group is still opening, wait for that to finish.
             let mut opening = this.opening.subscribe();
             drop(opening.wait_for(|opening| !opening.contains(&name)).await);
-            // The node may have been assigned to the group again during the wait.
-            if !this.cluster.has_role(&name, id) {
+            // The replica may have opened, or the node may have got its role back, during the wait.
+            if this.is_given_up(&name, id) {
+                this.stop(&name, id).await;
+                this.inventory
+                    .record_left(&this.cluster, id, &name, "")
+                    .await;
+                this.destroy_or_retain(&name, id).await;
+            } else if !this.cluster.has_role(&name, id) {
                 this.stop(&name, id).await;
                 if this.may_delete(&name, id).await {
                     this.destroy_or_retain(&name, id).await;
@@ -248,6 +255,20 @@ impl Replicas {
             this.deleting
                 .send_modify(|deleting| drop(deleting.remove(&id)));
         });
+    }
+
+    /// Returns whether the local replica has failed, and a repair is waiting for its deletion. No
+    /// leader can confirm that, so the rebuild that the operator has accepted stands in for one.
+    pub(super) fn is_given_up(&self, name: &GroupName, id: u64) -> bool {
+        let (cluster, state) = (&self.cluster, self.cluster.meta.state());
+        let operations = &state.operations;
+        let is_lost = operations
+            .repaired
+            .get(&id)
+            .is_some_and(|it| operations.get(it.operation).is_some());
+        is_lost
+            && operations.awaits_deletion(name) == Some(cluster.me())
+            && cluster.peers().own_condition().troubles.get(&id) == Some(&Trouble::Failed)
     }
 
     /// Returns whether this node may delete its data for a group. If so, this first records on

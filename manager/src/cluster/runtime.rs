@@ -33,6 +33,7 @@ use crate::group::{Group, InCluster};
 use crate::leaders::steer_leaders;
 use crate::lock::lock;
 use crate::monitor::Monitor;
+use crate::watch::Watched;
 use crate::{GroupName, Meta};
 
 /// Everything that the manager provides to its cluster.
@@ -40,6 +41,8 @@ pub(crate) struct Surroundings {
     pub(crate) directory: Directory,
     pub(crate) factory: Arc<dyn ReplicaFactory>,
     pub(crate) monitor: Arc<Monitor>,
+    /// The source of this node's own status report.
+    pub(crate) watched: Weak<dyn Watched>,
     /// Receives the active release and protocol version.
     pub(crate) switches: Switches,
 }
@@ -72,6 +75,7 @@ impl ClusterRuntime {
             directory,
             factory,
             monitor,
+            watched,
             switches,
         } = surroundings;
         let transport = &directory.local.transport;
@@ -96,6 +100,7 @@ impl ClusterRuntime {
             meta_name,
             Arc::clone(&factory),
             monitor,
+            watched,
         ));
         let replicas = Arc::new(Replicas::new(
             Arc::clone(&cluster),
@@ -108,7 +113,7 @@ impl ClusterRuntime {
             replicas: Arc::clone(&replicas),
         });
         let planner = Arc::new(Planner::new(&cluster, &replicas));
-        let repairs = RepairService::new(&cluster, &inventory);
+        let repairs = RepairService::new(&cluster, &inventory, &replicas);
         let runtime = Arc::new(Self {
             cluster: Arc::clone(&cluster),
             roster: Arc::new(RosterSync::new(Arc::clone(&cluster))),
@@ -160,7 +165,7 @@ impl ClusterRuntime {
         };
         cluster.spawn(controller.run(Arc::clone(group)));
         let (directory, meta) = (cluster.directory.clone(), cluster.meta.clone());
-        cluster.spawn(steer_leaders(directory, meta));
+        cluster.spawn(steer_leaders(directory, Arc::clone(&cluster.monitor), meta));
         cluster.spawn(placement.delete_left_groups());
         cluster.spawn(second_cluster::watch(shared()));
         cluster.spawn(finish_restore(shared(), Arc::clone(&self.inventory)));

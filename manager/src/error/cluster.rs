@@ -10,6 +10,7 @@ use crate::meta::operations::Outcome;
 use crate::meta::zones::ZONES_SINCE;
 use crate::meta::{InvalidNode, NodeStanding};
 use crate::{GroupName, InvalidGroupName, MetaRefusal, OperationError, RequestError};
+use quicraft_transport::close::CloseCode;
 
 /// An error from starting or changing a cluster.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -47,8 +48,10 @@ pub enum ClusterError {
     /// again. Give the node a new ID and a different port, and call `replace_node(old, new)` on a
     /// cluster member.
     #[error(
-        "node {node} has lost its disk: the cluster expects it to have data; start it with a new ID \
-         and a different port, and call replace_node({node}, new) or run `quicraft replace` on a member"
+        "node {node} does not have the data of the cluster that lists it; if it has lost its disk, \
+         start it with a new ID and a different port, and call replace_node({node}, new) or run \
+         `quicraft replace` on a member; if it is a new node that listed only itself as a member, \
+         empty its data directory and list some existing members"
     )]
     LostIdentity {
         /// This node's ID.
@@ -134,6 +137,18 @@ pub enum ClusterError {
         /// How long the call waited.
         waited: Duration,
     },
+    /// The node being added is running, but cannot establish a link. The addition continues once the
+    /// cause is fixed.
+    #[error(
+        "node {node} cannot join, because its handshake fails with {code}; {}",
+        handshake_advice(code)
+    )]
+    CannotJoin {
+        /// The ID of the node being added.
+        node: u64,
+        /// The label of the close code, or of the problem with a certificate.
+        code: &'static str,
+    },
     /// The change was recorded, but this node did not apply it in time and cannot continue. Repeat
     /// the call on this or another node.
     #[error(
@@ -217,6 +232,13 @@ pub enum ClusterError {
         /// The cause, and the remedy.
         reason: String,
     },
+    /// The [plan](crate::RaftManager::plan_repair) of a repair needs a backup that is still being
+    /// verified. That continues in the background, so repeat the call. Nothing was changed.
+    #[error("the plan is not ready yet: {progress}")]
+    ReadingBackup {
+        /// How far the backup has been read.
+        progress: String,
+    },
     /// A [repair](crate::RaftManager::repair) has not finished in time. It continues in the
     /// background.
     #[error("the repair has not finished yet: {progress}")]
@@ -266,8 +288,9 @@ pub enum ClusterError {
     },
     /// A node was not drained, because stopping it would cost some groups their majority.
     #[error(
-        "stopping node {node} would cost {count} groups their majority, including {group}; first \
-         start or repair their other voters and end other drains, or force the drain"
+        "stopping node {node} would leave {} without a majority; first start or repair the other \
+         voters, restore their links and wait for other operations, or force the drain",
+        if *count == 1 { format!("group {group}") } else { format!("{count} groups, including {group},") }
     )]
     Indispensable {
         /// The node's ID.
@@ -286,6 +309,19 @@ pub enum ClusterError {
         /// The IDs of the unavailable nodes.
         nodes: Vec<u64>,
     },
+}
+
+/// Returns the remedy for a handshake that was refused with the label `code`.
+#[doc(hidden)]
+pub fn handshake_advice(code: &str) -> &'static str {
+    if code == CloseCode::WrongCluster.label() {
+        "it belongs to another cluster, so check its address, or empty its data directory and list \
+         some existing members"
+    } else if code.chars().any(char::is_lowercase) {
+        "check that both nodes have valid certificates from the same CA, and correct clocks"
+    } else {
+        "read the logs of both nodes, and look up the code in docs/operating.md"
+    }
 }
 
 fn too_old(version: Option<u16>) -> String {
@@ -333,6 +369,8 @@ impl ClusterError {
                 | Self::Meta(_)
                 | Self::Groups { .. }
                 | Self::NotSeated { .. }
+                | Self::CannotJoin { .. }
+                | Self::ReadingBackup { .. }
                 | Self::NotEvacuated { .. }
                 | Self::RepairUnfinished { .. }
                 | Self::NotApplied { .. }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quicraft_transport::{AlreadyRegistered, GroupId, NodeId, TransportHandle};
 
-pub use self::cluster::ClusterError;
+pub use self::cluster::{ClusterError, handshake_advice};
 use crate::change::GroupRefusal;
 use crate::{GroupName, InvalidNode};
 

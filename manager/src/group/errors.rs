@@ -86,14 +86,28 @@ pub(super) fn of_fatal<C: RaftTypeConfig>(
 ) -> MemberError {
     match error {
         Fatal::Stopped => graceful(error.to_string()),
-        Fatal::StorageError(_) | Fatal::Panicked => MemberError::Failed(error.to_string()),
+        Fatal::StorageError(_) | Fatal::Panicked => MemberError::Failed(describe(error)),
     }
+}
+
+/// Describes a fatal error. A storage error is described by its cause, which the application knows.
+pub(super) fn describe<C: RaftTypeConfig>(error: &Fatal<C>) -> String {
+    without_subject(&error.to_string()).to_owned()
+}
+
+/// Removes the prefix `when VERB SUBJECT: ` of a storage error, whose fields are private. The
+/// subject may contain colons of its own, but only inside parentheses.
+fn without_subject(text: &str) -> &str {
+    let is_balanced = |it: &str| it.matches('(').count() == it.matches(')').count();
+    let mut splits = text.match_indices(": ").map(|(at, _)| text.split_at(at));
+    let found = splits.find(|(subject, _)| subject.starts_with("when ") && is_balanced(subject));
+    found.map_or(text, |(_, cause)| cause.trim_start_matches(": "))
 }
 
 /// Converts every fatal Raft error to a failure, including a graceful shutdown, because an
 /// operator's action is never retried on another node.
 impl<C: RaftTypeConfig> From<Fatal<C>> for MemberError {
     fn from(error: Fatal<C>) -> Self {
-        Self::Failed(error.to_string())
+        Self::Failed(describe(&error))
     }
 }

@@ -10,7 +10,7 @@ use super::plan::View;
 use crate::FollowerSample;
 use crate::change::GroupProgress;
 use crate::forward::{MemberError, reaches};
-use crate::plan::rank::{Connectivity, Rank};
+use crate::plan::rank::Rank;
 
 /// A copy of the Raft metrics from a moment at which this node was the leader.
 pub(super) struct LeaderState<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -42,8 +42,8 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> LeaderState<'a, C, SM> {
         let known = progress.lag.iter().zip(progress.since_acked.values());
         let heard = known.filter(|(_, since)| since.is_some_and(|since| since <= raft.silence()));
         let (cluster, table) = (raft.peers.cluster(), raft.peers.table());
-        let (group, links) = ((&raft.origin.name, raft.origin.id), Connectivity::default());
-        let rank = |&node: &u64| (node, Rank::of(&cluster, &table, &links, group, node));
+        let group = (&raft.origin.name, raft.origin.id);
+        let rank = |&node: &u64| (node, Rank::of(&cluster, &table, group, node));
         View {
             me: progress.leader,
             configs: raft.voter_sets(effective.membership()),

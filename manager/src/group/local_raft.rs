@@ -241,7 +241,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         GroupStatus {
             name: self.origin.name.clone(),
             id: self.origin.id,
-            failure: failure.map(ToString::to_string),
+            failure: failure.map(super::errors::describe),
             term: metrics.current_term.to_string(),
             leader: self.leader_in(metrics.current_leader.as_ref(), metrics.state),
             voters,

@@ -181,6 +181,9 @@ pub enum Reason {
         /// The IDs of those members, sorted.
         nodes: Vec<u64>,
     },
+    /// This node was restored from an older copy of its data, and does not vote in a group until it
+    /// has caught up with that group's leader.
+    Restored,
 }
 
 impl Reason {
@@ -202,7 +205,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(crate) const LABELS: [&str; 12] = [
+    pub(crate) const LABELS: [&str; 13] = [
         "starting",
         "stopping",
         "excluded",
@@ -215,6 +218,7 @@ impl Reason {
         "snapshot_failed",
         "replicas_differ",
         "other_cluster",
+        "restored",
     ];
 
     /// Returns a short, stable name for use in metrics and logs.
@@ -232,6 +236,7 @@ impl Reason {
             Self::SnapshotFailed { .. } => 9,
             Self::ReplicasDiffer { .. } => 10,
             Self::OtherCluster { .. } => 11,
+            Self::Restored => 12,
         }]
     }
 
@@ -273,7 +278,8 @@ impl Reason {
         match self {
             Self::LowDiskSpace { .. }
             | Self::PeersLowOnSpace { .. }
-            | Self::SnapshotFailed { .. } => false,
+            | Self::SnapshotFailed { .. }
+            | Self::Restored => false,
             Self::ReplicasDiffer { is_outvoted, .. } => *is_outvoted,
             _ => true,
         }
@@ -364,6 +370,11 @@ impl fmt::Display for Reason {
                 "nodes {nodes:?} of the member list belong to another cluster; if this node was \
                  restored or recovered, stop all of them before you empty their data directories, \
                  and otherwise correct the member list"
+            ),
+            Self::Restored => f.write_str(
+                "the node was restored from a copy, and does not vote until it has caught up; if a \
+                 group has no majority without it, run `quicraft finish-restore` on it, which can \
+                 lose writes",
             ),
         }
     }

@@ -121,6 +121,19 @@ impl Vitals {
         }
     }
 
+    /// Returns whether the node's health report has the reason with this [label](Reason::label).
+    pub fn has_symptom(&self, reason: &str) -> bool {
+        self.symptoms.iter().any(|it| it.reason == reason)
+    }
+
+    /// Returns whether the node reports that `group` has a leader, or has had one a moment ago.
+    pub(crate) fn serves(&self, group: &GroupName) -> bool {
+        let mut leaderless = self.symptoms.iter().filter(|it| it.reason == "no_quorum");
+        self.is_ready.is_some()
+            && !self.has_symptom("starting")
+            && leaderless.all(|it| it.groups.binary_search(group).is_err())
+    }
+
     /// Returns the response for a link of the protocol version `version`.
     pub(crate) fn for_version(self, version: u16) -> SentVitals {
         if version >= CRLS_SINCE {

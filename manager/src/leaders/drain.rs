@@ -11,11 +11,8 @@ use tokio::time::{Instant, sleep_until};
 use super::{LeaderMove, Leaders};
 use crate::control::at_most;
 use crate::forward::GroupClient;
-use crate::local_groups::LocalGroups;
 use crate::many::each_group;
-use crate::peers::Table;
 use crate::plan::leaders::{self as plan, LedGroup};
-use crate::plan::rank::Connectivity;
 use crate::{GroupName, GroupResult, OperationError};
 
 /// The progress of moving all leaders off one node: the known leader of each group, and each
@@ -50,10 +47,15 @@ pub(crate) fn drain(
         loop {
             drain.round(&rest, deadline).await;
             let table = leaders.local.peers.table();
+            // Without a majority, a group cannot elect another leader.
+            let can_commit = |group: &GroupClient| {
+                let local = leaders.local.operations(group.name());
+                local.is_ok_and(|it| table.judge(it.id().get(), it.status().voters).can_commit())
+            };
             rest.retain(|group| {
                 let result = drain.results.get(group.name());
                 matches!(result, Some(Err(error)) if error.is_retryable())
-                    && (node != me || reaches_majority(leaders.local, &table, group.name()))
+                    && (node != me || can_commit(group))
             });
             let until = at_most(deadline, backoff.next_wait(chance::random()));
             if rest.is_empty() || until >= deadline {
@@ -66,17 +68,6 @@ pub(crate) fn drain(
             .map(|(group, result)| GroupResult { group, result })
             .collect()
     })
-}
-
-/// Returns whether this node can reach a majority of the voters of a local group. Without a
-/// majority, the group cannot elect a leader.
-fn reaches_majority(local: &LocalGroups, table: &Table, group: &GroupName) -> bool {
-    let Ok(group) = local.operations(group) else {
-        return false;
-    };
-    let voters = group.status().voters;
-    let reached = voters.iter().filter(|&&node| table.is_up(node));
-    reached.count() * 2 > voters.len()
 }
 
 impl Drain<'_> {
@@ -99,7 +90,7 @@ impl Drain<'_> {
         for fetched in fetched {
             match fetched.result {
                 Ok(observed) if observed.1.leader == self.node => {
-                    let group = leaders.plan_input(&observed, &table, &Connectivity::default());
+                    let group = leaders.plan_input(&observed, &table);
                     self.known.insert(fetched.group.clone(), group);
                     led.push((fetched.group, observed));
                 }

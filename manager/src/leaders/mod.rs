@@ -3,7 +3,6 @@
 //! being asked. `plan` makes all the choices.
 
 mod drain;
-mod links;
 mod resign;
 mod rest;
 mod steer;
@@ -14,23 +13,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
 
-use self::links::{connectivity, own_links};
 use crate::control::at_most;
 use crate::directory::Directory;
 use crate::forward::GroupClient;
 use crate::health::CopyStage;
 use crate::local_groups::LocalGroups;
 use crate::many::each_group;
+use crate::monitor::Monitor;
 use crate::peers::{Fitness, Table, Trouble};
 use crate::plan::leaders::{self as plan, Handover, LedGroup};
-use crate::plan::rank::{Connectivity, Rank};
+use crate::plan::rank::Rank;
 use crate::{
     GroupName, GroupProgress, GroupRefusal, GroupResult, InvalidNode, NodeAt, OperationError,
     Transferred,
 };
 
 pub(crate) use drain::drain;
-pub(crate) use links::checked_links;
 pub(crate) use resign::resign_while_unfit;
 pub(crate) use rest::Rest;
 pub(crate) use steer::steer_leaders;
@@ -120,7 +118,7 @@ impl<'a> Leaders<'a> {
             let client = self.directory.find(group)?;
             let progress = client.progress(deadline).await?;
             let (observed, table) = ((client, progress), self.local.peers.table());
-            let led = self.plan_input(&observed, &table, &Connectivity::default());
+            let led = self.plan_input(&observed, &table);
             let (client, progress) = observed;
             let candidates = others(&progress).filter(|node| led.candidates.contains(node));
             let candidates =
@@ -134,18 +132,22 @@ impl<'a> Leaders<'a> {
     /// Transfers leaderships until every node leads its share of `groups`. Each transfer extends `rest`.
     pub(crate) async fn balance(
         &self,
+        monitor: &Monitor,
         groups: Vec<GroupClient>,
         rest: &Rest,
         may_move: &MayMove<'_>,
         deadline: Instant,
     ) -> Balanced {
-        let peers = own_links(self.directory).into_keys();
+        let peers = monitor.own_links().into_keys().collect();
         let fetching = self.fetch_progress(groups, deadline);
-        let (fetched, links) = join(fetching, connectivity(self.directory, peers, deadline)).await;
+        let (fetched, links) = join(fetching, monitor.collect_links(&peers, deadline)).await;
+        let table = Table {
+            links,
+            ..self.local.peers.table()
+        };
         let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
-        let table = self.local.peers.table();
         let led = Vec::from_iter(observed.map(|it| {
-            let mut led = self.plan_input(it, &table, &links);
+            let mut led = self.plan_input(it, &table);
             // Another leader would have to start a copy again.
             let is_source = |node, stage| node == led.leader && stage <= CopyStage::Sending;
             let id = it.0.id().get();
@@ -211,10 +213,10 @@ impl<'a> Leaders<'a> {
     }
 
     /// Converts a group's replication progress into the input for planning leadership transfers.
-    fn plan_input(&self, observed: &Observed, table: &Table, links: &Connectivity) -> LedGroup {
+    fn plan_input(&self, observed: &Observed, table: &Table) -> LedGroup {
         let ((group, progress), state) = (observed, self.local.peers.cluster());
         let (voters, named) = (progress.voters.iter().copied(), (group.name(), group.id()));
-        let rank = |node| (node, Rank::of(&state, table, links, named, node));
+        let rank = |node| (node, Rank::of(&state, table, named, node));
         // A rebuild copies the leader's state, so it chooses the leader itself.
         let is_pinned = state.operations.rebuild_in(group.name()).is_some();
         let could_lead = |&node: &u64| {

@@ -12,7 +12,7 @@ use crate::local_groups::LocalGroups;
 use crate::meta::MetaState;
 use crate::peers::{Disk, Table, Trouble};
 use crate::plan::leaders::successor;
-use crate::plan::rank::{Connectivity, Rank};
+use crate::plan::rank::Rank;
 
 /// Checks this node's own row in the table periodically. The task does not keep the manager alive.
 pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
@@ -63,8 +63,8 @@ fn better_voter(
     me: u64,
     group: &dyn GroupOperations,
 ) -> Option<u64> {
-    let (sample, links) = (group.sample(), Connectivity::default());
-    let rank = |node| Rank::of(state, table, &links, (group.name(), group.id()), node);
+    let sample = group.sample();
+    let rank = |node| Rank::of(state, table, (group.name(), group.id()), node);
     let (own, last) = (rank(me).fitness, sample.status.last_log_index.unwrap_or(0));
     let followers = sample.followers?.into_iter();
     let voters = followers.filter(|it| sample.status.voters.contains(&it.node));

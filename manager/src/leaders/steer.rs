@@ -5,18 +5,19 @@
 //! While all links are up and every leader is in its preferred zone, no message is sent.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quicraft_transport::GroupId;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::links::{connectivity, own_links};
 use super::{Leaders, Observed, lag};
 use crate::directory::Directory;
 use crate::many::each_group;
+use crate::monitor::Monitor;
 use crate::peers::Table;
 use crate::plan::leaders::{self as plan, LedGroup};
-use crate::plan::rank::{Connectivity, Rank};
+use crate::plan::rank::{Rank, should_move};
 use crate::{GroupName, GroupStatus, Meta, MetaState};
 
 /// How long a group is left alone after a failed transfer. A failed transfer may pause the group
@@ -37,6 +38,7 @@ struct Tenure {
 /// The state that is kept from one round to the next.
 struct Steering<'a> {
     leaders: Leaders<'a>,
+    monitor: &'a Monitor,
     tenures: HashMap<GroupName, Tenure>,
     /// The time of each recently failed transfer.
     failed: HashMap<GroupName, Instant>,
@@ -64,13 +66,13 @@ impl Steering<'_> {
     fn improvable(&self, state: &MetaState) -> Vec<GroupStatus> {
         let leaders = self.leaders;
         let me = leaders.local.me();
-        let is_cut = own_links(leaders.directory).values().any(Option::is_none);
+        let is_cut = self.monitor.own_links().values().any(Option::is_none);
         if !is_cut && state.zones.is_none() {
             return Vec::new();
         }
-        let (table, links) = (Table::default(), Connectivity::default());
+        let table = Table::default();
         let groups = state.groups.iter().filter(|(name, group)| {
-            let zone = |node| Rank::of(state, &table, &links, (name, GroupId::new(group.id)), node);
+            let zone = |node| Rank::of(state, &table, (name, GroupId::new(group.id)), node);
             let is_preferred = |&node: &u64| zone(node) < zone(me);
             is_cut || group.voters.iter().any(is_preferred)
         });
@@ -86,10 +88,15 @@ impl Steering<'_> {
         let leaders = self.leaders;
         let deadline = Instant::now() + leaders.local.config.transfer_timeout;
         let voters: BTreeSet<u64> = led.iter().flat_map(|it| it.voters.clone()).collect();
-        let links = connectivity(leaders.directory, voters, deadline).await;
-        let (me, table) = (leaders.local.me(), leaders.local.peers.table());
-        let rank =
-            |it: &GroupStatus, node| Rank::of(state, &table, &links, (&it.name, it.id), node);
+        let links = self.monitor.collect_links(&voters, deadline).await;
+        let (me, table) = (
+            leaders.local.me(),
+            Table {
+                links,
+                ..leaders.local.peers.table()
+            },
+        );
+        let rank = |it: &GroupStatus, node| Rank::of(state, &table, (&it.name, it.id), node);
         // A dead peer makes no voter better than another, and must not cause work in every group.
         let led = led.iter();
         let led = led.filter(|it| it.voters.iter().any(|&node| rank(it, node) < rank(it, me)));
@@ -97,12 +104,7 @@ impl Steering<'_> {
         let fetched = leaders.fetch_progress(groups.collect(), deadline).await;
         let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
         let movable = observed.filter_map(|observed| {
-            self.movable(
-                observed,
-                &table,
-                &links,
-                self.tenures.get(observed.0.name())?,
-            )
+            self.movable(observed, &table, self.tenures.get(observed.0.name())?)
         });
         let plan = plan::balance(&movable.collect::<Vec<_>>());
         let plan = plan.into_iter().map(|step| (step.group.clone(), step));
@@ -130,15 +132,9 @@ impl Steering<'_> {
 
     /// Returns the planner's view of a group that this node leads, with only the better voters as
     /// candidates. Returns `None` if there is no better voter.
-    fn movable(
-        &self,
-        observed: &Observed,
-        table: &Table,
-        links: &Connectivity,
-        tenure: &Tenure,
-    ) -> Option<LedGroup> {
+    fn movable(&self, observed: &Observed, table: &Table, tenure: &Tenure) -> Option<LedGroup> {
         let leaders = self.leaders;
-        let (progress, mut group) = (&observed.1, leaders.plan_input(observed, table, links));
+        let (progress, mut group) = (&observed.1, leaders.plan_input(observed, table));
         let me = leaders.local.me();
         if group.leader != me || progress.joint {
             return None;
@@ -150,18 +146,19 @@ impl Steering<'_> {
         group.candidates.retain(|&node| {
             node != me
                 && lag(progress, node).is_some_and(|lag| lag <= written)
-                && links.should_move(ranked(me), ranked(node), tenure.since.elapsed())
+                && should_move(table, ranked(me), ranked(node), tenure.since.elapsed())
         });
         (!group.candidates.is_empty()).then_some(group)
     }
 }
 
 /// Looks for better leaders once per watch interval. Runs until the cluster stops.
-pub(crate) async fn steer_leaders(directory: Directory, meta: Meta) {
+pub(crate) async fn steer_leaders(directory: Directory, monitor: Arc<Monitor>, meta: Meta) {
     let mut rounds = interval(directory.local.config.watch_interval);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut steering = Steering {
         leaders: Leaders::new(&directory),
+        monitor: &monitor,
         tenures: HashMap::new(),
         failed: HashMap::new(),
     };

@@ -20,8 +20,8 @@ use crate::cluster::exports::Exports;
 use crate::cluster::repair::RepairService;
 use crate::cluster::{ClusterRuntime, admission};
 use crate::control::{Close, method};
+use crate::forward;
 use crate::meta::operations::FINAL_REPAIRS_SINCE;
-use crate::{forward, leaders};
 
 /// The control service of this node.
 pub(super) struct ControlService {
@@ -87,7 +87,7 @@ impl Service for ControlService {
                 }
                 method::LINKS => {
                     let doubted = decoded(&body)?;
-                    encoded(&leaders::checked_links(&cluster.directory, &doubted, deadline).await)
+                    encoded(&manager.monitor().checked_links(&doubted, deadline).await)
                 }
                 method::CLOCK => encoded(&manager.clock().reading()),
                 method::SIZES => encoded(&runtime.replicas.sizes().await),
@@ -111,7 +111,9 @@ impl Service for ControlService {
 }
 
 async fn vitals(manager: &RaftManager, version: u16, deadline: Instant) -> Result<Bytes, Refusal> {
-    encoded(&manager.own_vitals(deadline).await.for_version(version))
+    let mut vitals = manager.monitor().vitals();
+    vitals.data_bytes = manager.data_bytes(deadline).await;
+    encoded(&vitals.for_version(version))
 }
 
 /// Serves one of the three requests of a repair.
@@ -131,7 +133,9 @@ async fn serve_repair(
             }
         }
         method::BACKUP_CONTENTS => {
-            let contents = repairs.backup_contents(decoded(body)?).await;
+            let contents = repairs
+                .backup_contents(decoded(body)?, context.deadline)
+                .await;
             encoded(&contents.map_err(not_now)?)
         }
         _ => {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::operations::Intent;
 use super::{GroupRecord, GroupRole, MetaRefusal, MetaState, NodeStanding};
 use crate::GroupName;
 
@@ -120,6 +121,33 @@ impl MetaState {
         self.replica_move(group)
             .filter(|_| self.meta.as_ref() != Some(group))
             .is_some_and(|it| it.stage == MoveStage::Adding && it.to == Some(node))
+    }
+
+    /// Returns whether a move is giving `node` a replica of `group`, or is taking its replica away.
+    pub(crate) fn is_moving(&self, group: &GroupName, node: u64) -> bool {
+        let moving = self.replica_move(group);
+        moving.is_some_and(|it| [it.from, it.to].contains(&Some(node)))
+    }
+
+    /// Returns the number of voters that `group` should have, once its changes have ended.
+    pub(crate) fn voters_wanted(&self, group: &GroupName) -> usize {
+        // The factor of the meta group is only an upper limit.
+        let factor = self.replication_factor(group);
+        if let Some(factor) = factor.filter(|_| self.meta.as_ref() != Some(group)) {
+            return factor;
+        }
+        let voters = self.groups.get(group).into_iter().flat_map(|it| &it.voters);
+        let members = voters.filter(|&&it| self.standing(it) == Some(NodeStanding::Member));
+        let staying = members.filter(|&&it| !self.is_losing_vote(group, it));
+        let rebuild = self.operations.rebuild_in(group);
+        staying.count()
+            + usize::from(matches!(
+                rebuild,
+                Some(Intent::Rebuild {
+                    role: GroupRole::Voter,
+                    ..
+                })
+            ))
     }
 
     pub(crate) fn replica_move(&self, group: &GroupName) -> Option<ReplicaMove> {

@@ -11,7 +11,7 @@ use super::quorum::{Condition, Evidence, Facts, QuorumTrack, quorum_age};
 use crate::health::limits::PROBE_INTERVAL;
 use crate::many::times;
 use crate::peers::Trouble;
-use crate::timing::IDLE_ELECTION_INTERVAL;
+use crate::timing::{IDLE_ELECTION_INTERVAL, is_quorum};
 use crate::{GroupName, GroupSample, GroupStatus};
 
 /// The state that is kept between two assessments.
@@ -140,8 +140,8 @@ impl Assessor {
         now: Instant,
     ) {
         let status = &sample.status;
-        let available = status.voters.iter().filter(|&&it| self.is_available(it));
-        let reaches_majority = available.count() * 2 > status.voters.len();
+        let reaches_majority =
+            !status.voters.is_empty() && is_quorum(&sample.voter_sets, |it| self.is_available(it));
         let own = quorum_age(sample, reaches_majority).and_then(|age| now.checked_sub(age));
         let committed = sample.committed;
         let own = own.map(|at| Evidence { at, committed });

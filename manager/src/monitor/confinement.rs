@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::assess::Assessment;
-use crate::peers::{Table, Trouble};
+use crate::peers::{Table, Trouble, VoterState};
 use crate::{GroupName, GroupRecord, MetaState, NodeStanding};
 
 /// The facts about a node whose groups may be in trouble.
@@ -46,10 +46,12 @@ impl Situation<'_> {
             groups,
             ..
         } = self;
+        // A node that only this one cannot reach still serves the others.
+        let table = &self.table.clone().as_seen_by_peers();
         let is_served = |name: &&GroupName| {
             let record = cluster.groups.get(name);
             record.is_none_or(|it| {
-                cluster.meta.as_ref() == Some(name) || self.is_served_elsewhere(it)
+                cluster.meta.as_ref() == Some(name) || self.is_served_elsewhere(table, it)
             })
         };
         let unable = groups.failed.keys().chain(&groups.catching_up);
@@ -84,16 +86,10 @@ impl Situation<'_> {
     }
 
     /// Returns whether a group has a working majority, and another voter that serves.
-    fn is_served_elsewhere(self, group: &GroupRecord) -> bool {
-        let table = self.table;
-        // A node that only this one cannot reach still serves the others.
-        let stores = |&&node: &&u64| {
-            table.can_store(node, group.id) || !table.is_up(node) && !table.is_reported_down(node)
-        };
-        let mut storing = group.voters.iter().filter(stores);
-        storing.clone().count() * 2 > group.voters.len()
-            && storing.any(|&it| it != self.me && table.trouble(it, group.id).is_none())
-            || !group.founded
+    fn is_served_elsewhere(self, table: &Table, group: &GroupRecord) -> bool {
+        let verdict = table.judge(group.id, group.voters.iter().copied());
+        let mut others = verdict.serving().filter(|it| it.node != self.me);
+        others.any(|it| it.state == VoterState::Working) || !group.founded
     }
 
     /// Returns whether most members have no trouble of their own, and can take this node's requests.

@@ -3,6 +3,7 @@
 mod assess;
 mod confinement;
 mod gauges;
+mod links;
 mod other_cluster;
 mod probe;
 mod quorum;
@@ -13,7 +14,8 @@ use std::mem::take;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures_util::future::join_all;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
 use quicraft_transport::{GroupId, TransportHandle};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -22,15 +24,15 @@ use self::assess::{Assessment, Assessor};
 use self::confinement::{Missed, Situation, Verdict};
 use self::gauges::HealthGauges;
 use self::probe::Response;
+use crate::control::{self, method};
 use crate::directory::Directory;
-use crate::forward::{link_problem, reaches};
+use crate::forward::link_problem;
 use crate::health::limits::{FORMATION_INTERVAL, PROBE_INTERVAL};
 use crate::health::{DiskWatch, Health, LowDiskSpace, Reason, Vitals};
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::{Scan, scan_interval};
 use crate::peers::{Condition, Disk, Table, Trouble};
-use crate::timing::is_quorum;
 use crate::{Event, FormationState, GroupName, GroupSample, MetaState, NodeAt, NodeStanding};
 
 pub(crate) use self::probe::PeerReport;
@@ -125,6 +127,24 @@ impl Monitor {
         vitals
     }
 
+    /// Returns the vitals of `node` if it responds by `deadline`.
+    pub(crate) fn vitals_of(&self, node: u64, deadline: Instant) -> BoxFuture<'_, Option<Vitals>> {
+        Box::pin(async move {
+            let transport = &self.local().transport;
+            if node == self.me {
+                return Some(self.vitals());
+            }
+            if control::is_outdated(transport, node) {
+                return self
+                    .concerns_of(node, deadline)
+                    .await
+                    .map(Vitals::from_text);
+            }
+            let reply = control::call(transport, node, method::VITALS, Bytes::new(), deadline);
+            Vitals::decode(&reply.await.ok()?)
+        })
+    }
+
     /// Probes `nodes` now, and returns the table afterwards. A node that has just died then counts
     /// as down, although its link has not timed out yet.
     pub(crate) async fn refresh(
@@ -152,23 +172,17 @@ impl Monitor {
             return Ok(());
         }
         let voters = self.directory.voters_of(group);
+        let can_commit = || {
+            let id = self.directory.find(group).map_or(0, |it| it.id().get());
+            can_commit_without(&self.local().peers.table(), id, &voters, &low)
+        };
         match voters.iter().flatten().find(|node| low.contains(node)) {
-            Some(&node) if !self.can_commit_without(&voters, &low) => Err(LowDiskSpace {
+            Some(&node) if !can_commit() => Err(LowDiskSpace {
                 group: group.clone(),
                 node: NodeAt::of(&self.local().transport, node),
             }),
             _ => Ok(()),
         }
-    }
-
-    fn can_commit_without(&self, voters: &[BTreeSet<u64>], low: &BTreeSet<u64>) -> bool {
-        let is_stalled = |node| {
-            let responses = &lock(&self.state).assessor.responses;
-            responses.get(&node).is_some_and(Response::is_stalled)
-        };
-        is_quorum(voters, |node| {
-            !low.contains(&node) && reaches(&self.local().transport, node) && !is_stalled(node)
-        })
     }
 
     /// While a disk is almost full, makes the local groups refuse entries if they can commit without
@@ -180,14 +194,16 @@ impl Monitor {
         if !is_almost_full && !was_almost_full {
             return;
         }
-        let low = self.low_on_space();
+        let (low, table) = (self.low_on_space(), self.local().peers.table());
         let meta = self.directory.state().and_then(|state| state.meta.clone());
         let mut groups = self.local().running();
         groups.retain(|group| {
             // The meta group is small, and the node needs it to be replaced or removed.
             let is_meta = meta.as_ref() == Some(group.name());
             let voters = group.sample().voter_sets;
-            let is_spared = is_almost_full && !is_meta && self.can_commit_without(&voters, &low);
+            let is_spared = is_almost_full
+                && !is_meta
+                && can_commit_without(&table, group.id().get(), &voters, &low);
             if let Ok((_, client)) = self.local().hosted(group.name()) {
                 client.origin.set_spared(is_spared);
             }
@@ -293,6 +309,8 @@ impl Monitor {
         let (counts, failed_snapshots) = (table.counts(), self.failed_snapshots());
         let (of_node, is_out) = self.reason_of_node(samples.len() + counts.resting);
         let other_cluster = other_cluster::reason(&self.directory);
+        let restored = self.directory.cluster().filter(|it| it.is_behind());
+        let restored = restored.map(|_| Reason::Restored);
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
         // One pending group that other nodes serve is enough to keep the node from becoming ready.
@@ -322,7 +340,7 @@ impl Monitor {
             // The state of the groups is only a consequence of these reasons.
             Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
             of_node => {
-                reasons.extend(other_cluster.into_iter().chain(of_node));
+                reasons.extend(other_cluster.into_iter().chain(restored).chain(of_node));
                 reasons.extend(state.reasons_of(&groups, &local.transport));
                 reasons.extend(failed_snapshots.into_iter().chain(local.findings.reason()));
             }
@@ -526,6 +544,17 @@ impl State {
         self.has_served |= self.was_ready;
         (self.groups, self.health) = (groups, health.clone());
     }
+}
+
+/// Returns whether the group with the ID `id` can commit without the nodes that are `low` on space.
+fn can_commit_without(
+    table: &Table,
+    id: u64,
+    voters: &[BTreeSet<u64>],
+    low: &BTreeSet<u64>,
+) -> bool {
+    let mut verdicts = voters.iter().map(|it| table.judge(id, it.iter().copied()));
+    verdicts.all(|it| it.can_commit_without(&|node| low.contains(&node)))
 }
 
 /// Returns whether less than half of the reserve is left. Until then, a node that is low on space

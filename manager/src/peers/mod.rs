@@ -1,5 +1,6 @@
 //! Collects what this node knows about each node of its cluster, including itself, in one
-//! [`Table`]. Every choice of a leader or a voter is made from that table.
+//! [`Table`]. Every choice of a leader or a voter is made from that table, and so is the
+//! [verdict](GroupVerdict) on each group.
 //!
 //! The module sends nothing. The transport provides the links, `timing` the slowness, `compare` the
 //! outvoted replicas, and `monitor` the reports that it receives with its probes.
@@ -7,6 +8,7 @@
 mod history;
 mod report;
 mod table;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -17,6 +19,7 @@ use tokio::time::Instant;
 use self::history::History;
 pub(crate) use self::report::{Condition, Disk, Trouble};
 pub(crate) use self::table::{Fitness, Link, Row, Table};
+pub use self::verdict::{GroupVerdict, Voter, VoterState};
 use crate::RaftManagerConfig;
 use crate::compare::Findings;
 use crate::forward::reaches;
@@ -170,7 +173,7 @@ impl Peers {
                 .map(|&it| (it, self.row(&cluster, it)))
                 .collect(),
             outvoted: self.findings.outvoted(),
-            is_growing: false,
+            ..Table::default()
         };
         let mut state = lock(&self.state);
         state.histories.retain(|node, _| nodes.contains(node));

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use quicraft_storage::{CopyProgress, CopyStage};
 
 use super::report::{Condition, Disk, Trouble};
+use crate::control::Links;
 
 /// How well a node responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,6 +72,10 @@ pub(crate) struct Table {
     pub(crate) rows: BTreeMap<u64, Row>,
     /// The group ID and the node of each replica that this node has seen outvoted.
     pub(crate) outvoted: BTreeSet<(u64, u64)>,
+    /// The links of the nodes that were asked for them, by reporting node.
+    pub(crate) links: BTreeMap<u64, Links>,
+    /// The IDs of the groups whose leader the controller could not find.
+    pub(crate) leaderless: BTreeSet<u64>,
     /// Whether a node has joined or changed its zone within the rebalancing delay.
     pub(crate) is_growing: bool,
 }
@@ -79,7 +84,7 @@ impl Table {
     /// Returns whether the verdicts about all nodes and replicas are the same as in `other`.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         let [own, theirs] = [self, other].map(|it| it.rows.iter().map(|it| (it.0, it.1.summary())));
-        self.outvoted == other.outvoted && own.eq(theirs)
+        self.outvoted == other.outvoted && self.leaderless == other.leaderless && own.eq(theirs)
     }
 
     fn holds(&self, node: u64, is_fine: impl Fn(&Row) -> bool) -> bool {
@@ -95,6 +100,31 @@ impl Table {
     pub(crate) fn is_reported_down(&self, node: u64) -> bool {
         let mut rows = self.rows.values().filter(|row| row.link != Link::Down);
         rows.any(|row| row.condition.down.contains(&node))
+    }
+
+    /// Returns this table with every node counted as up that only this node cannot reach.
+    pub(crate) fn as_seen_by_peers(mut self) -> Self {
+        let nodes = self.rows.keys().copied();
+        let hidden = Vec::from_iter(nodes.filter(|&it| !self.is_reported_down(it)));
+        for node in hidden {
+            self.rows.entry(node).or_default().link = Link::Up;
+        }
+        self
+    }
+
+    /// Returns whether either of two nodes reports that it has no link to the other.
+    pub(super) fn is_cut(&self, one: u64, other: u64) -> bool {
+        [(one, other), (other, one)]
+            .iter()
+            .any(|(from, to)| match self.links.get(from) {
+                Some(links) => links.get(to) == Some(&None),
+                None => !self.holds(*from, |row| !row.condition.down.contains(to)),
+            })
+    }
+
+    /// See [`Condition::is_out`].
+    pub(super) fn is_out(&self, node: u64) -> bool {
+        !self.holds(node, |row| !row.condition.is_out)
     }
 
     /// Returns whether `node` works, and serves every group that other nodes serve.
@@ -121,6 +151,13 @@ impl Table {
         let reported = row.and_then(|row| row.condition.troubles.get(&group).copied());
         let is_outvoted = self.outvoted.contains(&(group, node));
         reported.max(is_outvoted.then_some(Trouble::Outvoted))
+    }
+
+    /// Records the `trouble` of a replica, unless a worse one is known.
+    pub(crate) fn add_trouble(&mut self, node: u64, group: u64, trouble: Trouble) {
+        let condition = Arc::make_mut(&mut self.rows.entry(node).or_default().condition);
+        let worst = condition.troubles.entry(group).or_insert(trouble);
+        *worst = trouble.max(*worst);
     }
 
     /// Returns whether `node` stores the entries of a group, and so counts towards its majority.
@@ -189,6 +226,12 @@ impl Table {
         for &node in nodes {
             change(self.rows.entry(node).or_default());
         }
+        self
+    }
+
+    /// Returns this table with the link between two nodes down.
+    pub(crate) fn cut(mut self, one: u64, other: u64) -> Self {
+        self.links.entry(one).or_default().insert(other, None);
         self
     }
 

@@ -38,12 +38,10 @@ pub(crate) enum Way {
 /// Returns whether `voters` keep a majority after the loss of any zone. `fears_unknown` is whether a
 /// voter without a zone counts towards every zone, rather than towards none.
 fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, fears_unknown: bool) -> bool {
-    let zones = voters.iter().map(|&voter| state.zone(voter));
-    let lost_with = |zone| {
-        let is_lost = |it: &Option<_>| it.map_or(fears_unknown, |it| Some(it) == zone);
-        zones.clone().filter(is_lost).count()
-    };
-    zones.clone().all(|zone| lost_with(zone) * 2 < voters.len())
+    let verdict = Table::default().judge(0, voters.iter().copied());
+    voters.iter().map(|&it| state.zone(it)).all(|zone| {
+        verdict.survives(&|it| state.zone(it).map_or(fears_unknown, |it| Some(it) == zone))
+    })
 }
 
 /// Chooses the way to make `change`.

@@ -5,10 +5,12 @@
 //! - `rank` orders the voters of a group as leaders, and `leaders` assigns the groups to them.
 //! - `voters` chooses the voters of each group, and `schedule` decides which moves begin now.
 //! - `joint` decides which votes of a group must change together.
+//! - `stops` decides whether the groups can do without the drained nodes.
 
 pub(crate) mod joint;
 pub(crate) mod leaders;
 pub(crate) mod rank;
 pub(crate) mod repair;
 pub(crate) mod schedule;
+pub(crate) mod stops;
 pub(crate) mod voters;

@@ -5,12 +5,11 @@
 //! leader. The preferred zones only break ties. Every transfer that the manager starts uses this one
 //! order, so transfers do not undo each other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quicraft_transport::GroupId;
 
-use crate::control::Links;
 use crate::peers::{Fitness, Table};
 use crate::{GroupName, MetaState};
 
@@ -38,7 +37,6 @@ impl Rank {
     pub(crate) fn of(
         state: &MetaState,
         table: &Table,
-        links: &Connectivity,
         (group, id): (&GroupName, GroupId),
         node: u64,
     ) -> Self {
@@ -46,83 +44,78 @@ impl Rank {
         let zone = preferred.iter().position(|zone| Some(zone) == own);
         Self {
             fitness: table.fitness(node, id.get()),
-            cuts: links.cuts(node, SETTLED, Duration::ZERO),
+            cuts: cuts(table, node, SETTLED, Duration::ZERO),
             zone: zone.unwrap_or(preferred.len()),
         }
     }
 }
 
-/// The links that some nodes have reported, by reporting node.
-#[derive(Debug, Default)]
-pub(crate) struct Connectivity(pub(crate) BTreeMap<u64, Links>);
+/// Returns whether either end reports that a link is down, or has been up for less than `age`.
+fn is_young(table: &Table, one: u64, other: u64, age: Duration) -> bool {
+    [(one, other), (other, one)].into_iter().any(|(from, to)| {
+        let link = table.links.get(&from).and_then(|links| links.get(&to));
+        link.is_some_and(|up| up.is_none_or(|up| up < age))
+    })
+}
 
-impl Connectivity {
-    /// Returns whether either end reports that the link is down, or has been up for less than `age`.
-    fn is_cut(&self, one: u64, other: u64, age: Duration) -> bool {
-        [(one, other), (other, one)].into_iter().any(|(from, to)| {
-            let link = self.0.get(&from).and_then(|links| links.get(&to));
-            link.is_some_and(|up| up.is_none_or(|up| up < age))
-        })
-    }
+/// Returns the number of nodes that some node has reached for `live_for`, but that `node` has not
+/// reached for `up_for`. A dead node counts against no node, because none reaches it.
+fn cuts(table: &Table, node: u64, live_for: Duration, up_for: Duration) -> usize {
+    let links = table.links.values().flatten();
+    let live = links.filter(|(_, up)| up.is_some_and(|up| up >= live_for));
+    let live = BTreeSet::from_iter(live.map(|(&peer, _)| peer)).into_iter();
+    live.filter(|&it| is_young(table, node, it, up_for)).count()
+}
 
-    /// Returns the number of nodes that some node has reached for `live_for`, but that `node` has
-    /// not reached for `up_for`. A dead node counts against no node, because none reaches it.
-    fn cuts(&self, node: u64, live_for: Duration, up_for: Duration) -> usize {
-        let links = self.0.values().flatten();
-        let live = links.filter(|(_, up)| up.is_some_and(|up| up >= live_for));
-        let live: BTreeSet<u64> = live.map(|(&peer, _)| peer).collect();
-        let cut = live.iter().filter(|&&peer| self.is_cut(node, peer, up_for));
-        cut.count()
+/// Returns whether the leader should transfer leadership to the candidate without being asked. Each
+/// is given with its rank. `led_for` is the time for which the leader has led the group.
+///
+/// The candidate's new links do not count in its favour, so that a link that keeps failing does not
+/// move leadership back and forth.
+pub(crate) fn should_move(
+    table: &Table,
+    (leader, own): (u64, Rank),
+    (candidate, theirs): (u64, Rank),
+    led_for: Duration,
+) -> bool {
+    if !table.links.contains_key(&candidate) {
+        return false;
     }
-
-    /// Returns whether the leader should transfer leadership to the candidate without being asked.
-    /// Each is given with its rank. `led_for` is the time for which the leader has led the group.
-    ///
-    /// The candidate's new links do not count in its favour, so that a link that keeps failing
-    /// does not move leadership back and forth.
-    pub(crate) fn should_move(
-        &self,
-        (leader, own): (u64, Rank),
-        (candidate, theirs): (u64, Rank),
-        led_for: Duration,
-    ) -> bool {
-        if !self.0.contains_key(&candidate) {
-            return false;
-        }
-        let cuts = |age| self.cuts(candidate, age, age);
-        let is_stable = || led_for >= STABLE && !self.is_cut(leader, candidate, STABLE);
-        cuts(SETTLED) < own.cuts
-            || (theirs.zone < own.zone
-                && cuts(SETTLED).max(cuts(STABLE)) <= own.cuts
-                && is_stable())
-    }
+    let cuts = |age| cuts(table, candidate, age, age);
+    let is_stable = || led_for >= STABLE && !is_young(table, leader, candidate, STABLE);
+    cuts(SETTLED) < own.cuts
+        || (theirs.zone < own.zone && cuts(SETTLED).max(cuts(STABLE)) <= own.cuts && is_stable())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::Links;
 
     const OLD: Option<Duration> = Some(STABLE);
     const MOMENT: Duration = Duration::from_millis(1);
 
     /// Returns the links of three nodes, given the age of the links 1-2, 1-3 and 2-3.
-    fn links([a, b, c]: [Option<Duration>; 3]) -> Connectivity {
+    fn links([a, b, c]: [Option<Duration>; 3]) -> Table {
         let all = [
             (1, Links::from([(2, a), (3, b)])),
             (2, Links::from([(1, a), (3, c)])),
             (3, Links::from([(1, b), (2, c)])),
         ];
-        Connectivity(all.into())
+        Table {
+            links: all.into(),
+            ..Table::default()
+        }
     }
 
     /// Returns whether leadership moves in a group that prefers the zone of node 1.
-    fn moves(links: &Connectivity, from: u64, to: u64, led_for: Duration) -> bool {
+    fn moves(links: &Table, from: u64, to: u64, led_for: Duration) -> bool {
         let rank = |node: u64| Rank {
             fitness: Fitness::Fit,
-            cuts: links.cuts(node, SETTLED, Duration::ZERO),
+            cuts: cuts(links, node, SETTLED, Duration::ZERO),
             zone: usize::from(node != 1),
         };
-        links.should_move((from, rank(from)), (to, rank(to)), led_for)
+        should_move(links, (from, rank(from)), (to, rank(to)), led_for)
     }
 
     #[test]
@@ -157,7 +150,7 @@ mod tests {
     #[test]
     fn node_that_did_not_report_receives_no_leader() {
         let mut links = links([OLD; 3]);
-        links.0.remove(&1);
+        links.links.remove(&1);
         assert!(!moves(&links, 2, 1, STABLE));
     }
 }

@@ -33,6 +33,8 @@ pub(crate) enum Survivor {
     Empty,
     /// The node has this replica. A higher rank means a more recent log.
     Replica { state: ReplicaState, rank: usize },
+    /// The node has a replica that has failed, and so cannot be inspected.
+    Failed,
     /// The node may have a replica that cannot be inspected, for the given reason.
     Unknown(String),
 }
@@ -44,8 +46,8 @@ pub(crate) enum Verdict {
     Working,
     /// The group may depend on this node, which cannot be inspected for the given reason.
     Undecided(u64, String),
-    /// The group can never elect a leader.
-    Lost,
+    /// The group can never elect a leader, unless the replicas that have failed on these nodes recover.
+    Lost(BTreeSet<u64>),
 }
 
 /// A copy that a lost group could continue from.
@@ -73,7 +75,7 @@ pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
 pub(crate) fn judge(recorded: &BTreeSet<u64>, survivors: &BTreeMap<u64, Survivor>) -> Verdict {
     let replica = |node: &u64| match survivors.get(node)? {
         Survivor::Replica { state, rank } => Some((state, *rank)),
-        Survivor::Empty | Survivor::Unknown(_) => None,
+        Survivor::Empty | Survivor::Failed | Survivor::Unknown(_) => None,
     };
     let replicas = || {
         survivors
@@ -91,12 +93,15 @@ pub(crate) fn judge(recorded: &BTreeSet<u64>, survivors: &BTreeMap<u64, Survivor
         return Verdict::Working;
     }
     let voters = replicas().flat_map(|(_, (state, _))| state.voters.iter().flatten());
-    for node in recorded.iter().chain(voters) {
-        if let Some(Survivor::Unknown(reason)) = survivors.get(node) {
-            return Verdict::Undecided(*node, reason.clone());
+    let mut failed = BTreeSet::new();
+    for &node in recorded.iter().chain(voters) {
+        match survivors.get(&node) {
+            Some(Survivor::Unknown(reason)) => return Verdict::Undecided(node, reason.clone()),
+            Some(Survivor::Failed) => drop(failed.insert(node)),
+            _ => {}
         }
     }
-    Verdict::Lost
+    Verdict::Lost(failed)
 }
 
 #[cfg(test)]
@@ -125,18 +130,27 @@ mod tests {
         let (three, five): (&[u64], &[u64]) = (&[1, 2, 8], &[1, 2, 7, 8, 9]);
         let of = |rank, voters| replica(rank, &[voters], true);
         assert_eq!(verdict(of(0, three), of(1, three)), Verdict::Working);
-        assert_eq!(verdict(of(0, five), of(1, five)), Verdict::Lost);
-        assert_eq!(verdict(of(0, three), Survivor::Empty), Verdict::Lost);
+        assert_eq!(
+            verdict(of(0, five), of(1, five)),
+            Verdict::Lost(BTreeSet::new())
+        );
+        assert_eq!(
+            verdict(of(0, three), Survivor::Empty),
+            Verdict::Lost(BTreeSet::new())
+        );
         // The first node's membership has a majority, but the second would not vote for its log.
         let joint = replica(1, &[three, &[2, 8, 9]], true);
-        assert_eq!(verdict(of(0, three), joint), Verdict::Lost);
+        assert_eq!(verdict(of(0, three), joint), Verdict::Lost(BTreeSet::new()));
         let restored = replica(0, &[three], false);
-        assert_eq!(verdict(of(1, three), restored), Verdict::Lost);
+        assert_eq!(
+            verdict(of(1, three), restored),
+            Verdict::Lost(BTreeSet::new())
+        );
         // A learner's newer log does not keep the only voter from leading.
         assert_eq!(verdict(of(0, &[1]), of(1, &[1])), Verdict::Working);
         assert_eq!(
             verdict(replica(0, &[], true), Survivor::Empty),
-            Verdict::Lost
+            Verdict::Lost(BTreeSet::new())
         );
     }
 

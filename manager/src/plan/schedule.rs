@@ -50,16 +50,18 @@ pub(crate) fn begin(
     planned: &[Planned],
     per_node: usize,
 ) -> Vec<(GroupName, MoveStep)> {
-    let Some(replication) = state.replication.as_ref().filter(|_| !table.is_growing) else {
+    let Some(replication) = state.replication.as_ref() else {
         return Vec::new();
     };
     let is_repair =
         |from: Option<u64>| from.is_none_or(|node| state.is_vacating(node) || table.is_lost(node));
     let used = BTreeMap::new();
     let mut slots = Slots { per_node, used };
-    for moving in replication.moves.values() {
-        // The later stages of a move copy nothing.
-        if moving.stage == MoveStage::Adding || moving.to.is_none() {
+    for (group, moving) in &replication.moves {
+        // The later stages of a move copy nothing, and neither does a group without a leader.
+        let id = state.groups.get(group).map(|it| it.id);
+        let is_led = id.is_some_and(|it| !table.leaderless.contains(&it));
+        if is_led && (moving.stage == MoveStage::Adding || moving.to.is_none()) {
             slots.take(moving.from, moving.to, is_repair(moving.from));
         }
     }
@@ -71,8 +73,11 @@ pub(crate) fn begin(
              to,
          }| {
             state.replication_factor(group)?;
-            // Removing a node is an explicit request, so a pause does not hold it up.
-            let is_wanted = !replication.is_paused || from.is_some_and(|it| state.is_vacating(it));
+            // A missing replica waits for nothing. A removal is an explicit request, so a pause does
+            // not hold it up either.
+            let is_missing = from.is_none_or(|it| table.is_lost(it));
+            let is_wanted =
+                is_missing || !table.is_growing && (!replication.is_paused || is_repair(from));
             let voters = &state.groups.get(group)?.voters;
             (seen.insert(group) && is_wanted && slots.take(from, to, is_repair(from))).then(|| {
                 let voters = voters.clone();
@@ -133,13 +138,13 @@ pub(crate) fn is_hopeless(
 ) -> Option<Hopeless> {
     let to = moving.to.filter(|_| moving.stage == MoveStage::Adding)?;
     let record = state.groups.get(group)?;
-    let voters = record.voters.iter().filter(|&&voter| voter != to);
-    let storing = voters.clone().filter(|&&it| table.can_store(it, record.id));
+    let voters = record.voters.iter().copied().filter(|&it| it != to);
+    let can_commit = table.judge(record.id, voters).can_commit();
     let limit = match stall.has_responded {
         true => patience * (COPY_PATIENCE << stall.strikes),
         false => patience,
     };
-    if !table.may_receive(to) || state.is_vacating(to) || storing.count() * 2 <= voters.count() {
+    if !table.may_receive(to) || state.is_vacating(to) || !can_commit {
         return Some(Hopeless::Unavailable);
     }
     let has_failed = table.trouble(to, record.id) == Some(Trouble::Failed);
@@ -199,6 +204,24 @@ mod tests {
         apply(&meta, ReplicationCommand::Vacate { node: 2 });
         let moves = begun(&meta, &Table::default());
         assert!(!moves.is_empty() && moves.iter().all(|it| it.1.from == Some(2)));
+    }
+
+    #[test]
+    fn missing_replicas_are_rebuilt_during_a_pause_and_a_growth() {
+        let meta = cluster(3, 5, 24);
+        apply(&meta, ReplicationCommand::Pause(true));
+        let mut table = Table::down(&[2]).with(&[2], |row| row.is_lost = true);
+        table.is_growing = true;
+        let moves = begun(&meta, &table);
+        assert!(!moves.is_empty() && moves.iter().all(|it| it.1.from == Some(2)));
+    }
+
+    #[test]
+    fn move_in_a_group_without_a_leader_holds_no_slot() {
+        let (meta, mut table) = (cluster(3, 4, 24), Table::default());
+        let first = begun(&meta, &table);
+        table.leaderless.insert(meta.state().groups[&first[0].0].id);
+        assert_eq!((first.len(), begun(&meta, &table).len()), (2, 3));
     }
 
     #[test]

@@ -305,6 +305,7 @@ impl Recovery {
             loss: data_loss(voters, &described, chosen),
             copies: described,
             outvoted: BTreeSet::new(),
+            failed: None,
             chosen,
             deleted: None,
         }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::report::{Liveness, NodeReport};
+use crate::health::Vitals;
+use crate::peers::GroupVerdict;
 use crate::zones::{Zone, ZonePolicy};
 use crate::{GroupName, GroupRole, NodeStanding};
 
@@ -26,7 +28,7 @@ pub struct ClusterStatus {
     #[serde(default)]
     pub lowest_release: Option<u64>,
     /// The groups that would not survive the loss of a zone, each with the zones that it depends on.
-    /// A voter that is dead now counts as lost too. Empty if no node has a zone.
+    /// A voter that does not work now counts as lost too. Empty if no node has a zone.
     #[serde(default)]
     pub at_risk: BTreeMap<GroupName, BTreeSet<Zone>>,
 }
@@ -51,6 +53,17 @@ pub struct NodeView {
     /// The node's zone, if it has one.
     #[serde(default)]
     pub zone: Option<Zone>,
+    /// The node's readiness, problems, disk and credentials, if it responded.
+    #[serde(default)]
+    pub vitals: Option<Vitals>,
+    /// If the node is unreachable because of a refused handshake, the close code or the problem with
+    /// the certificate.
+    #[serde(default)]
+    pub refusal: Option<String>,
+    /// Whether the node is unreachable because it has shut down gracefully within the last five
+    /// minutes.
+    #[serde(default)]
+    pub is_restarting: bool,
 }
 
 /// The result of requesting a node's report.
@@ -100,6 +113,13 @@ pub struct GroupView {
     /// The group's zone policy, or `None` if the cluster does not use zones.
     #[serde(default)]
     pub zone_policy: Option<ZonePolicy>,
+    /// The state of the group's voters, which says whether the group is served and which losses it
+    /// survives.
+    #[serde(default)]
+    pub verdict: GroupVerdict,
+    /// Whether the application no longer runs the group, which only waits to be deleted.
+    #[serde(default)]
+    pub is_unused: bool,
 }
 
 /// The status of one member of a group.

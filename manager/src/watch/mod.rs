@@ -25,6 +25,7 @@ pub use formation::{FormationReport, FormationStage, FormationState};
 pub use host::HostFacts;
 pub use report::{FollowerReport, GroupReport, LinkReport, LinkStanding, Liveness, NodeReport};
 
+pub(crate) use assemble::{Observations, assemble_with};
 pub(crate) use help_texts::describe_metrics;
 pub(crate) use host::reserve_descriptors;
 pub(crate) use watcher::{Watched, Watcher};

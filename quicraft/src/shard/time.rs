@@ -30,7 +30,7 @@ pub(super) fn is_paced(protocol: Option<u16>) -> bool {
 
 /// Returns a number that changes whenever a shard may have lost commands, or 0 if that has never
 /// happened. It is the short ID of the cluster, plus the ID of the shard's latest repair.
-fn era_of(cluster: &MetaState, group: GroupId) -> u64 {
+pub(super) fn era_of(cluster: &MetaState, group: GroupId) -> u64 {
     let repair = cluster.operations.repaired.get(&group.get());
     if repair.is_none() && !cluster.is_restored {
         return 0;

@@ -3,13 +3,14 @@
 use std::fs;
 
 use quicraft::manager::GroupName;
+use quicraft::manager::operations::{OperationStatus, Outcome};
 use quicraft::manager::recovery::{DataLoss, DeletedCopy, RecoveryReport};
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, Shard};
 
 use crate::failures::{Ambiguous, flip_a_bit, snapshot_and_purge};
 use crate::file_state::FileState;
-use crate::{Counters, PATIENCE, assert_error, cluster};
+use crate::{Counters, PATIENCE, assert_error, cluster, eventually};
 
 fn shard(node: &Node, number: u32) -> Shard<Counters> {
     let shards = node.shards::<Counters>("counters").unwrap();
@@ -97,6 +98,54 @@ async fn recovery_takes_only_the_damaged_shard_from_a_backup() {
     cluster.restart(1).await.unwrap();
     assert_eq!(increment_both(cluster.node(1)).await, [2, 3]);
     cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repair_rebuilds_a_damaged_replica_from_the_only_intact_one() {
+    let mut cluster = cluster(3).await;
+    increment_both(cluster.node(2)).await;
+    snapshot_and_purge(cluster.node(2)).await;
+    cluster.compare_replicas().await.unwrap();
+    cluster.stop(2).await.unwrap();
+    flip_a_bit(&cluster.directory(2).join("raft"));
+    cluster.restart(2).await.unwrap();
+    cluster.node(2).failed().await;
+    cluster.kill(3).await.unwrap();
+
+    let plan = cluster.node(1).plan_repair(&[3], None).await.unwrap();
+    assert_eq!(
+        Vec::from_iter(plan.groups.iter().map(|it| it.failed)),
+        [Some(2)],
+        "{plan}"
+    );
+    cluster.node(1).repair(&[3], None).await.unwrap();
+    assert_eq!(increment_both(cluster.node(1)).await, [2, 2]);
+    let is_done = |it: &OperationStatus| it.outcome == Some(Outcome::Done);
+    eventually(|| cluster.node(1).operations().unwrap().iter().all(is_done)).await;
+    assert_eq!(increment_both(cluster.node(2)).await, [3, 3]);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repair_skips_a_shard_that_has_failed_on_every_survivor() {
+    let mut cluster = cluster(3).await;
+    poison_first(cluster.node(1)).await;
+    cluster.node(2).failed().await;
+    cluster.kill(3).await.unwrap();
+
+    let plan = cluster.node(1).plan_repair(&[3], None).await.unwrap();
+    assert!(
+        plan.skipped.keys().eq(&first()) && plan.groups.is_empty(),
+        "{plan}"
+    );
+    cluster.node(1).repair(&[3], None).await.unwrap();
+    assert_eq!(
+        shard(cluster.node(2), 1)
+            .propose("a".to_owned())
+            .await
+            .unwrap(),
+        1
+    );
 }
 
 /// The state that cannot be saved is first in the node's own log, and then only in an export.

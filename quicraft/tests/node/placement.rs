@@ -39,7 +39,7 @@ async fn drain_is_listed_until_it_is_cancelled() {
     assert_error(
         &node.drain(3).await.unwrap_err(),
         ErrorKind::Rejected,
-        "would cost 3 groups",
+        "would leave 3 groups",
     );
     let drain = node.operations().unwrap().pop().unwrap();
     assert_eq!(

@@ -264,6 +264,12 @@ async fn repair_fails_if_its_backup_is_gone_and_can_be_repeated() {
     assert!(error.contains("run the repair again"), "{error}");
     caller.repair(&lost, Some(&moved)).await.unwrap();
     assert_eq!(shards(&caller)[0].propose(()).await.unwrap().0, 2);
+    // An index from before the repair may lie beyond the end of the log.
+    let (count, _) = shards(&caller)[0]
+        .read_local(1_000, |it| it.0)
+        .await
+        .unwrap();
+    assert_eq!(count, 2);
     cluster.shutdown().await.unwrap();
 }
 

@@ -131,6 +131,78 @@ async fn drain_of_an_unknown_or_indispensable_node_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_one_of_two_concurrent_drains_is_approved() {
+    let cluster = recording(adaptive("", 3, 2)).await;
+    let drain = |node| cluster.manager(node).drain_node(node, false, soon());
+    let (first, second) = tokio::join!(drain(2), drain(3));
+    let (Ok(_), Err(refused)) = (match first.is_ok() {
+        true => (first, second),
+        false => (second, first),
+    }) else {
+        panic!("both drains have the same outcome");
+    };
+    assert_matches!(refused, ClusterError::Indispensable { .. });
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_that_has_not_started_does_not_count_as_a_voter() {
+    let mut cluster = recording(adaptive("", 3, 2)).await;
+    cluster.crash(3);
+    let (manager, options) = (cluster.manager(1), ChangeOptions::until(soon()));
+    let replaced = manager.replace_node(3, cluster.record(4), &options).await;
+    assert_matches!(replaced, Err(ClusterError::NotSeated { .. }));
+    let drained = manager.drain_node(2, false, soon()).await;
+    assert_matches!(drained, Err(ClusterError::Indispensable { count: 3, .. }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_connects_the_others_cannot_be_drained_from_any_node() {
+    let cluster = recording(adaptive("", 3, 2)).await;
+    cluster.cut(1, 3);
+    let is_led_by_2 = |it: &GroupStatus| it.leader == Some(2);
+    until!(
+        [1, 3]
+            .iter()
+            .all(|&it| cluster.manager(it).group_status().iter().all(is_led_by_2))
+    );
+    for node in 1..=3 {
+        let status = cluster.manager(node).status(soon()).await.unwrap();
+        for verdict in status.groups.iter().map(|it| &it.verdict) {
+            assert!(
+                verdict.is_served() && !verdict.survives(&|it| it == 2),
+                "{verdict:?}"
+            );
+        }
+        let drained = cluster.manager(node).drain_node(2, false, soon()).await;
+        assert_matches!(drained, Err(ClusterError::Indispensable { count: 3, .. }));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn groups_count_as_served_while_their_leaders_move() {
+    let cluster = recording(adaptive("", 3, 4)).await;
+    let moves = async {
+        for node in [1, 2, 3, 1, 2, 3] {
+            cluster.transfer(1, &orders(0), node).await;
+        }
+    };
+    let checks = (0..60).map(async |delay| {
+        sleep(delay * 2 * MS).await;
+        let status = cluster.manager(2).status(soon()).await.unwrap();
+        assert!(
+            status.groups.iter().all(|it| it.verdict.is_served()),
+            "{status:?}"
+        );
+        status.groups.iter().any(|it| it.leader.is_none())
+    });
+    let ((), were_leaderless) = tokio::join!(moves, futures_util::future::join_all(checks));
+    assert!(
+        were_leaderless.contains(&true),
+        "no status fell into a transfer"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn replacement_never_gives_one_of_three_zones_two_votes() {
     let mut cluster = recording(adaptive("abca", 3, 2)).await;
     cluster.begin(4).await;

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::arguments::NewNode;
 use crate::names::{check_replica, count_shards};
+use crate::operations::{Request, carry_out};
 use crate::session::{Failure, Session, list, table};
 
 /// The longest time for which a drain keeps trying.
@@ -33,10 +34,9 @@ fn with(mut body: Value, field: &str, value: Option<impl Into<Value>>) -> Value 
     body
 }
 
-/// Returns the number of groups that `node` is a member of.
-fn groups_of(overview: &Overview, node: u64) -> usize {
-    let mut nodes = overview.nodes.iter();
-    nodes.find(|it| it.node == node).map_or(0, |it| it.groups)
+/// Returns the report of a change to `node` in which the request itself has changed no group.
+fn unchanged(node: u64) -> Value {
+    json!({ "node": node, "groups": 0, "changed": 0, "took_ms": 0 })
 }
 
 /// Asks the operator to confirm the removal of `nodes`, and shows their addresses.
@@ -71,22 +71,32 @@ async fn confirm_removal(session: &Session, nodes: &[u64]) -> Result<(), Failure
 pub(crate) async fn add(session: &Session, old: Option<u64>, new: NewNode) -> Result<(), Failure> {
     let node = new.node;
     let record = json!({ "node": node, "raft": new.address, "http": new.http });
-    let (route, body, text) = match old {
+    let (path, body, subject, text) = match old {
         Some(old) => {
             confirm_removal(session, &[old]).await?;
             let text = format!("Node {node} has replaced node {old}.");
-            ("replace", json!({ "old": old, "new": record }), text)
+            (
+                "/admin/replace",
+                json!({ "old": old, "new": record }),
+                format!("replace node {old} with node {node}"),
+                text,
+            )
         }
         None => (
-            "nodes",
+            "/admin/nodes",
             record,
+            format!("add node {node}"),
             format!("Node {node} has joined the cluster."),
         ),
     };
-    let progress = |it: &Overview| format!("node {node} is in {} groups", groups_of(it, node));
-    let added = session
-        .with_progress(post(session, route, body), progress)
-        .await?;
+    let request = Request {
+        method: Method::POST,
+        path,
+        body,
+        subject,
+        late_result: unchanged(node),
+    };
+    let added = carry_out(session, request).await?;
     let is_moving = session
         .overview()
         .await
@@ -99,16 +109,16 @@ pub(crate) async fn remove(session: &Session, nodes: &[u64]) -> Result<(), Failu
     confirm_removal(session, nodes).await?;
     // Removing the nodes concurrently keeps replicas from moving to a node that leaves next.
     let removals = nodes.iter().map(async |node| {
-        let path = format!("/admin/nodes/{node}");
-        session.change(Method::DELETE, &path, Value::Null).await
+        let request = Request {
+            method: Method::DELETE,
+            path: &format!("/admin/nodes/{node}"),
+            body: Value::Null,
+            subject: format!("remove node {node}"),
+            late_result: unchanged(*node),
+        };
+        carry_out(session, request).await
     });
-    let progress = |overview: &Overview| {
-        let left = |&node| format!("node {node} is in {} groups", groups_of(overview, node));
-        list(nodes.iter().map(left))
-    };
-    let removed = session
-        .with_progress(try_join_all(removals), progress)
-        .await?;
+    let removed = try_join_all(removals).await?;
     let lines: Vec<_> = nodes
         .iter()
         .map(|it| format!("Node {it} has been removed."))
@@ -153,9 +163,15 @@ pub(crate) async fn move_leaders(
         None => ("balance", Value::Null, session.timeout()),
     };
     let moving = for_each_group::<Outcome>(session, route, body, timeout);
-    let progress =
-        |it: &Overview| format!("leaders: {}", list(it.nodes.iter().map(|it| it.leaders)));
-    let (response, outcomes) = session.with_progress(moving, progress).await?;
+    let progress = |it: Overview| {
+        Some(format!(
+            "leaders: {}",
+            list(it.nodes.iter().map(|it| it.leaders))
+        ))
+    };
+    let (response, outcomes) = session
+        .with_progress(moving, "/admin/overview", progress)
+        .await?;
     let moved = outcomes.iter().filter(|it| it.moved).count();
     session.print(&response, &format!("Leaders moved: {moved}."))?;
     let problems: Vec<_> = outcomes.into_iter().filter_map(|it| it.problem).collect();

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use axum::http::Method;
 use serde_json::{Value, json};
 
+use crate::operations::{Request, carry_out};
 use crate::session::{Failure, Session, printable};
 
 const ROUTE: &str = "/admin/repair";
@@ -19,10 +20,7 @@ pub(crate) async fn run(
     let backup = backup.map(std::path::absolute).transpose()?;
     let backup = backup.as_ref().map(|it| it.to_string_lossy());
     let request = |dry_run| json!({ "nodes": nodes, "backup": backup, "dry_run": dry_run });
-    let (client, body) = (session.client()?, request(true));
-    let plan: Value = client
-        .request(Method::POST, ROUTE, &body, session.timeout())
-        .await?;
+    let plan = session.change(Method::POST, ROUTE, request(true)).await?;
     let report = plan["text"].as_str().unwrap_or_default();
     if is_dry {
         return session.print(&plan, report);
@@ -31,10 +29,17 @@ pub(crate) async fn run(
     session.confirm(
         "This removes the lost nodes for good, and can be neither cancelled nor undone.",
     )?;
-    session.change(Method::POST, ROUTE, request(false)).await?;
+    let request = Request {
+        method: Method::POST,
+        path: ROUTE,
+        body: request(false),
+        subject: "repair".to_owned(),
+        late_result: Value::Null,
+    };
+    carry_out(session, request).await?;
     session.print(
         &plan,
-        "Every group has a majority again. Run `quicraft rebalance wait` to follow the rebuilding \
+        "The repair is done. Run `quicraft rebalance wait` to follow the rebuilding \
          of the missing replicas.",
     )
 }

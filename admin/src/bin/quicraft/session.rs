@@ -121,22 +121,24 @@ impl Session {
         }
     }
 
-    /// Runs `work`, and prints the line from `progress` whenever that line changes.
-    pub(crate) async fn with_progress<T>(
+    /// Runs `work`, and prints the line from `progress` whenever that line changes. The line is derived
+    /// from the response to `path`.
+    pub(crate) async fn with_progress<T, R: DeserializeOwned>(
         &self,
         work: impl Future<Output = T>,
-        progress: impl Fn(&Overview) -> String,
+        path: &str,
+        progress: impl Fn(R) -> Option<String>,
     ) -> T {
         let (mut work, mut printed) = (Box::pin(work), String::new());
         loop {
             let check = async {
                 sleep(PAUSE).await;
-                self.overview().await
+                self.get(path).await.ok().and_then(&progress)
             };
             tokio::select! {
                 output = &mut work => return output,
                 // The work itself reports it if the node stops responding.
-                overview = check => if let Ok(line) = overview.as_ref().map(&progress) && line != printed {
+                line = check => if let Some(line) = line && line != printed {
                     eprintln!("{}", printable(&line));
                     printed = line;
                 },

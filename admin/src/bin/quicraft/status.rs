@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quicraft_admin::approximately;
 use quicraft_admin::diagnosis::{Diagnosis, Finding, Severity};
-use quicraft_admin::overview::{CopySeen, NodeSeen, Overview};
+use quicraft_admin::overview::{CopySeen, GroupSeen, NodeSeen, Overview};
 
 use crate::reports::{describe_rebalancing, state_of};
 use crate::session::{Failure, Session, list, table};
@@ -40,8 +40,7 @@ pub(crate) async fn run(
     );
     overview.diagnosis = Some(diagnosis);
     session.print(&overview, &text)?;
-    let is_served =
-        !overview.groups.is_empty() && overview.groups.iter().all(|it| it.leader.is_some());
+    let is_served = !overview.groups.is_empty() && overview.groups.iter().all(GroupSeen::is_served);
     Ok(ExitCode::from(match (is_check, severity) {
         (false, _) => u8::from(!is_served),
         (true, Severity::Ok) => 0,

@@ -5,11 +5,10 @@ mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::GroupName;
+use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
 
 use self::nodes::{broken_links, distant_nodes, silent_nodes, symptoms};
 use super::effects::{Effect, Effects};
-use super::tolerance::Voters;
 use super::words::quote;
 use crate::overview::{GroupSeen, NodeSeen, Overview};
 
@@ -43,9 +42,10 @@ impl Cause {
         self
     }
 
-    fn explains(&self, group: &GroupName, voters: &Voters) -> bool {
-        !self.nodes.is_disjoint(&voters.down)
+    fn explains(&self, overview: &Overview, group: &GroupName, verdict: &GroupVerdict) -> bool {
+        verdict.impaired().any(|it| self.nodes.contains(&it.node))
             && (self.groups.is_empty() || self.groups.contains(group))
+            && (!self.may_be_lost || verdict.is_served() || needs_silent_nodes(overview, verdict))
     }
 }
 
@@ -56,20 +56,20 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
     causes.extend(broken_links(overview));
     let mut unexplained = BTreeMap::new();
     for group in &overview.groups {
-        let voters = Voters::of(overview, group);
-        let Some(effect) = effect_on(overview, group, &voters) else {
+        let verdict = group.verdict();
+        let Some(effect) = effect_on(overview, group, &verdict) else {
             continue;
         };
         let mut is_explained = false;
         for cause in causes
             .iter_mut()
-            .filter(|it| it.explains(&group.name, &voters))
+            .filter(|it| effect != Effect::Unused && it.explains(overview, &group.name, &verdict))
         {
             cause.effects.add_group(effect, &group.name);
             is_explained = true;
         }
         if !is_explained {
-            let (text, remedy) = default_cause(overview, group, effect);
+            let (text, remedy) = default_cause(overview, group, &verdict, effect);
             let cause = unexplained
                 .entry(text)
                 .or_insert_with(|| Cause::new(text, remedy));
@@ -77,7 +77,7 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
         }
     }
     for cause in causes.iter_mut().filter(|it| it.may_be_lost) {
-        cause.remedy += &remedy_for_loss(cause);
+        cause.remedy += &remedy_for_loss(overview, cause);
     }
     causes.extend(unexplained.into_values().chain(credentials::find(overview)));
     causes.extend(distant_nodes(overview));
@@ -100,13 +100,38 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
     causes
 }
 
-fn effect_on(overview: &Overview, group: &GroupSeen, voters: &Voters) -> Option<Effect> {
-    let is_changing =
-        !overview.operations.is_empty() || overview.rebalancing.moves.contains_key(&group.name);
-    match group.leader {
-        None => Some(Effect::Unavailable),
-        _ if !voters.down.is_empty() => Some(Effect::Degraded),
-        _ => (!group.settled && !is_changing).then_some(Effect::Unsettled),
+/// Returns whether a group would be served if all nodes responded.
+fn needs_silent_nodes(overview: &Overview, verdict: &GroupVerdict) -> bool {
+    let mut revived = verdict.clone();
+    let responds = |node| {
+        overview
+            .nodes
+            .iter()
+            .any(|it| it.node == node && it.silent.is_none())
+    };
+    for voter in revived.voters.iter_mut().filter(|it| !responds(it.node)) {
+        *voter = Voter::new(voter.node, VoterState::Working);
+    }
+    revived.is_served()
+}
+
+fn effect_on(overview: &Overview, group: &GroupSeen, verdict: &GroupVerdict) -> Option<Effect> {
+    let is_changing = overview.operations.iter().any(|it| it.changes_members)
+        || overview.rebalancing.moves.contains_key(&group.name);
+    let only_lags = verdict.voters.len() >= verdict.factor
+        && verdict.impaired().all(|it| it.state == VoterState::Behind);
+    if group.is_unused {
+        Some(Effect::Unused)
+    } else if !verdict.is_served() {
+        Some(Effect::Unavailable)
+    } else if !verdict.is_complete() {
+        Some(if only_lags {
+            Effect::Lagging
+        } else {
+            Effect::Degraded
+        })
+    } else {
+        (!group.settled && !is_changing).then_some(Effect::Unsettled)
     }
 }
 
@@ -114,9 +139,14 @@ fn effect_on(overview: &Overview, group: &GroupSeen, voters: &Voters) -> Option<
 fn default_cause(
     overview: &Overview,
     group: &GroupSeen,
+    verdict: &GroupVerdict,
     effect: Effect,
 ) -> (&'static str, &'static str) {
     match effect {
+        Effect::Unused => (
+            "the application no longer declares some shards",
+            "once you need no rollback, delete them with `quicraft shards retire NAME`",
+        ),
         _ if group.health == "unfounded" => (
             "some groups have not been bootstrapped yet",
             "wait a moment; if this lasts, start their nodes, which `quicraft groups` lists",
@@ -129,8 +159,16 @@ fn default_cause(
             "some groups have not elected a leader, although their nodes respond",
             "wait a few seconds; if this lasts, see docs/runbook/not-ready.md",
         ),
-        Effect::Degraded => (
-            "some replicas do not respond to their leaders",
+        Effect::Degraded if verdict.factor > overview.nodes.len() => (
+            "the cluster has fewer nodes than a replication factor",
+            "add a node with `quicraft add`, or lower the factor with `quicraft replicas`",
+        ),
+        Effect::Degraded if verdict.factor > verdict.voters.len() => (
+            "some groups lack replicas",
+            "follow their copies with `quicraft rebalance wait`; if none begins, check that the other nodes have room",
+        ),
+        Effect::Degraded | Effect::Lagging => (
+            "some replicas do not keep up with their leaders",
             "wait a few seconds; if this lasts, find them with `quicraft groups` and read their nodes' logs",
         ),
         _ => (
@@ -141,13 +179,20 @@ fn default_cause(
 }
 
 /// Returns the advice for nodes that will not come back.
-fn remedy_for_loss(cause: &Cause) -> String {
+fn remedy_for_loss(overview: &Overview, cause: &Cause) -> String {
     let ids = Vec::from_iter(cause.nodes.iter().map(u64::to_string));
+    let mut lost = overview
+        .nodes
+        .iter()
+        .filter(|it| cause.nodes.contains(&it.node));
     match (cause.effects.worst(), &ids[..]) {
         _ if cause.effects.has(Effect::Unavailable, &GroupName::meta()) => {
             "follow docs/runbook/lost-majority.md".to_owned()
         }
         (Some(Effect::Unavailable), _) => format!("run `quicraft repair {}`", ids.join(" ")),
+        _ if lost.any(|it| it.is_departing) => {
+            "follow the removal with `quicraft operations`".to_owned()
+        }
         (_, [id]) => format!("run `quicraft replace {id} NEW-ID HOST:PORT`"),
         _ => "run `quicraft replace` for each".to_owned(),
     }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quicraft_manager::handshake_advice;
 use quicraft_manager::health::Symptom;
 use quicraft_transport::close::CloseCode;
 
 use super::{Cause, nodes_by};
 use crate::diagnosis::effects::Effect;
-use crate::diagnosis::tolerance::Voters;
 use crate::diagnosis::words::{join, nodes, nodes_do, quote};
 use crate::overview::{NodeSeen, Overview};
 
@@ -18,11 +18,10 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
     let me = overview.node;
     let kinds = nodes_by(overview, |it| {
         let is_joining = it.standing.as_deref() == Some("joining");
-        it.silent
-            .as_ref()
-            .map(|_| (is_joining, it.refusal.as_deref()))
+        let is_silent = it.silent.is_some() && (!it.is_hidden || it.refusal.is_some());
+        is_silent.then_some((is_joining, it.is_restarting, it.refusal.as_deref()))
     });
-    let causes = kinds.into_iter().map(|((is_joining, refusal), ids)| {
+    let causes = kinds.into_iter().map(|((is_joining, is_restarting, refusal), ids)| {
         let (it, is) = if ids.len() == 1 {
             ("it", "it is")
         } else {
@@ -39,11 +38,15 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
                     "the handshake between node {me} and {} fails with {code}",
                     nodes(&ids)
                 ),
-                "read the logs of both, and look up the code in docs/operating.md",
+                handshake_advice(code),
             ),
             None if is_joining => Cause::new(
                 nodes_do(&ids, "is", "are") + " being added, but not responding",
-                format!("start {it} at the recorded address, or undo the addition with `quicraft cancel`"),
+                format!("start {it} at the recorded address, or undo the addition with `quicraft remove`"),
+            ),
+            None if is_restarting => Cause::new(
+                nodes_do(&ids, "has", "have") + " shut down, and not restarted yet",
+                format!("start {it} again"),
             ),
             None => Cause::new(
                 nodes_do(&ids, "is", "are") + " not responding",
@@ -55,7 +58,7 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
             silent.filter_map(|it| Some(format!("node {}: {}", it.node, it.silent.as_ref()?)));
         Cause {
             details: details.collect(),
-            may_be_lost: is_stale || refusal.is_none() && !is_joining,
+            may_be_lost: is_stale || refusal.is_none() && !is_joining && !is_restarting,
             nodes: ids.clone(),
             ..cause.affecting(Effect::Unready, &ids)
         }
@@ -95,9 +98,9 @@ pub(super) fn symptoms(overview: &Overview) -> Vec<Cause> {
                 .for_each(|it| cause.effects.add_group(effect, it)),
         }
         if reason == "low_disk_space" {
-            for group in overview.groups.iter().filter(|it| it.leader.is_some()) {
-                let voters = Voters::of(overview, group);
-                if voters.working.difference(&ids).count() < voters.majority() {
+            for group in &overview.groups {
+                let verdict = group.verdict();
+                if verdict.is_served() && !verdict.can_commit_without(&|it| ids.contains(&it)) {
                     cause.effects.add_group(Effect::RefusingData, &group.name);
                 }
             }
@@ -138,7 +141,7 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
         ),
         "replicas_differ" => (
             format!("a comparison has found that {detail}"),
-            "find the cause, and then run `quicraft rebuild GROUP NODE`; see docs/replicas.md",
+            "find the cause, and then follow docs/replicas.md to rebuild the wrong replicas",
             Effect::Differing,
         ),
         "snapshot_failed" => (
@@ -155,6 +158,11 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
             format!("{are} starting: {detail}"),
             "wait; if this lasts, see docs/runbook/not-ready.md",
             Effect::Unready,
+        ),
+        "restored" => (
+            format!("{have} been restored from a copy, and may not vote yet"),
+            "wait; if a group has no majority meanwhile, run `quicraft finish-restore` there, which can lose writes",
+            Effect::Unwell,
         ),
         "stopping" => (
             format!("{are} stopping"),
@@ -180,11 +188,15 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
     (Cause::new(text, remedy), effect)
 }
 
-/// Returns the cause for the pairs of nodes that both respond, but have no link to each other.
+/// Returns the cause for the pairs of nodes that are both running, but have no link to each other.
 pub(super) fn broken_links(overview: &Overview) -> Option<Cause> {
     let responding = || overview.nodes.iter().filter(|it| it.silent.is_none());
     let pairs = responding().flat_map(|node| {
-        let peers = responding().filter(|it| node.unlinked.contains(&it.node));
+        let alive = overview
+            .nodes
+            .iter()
+            .filter(|it| it.silent.is_none() || it.is_hidden);
+        let peers = alive.filter(|it| node.unlinked.contains(&it.node));
         peers.map(|peer| [node.node.min(peer.node), node.node.max(peer.node)])
     });
     let pairs = BTreeSet::from_iter(pairs);

@@ -1,6 +1,7 @@
 //! Prepares the departure of a node: other nodes take over its replicas and its votes, and the node
 //! then becomes a learner.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,6 @@ use crate::many::{Scan, pause_after_scan};
 use crate::meta::{
     GroupRecord, GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NodeStanding,
 };
-use crate::peers::Table;
 use crate::plan::voters::{assignments, is_eligible};
 use crate::replication::MoveStage;
 
@@ -59,8 +59,9 @@ impl Change<'_> {
     }
 
     /// Waits until the controller has given another replica to every group with a factor that would
-    /// lack one without this node, as far as the remaining nodes allow.
-    pub(in crate::cluster) async fn evacuate(&self) -> Result<(), ClusterError> {
+    /// lack one without this node, as far as the remaining nodes allow. A node that is down waits
+    /// only for the moves that are possible, because its vote is worth nothing.
+    pub(in crate::cluster) async fn evacuate(&self, planner: &Planner) -> Result<(), ClusterError> {
         let (cluster, node, deadline) = (self.cluster, self.node, self.options.deadline);
         let mut changes = cluster.meta.changes();
         loop {
@@ -69,13 +70,34 @@ impl Change<'_> {
             if state.replication.is_none() || state.standing(node) != Some(NodeStanding::Member) {
                 return Ok(());
             }
-            let remaining = awaited(&state, &cluster.peers().table(), node);
+            let (table, mut remaining) = (cluster.peers().table(), awaited(&state, node));
+            let is_lost = |name: &GroupName| {
+                let voters = state
+                    .holders(name)
+                    .filter(|&it| state.role_in(name, it) == Some(GroupRole::Voter));
+                let id = state.groups.get(name).map_or(0, |it| it.id);
+                !table.judge(id, voters).can_commit()
+            };
+            if !table.is_up(node) && !remaining.is_empty() {
+                let planned = planner.plan(&state, &table, None).await.into_iter();
+                let planned =
+                    BTreeSet::from_iter(planned.filter_map(|it| it.to.and(Some(it.group))));
+                remaining.retain(|it| is_adding(&state, it) || planned.contains(it) || is_lost(it));
+            }
             let Some(&first) = remaining.first() else {
                 return Ok(());
             };
+            let advice = if is_lost(first) {
+                "; it has no majority, so start its nodes or run `quicraft repair`"
+            } else if remaining.iter().any(|it| is_adding(&state, it)) {
+                ""
+            } else {
+                "; if this lasts, start or remove the nodes that are down or have not finished \
+                 joining, and check that the others have room"
+            };
             let (remaining, group) = (remaining.len(), first.clone());
             self.report(format_args!(
-                "{remaining} replicas have yet to move, including {group}"
+                "{remaining} replicas have yet to move, including {group}{advice}"
             ));
             if Instant::now() >= deadline {
                 let group = Some(group);
@@ -182,20 +204,23 @@ fn substitutes(state: &MetaState, node: u64) -> Vec<u64> {
 }
 
 /// Returns the groups that still need the vote of `node`, until a substitute has a replica.
-fn awaited<'a>(state: &'a MetaState, table: &Table, node: u64) -> Vec<&'a GroupName> {
-    let mut substitutes = substitutes(state, node);
-    // A group gains nothing from keeping a dead voter until another node has recovered.
-    substitutes.retain(|&it| table.is_up(node) || table.may_receive(it));
+fn awaited(state: &MetaState, node: u64) -> Vec<&GroupName> {
+    let substitutes = substitutes(state, node);
     let groups = state.groups.iter().filter(|&(name, group)| {
         let is_meta = state.meta.as_ref() == Some(name);
         let is_free = |&it: &u64| match group.role(it) {
             Some(role) => is_meta && role == GroupRole::Learner,
             None => true,
         };
-        let moving = state.replica_move(name);
-        let is_adding = moving.is_some_and(|it| it.stage == MoveStage::Adding);
         group.voters.contains(&node)
-            && (is_adding || state.lacks_replicas(name) && substitutes.iter().any(is_free))
+            && (is_adding(state, name)
+                || state.lacks_replicas(name) && substitutes.iter().any(is_free))
     });
     groups.map(|(name, _)| name).collect()
+}
+
+/// Returns whether a move is adding a voter to `group`.
+fn is_adding(state: &MetaState, group: &GroupName) -> bool {
+    let moving = state.replica_move(group);
+    moving.is_some_and(|it| it.stage == MoveStage::Adding)
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::stream::{self, StreamExt as _};
 use quicraft_transport::chance;
+use quicraft_transport::close::CloseCode;
 use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep};
 
@@ -165,20 +166,36 @@ impl<'a> Change<'a> {
     /// The node cannot join any group before that.
     async fn await_registration(&self) -> Result<(), ClusterError> {
         let (node, started) = (self.node, Instant::now());
-        self.report(format_args!("node {node} has not registered yet; start it"));
         self.at(None, ChangeStep::AwaitSeat, false).await;
         let is_registered = |state: &MetaState| state.nodes.get(&node).is_some_and(|it| it.seated);
         let registered = tokio::select! {
             biased;
             state = self.cluster.wait_until(self.options.deadline, is_registered) => state,
             error = releases::refusal_of(self.cluster, node) => return Err(error),
+            never = async {
+                loop {
+                    match self.refusal() {
+                        Some(error) => self.report(format_args!("{error}")),
+                        None => self.report(format_args!("node {node} has not registered yet; start it")),
+                    }
+                    sleep(self.cluster.config().watch_interval).await;
+                }
+            } => never,
         };
-        registered.ok_or_else(|| ClusterError::NotSeated {
-            node,
-            waited: started.elapsed(),
+        let waited = started.elapsed();
+        registered.ok_or_else(|| {
+            self.refusal()
+                .unwrap_or(ClusterError::NotSeated { node, waited })
         })?;
         self.at(None, ChangeStep::AwaitSeat, true).await;
         Ok(())
+    }
+
+    /// Returns the error for a joining node that is running, but whose handshakes fail.
+    fn refusal(&self) -> Option<ClusterError> {
+        let (node, code) = (self.node, self.cluster.refusal_of(self.node)?);
+        // The node may have dialled before it was added.
+        (code != CloseCode::NotMember.label()).then_some(ClusterError::CannotJoin { node, code })
     }
 
     /// Gives the node the role that the meta group records for it, in each group that `chosen`

@@ -5,33 +5,55 @@
 
 use std::slice::from_ref;
 
+use futures_util::future::BoxFuture;
+
 use super::drive::Change;
 use crate::change::ChangeStep;
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
-use crate::meta::{MetaCommand, MetaRefusal};
+use crate::meta::{MetaCommand, MetaRefusal, MetaState};
 use crate::operations::{Intent, OperationCommand, Outcome, Stage};
+
+/// Decides whether an operation may begin in the given state.
+type Check = for<'a> fn(
+    &'a Change<'_>,
+    &'a MetaState,
+    &'a Intent,
+) -> BoxFuture<'a, Result<(), ClusterError>>;
 
 impl Change<'_> {
     /// Begins the operation `intent`, or attaches to it if it is already in progress.
     pub(in crate::cluster) async fn begin(&mut self, intent: &Intent) -> Result<(), ClusterError> {
+        self.begin_if(intent, |_, _, _| Box::pin(async { Ok(()) }))
+            .await
+    }
+
+    /// Works like [`begin`](Self::begin), but first runs `check`. The log ignores the request if
+    /// another operation has begun since then, and the check is repeated.
+    pub(in crate::cluster) async fn begin_if(
+        &mut self,
+        intent: &Intent,
+        check: Check,
+    ) -> Result<(), ClusterError> {
         let mut state = self.current_state().await?;
-        let (mut seen, commands) = (
-            state.operations.last_id,
-            intent.commands(Stage::Begun, &state)?,
-        );
-        if !state.records_operations() {
-            return self.record_each(commands).await;
-        }
+        let commands = intent.commands(Stage::Begun, &state)?;
         while self.operation.is_none() {
+            check(self, &state, intent).await?;
+            if !state.records_operations() {
+                return self.record_each(commands).await;
+            }
+            let seen = state.operations.last_id;
             if state.operations.begun(seen, intent).is_none() {
-                seen = state.operations.last_id;
                 let intent = intent.clone();
                 self.record_stage(&commands, OperationCommand::Begin { seen, intent })
                     .await?;
                 state = self.cluster.meta.state();
             }
-            self.operation = state.operations.begun(seen, intent).map(|it| it.id);
+            let operations = &state.operations;
+            let joined = operations
+                .counterpart(intent)
+                .filter(|_| operations.last_id == seen);
+            self.operation = operations.begun(seen, intent).or(joined).map(|it| it.id);
         }
         Ok(())
     }

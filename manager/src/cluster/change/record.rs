@@ -39,8 +39,7 @@ pub(in crate::cluster) async fn match_record(
         voter.or_else(|| learner.then_some(GroupRole::Learner))
     };
     // A former leader may have responded, so always have the new voter of a move confirmed.
-    let moving = state.replica_move(group);
-    let is_moving = |node| moving.is_some_and(|it| [it.from, it.to].contains(&Some(node)));
+    let is_moving = |node| state.is_moving(group, node);
     let others = state.nodes.keys().filter(|it| !record.voters.contains(it));
     for &node in record.voters.iter().chain(others) {
         let role = record.role(node);

@@ -93,7 +93,7 @@ impl Controller {
         groups.retain(|it| state.meta.as_ref() != Some(it.name()));
         groups.retain(|it| !self.cluster.progress.is_unused(state, it.name()));
         let balanced = Leaders::new(directory)
-            .balance(groups, rest, is_calm, deadline)
+            .balance(&self.cluster.monitor, groups, rest, is_calm, deadline)
             .await;
         let mut results = balanced.moves.iter().map(|it| &it.result);
         balanced.is_complete && results.all(|it| matches!(it, Ok(LeaderMove::Kept { .. })))

@@ -47,6 +47,8 @@ struct Work {
     busy: BTreeSet<GroupName>,
     /// The groups without a factor whose latest attempt has failed.
     unmatched: BTreeSet<GroupName>,
+    /// The groups whose latest attempt at a move has found no leader.
+    leaderless: BTreeSet<GroupName>,
     /// The furthest point that each slow move has reached, and since when.
     stored: HashMap<GroupName, (Reached, Instant)>,
 }
@@ -71,7 +73,7 @@ impl Controller {
             if changes.borrow_and_update().has_changed() {
                 latest = None;
             }
-            let (state, table, mut steps) =
+            let (state, mut table, mut steps) =
                 (cluster.meta.state(), cluster.peers().table(), Vec::new());
             let groups = state.groups.len();
             ended.extend(std::iter::from_fn(|| work.attempts.try_join_next()).flatten());
@@ -79,6 +81,10 @@ impl Controller {
                 latest.take_if(|_| attempt.moving.is_none());
                 steps.extend(self.conclude(&mut work, &state, &table, attempt));
             }
+            work.leaderless
+                .retain(|it| state.replica_move(it).is_some());
+            let leaderless = work.leaderless.iter().filter_map(|it| state.groups.get(it));
+            table.leaderless.extend(leaderless.map(|it| it.id));
             let is_current = latest.as_ref().is_some_and(|(known, at)| {
                 known.is_like(&table)
                     && known.is_growing == table.is_growing
@@ -195,6 +201,10 @@ impl Controller {
     ) -> Option<(GroupName, MoveStep)> {
         let (node, peers, group) = (self.cluster.me(), self.cluster.peers(), attempt.group);
         work.busy.remove(&group);
+        work.leaderless.remove(&group);
+        if attempt.result.is_err() && attempt.progress.is_none() {
+            work.leaderless.insert(group.clone());
+        }
         let Some(moving @ ReplicaMove { from, to, stage }) = attempt.moving else {
             let error = attempt.result.err()?;
             tracing::info!(

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quicraft_transport::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
-use crate::control::method;
+use crate::control::{is_before, method};
 use crate::group::NewestLogs;
 use crate::meta::operations::FINAL_REPAIRS_SINCE;
 use crate::plan::repair::ReplicaState;
@@ -47,9 +46,7 @@ pub(crate) struct TakeOver {
 /// Returns whether the link to `node` has the messages of protocol version 7. If the link changes
 /// before the request is sent, a message cannot be decoded, and the repair asks again.
 fn has_old_messages(cluster: &Cluster, node: u64) -> bool {
-    let peer = NodeId::new(node).map(|it| cluster.transport().peer(it));
-    let version = peer.ok().and_then(|it| it.version());
-    version.is_some_and(|it| it < FINAL_REPAIRS_SINCE)
+    is_before(cluster.transport(), node, FINAL_REPAIRS_SINCE)
 }
 
 impl Inspect {

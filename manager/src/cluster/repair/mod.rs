@@ -10,10 +10,13 @@
 //!
 //! A repair is final. It cannot be cancelled, and a request that names no further node joins it. Only
 //! the loss of more nodes begins a new operation, which keeps the backup, and which waits for the
-//! takeovers that the earlier one has started (see [`RepairService`]). A repair fails only if its
-//! backup is gone, because the operator then has to accept a greater loss.
+//! takeovers that the earlier one has started (see [`RepairService`]). Each group is decided
+//! separately. A repair fails only if the operator has to accept a greater loss than the [`plan`] has
+//! shown, because the backup is gone or further replicas have failed.
 
+mod backups;
 pub(crate) mod messages;
+mod plan;
 mod service;
 mod survey;
 
@@ -23,18 +26,20 @@ use std::path::Path;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use self::backups::Unread;
 use self::messages::TakeOver;
+pub(crate) use self::plan::plan;
+use self::plan::plan_within;
 pub(crate) use self::service::RepairService;
-use self::service::open_backup;
-use self::survey::{LostGroup, Survey};
+use self::survey::{Findings, LostGroup, Obstacle, Survey, intact_replica};
 use super::change::{Change, ChangeOptions, match_record};
 use super::{Cluster, Membership};
 use crate::backup::GroupHead;
 use crate::control::{at_most, method};
-use crate::data_loss::RepairReport;
+use crate::data_loss::GroupRecovery;
 use crate::error::ClusterError;
 use crate::many::each_group;
-use crate::meta::{MetaCommand, MetaState};
+use crate::meta::{GroupRole, MetaCommand, MetaState};
 use crate::operations::{Intent, OperationCommand, Outcome};
 
 const NOT_SWITCHED: &str = "the cluster has not switched to protocol version 7; recover it instead";
@@ -79,84 +84,15 @@ async fn read_backup(
     membership: &Membership,
     id: u64,
     node: u64,
-) -> Result<Vec<GroupHead>, String> {
+) -> Result<Vec<GroupHead>, Unread> {
     let cluster = &membership.cluster;
+    // A node of version 0.1.4 responds only after it has read the whole file.
     let deadline = Instant::now() + cluster.config().change_timeout;
-    let heads = match node == cluster.me() {
-        true => membership.repairs.backup_contents(id).await,
-        false => {
-            let asked = cluster.ask(node, method::BACKUP_CONTENTS, &id, deadline);
-            asked.await
-        }
-    };
-    heads.map_err(|error| format!("node {node} cannot read the backup: {error}"))
-}
-
-/// Returns what a repair would do now, or the reason why it cannot be carried out.
-pub(crate) async fn plan(
-    membership: &Membership,
-    nodes: &BTreeSet<u64>,
-    backup: Option<&Path>,
-    deadline: Instant,
-) -> Result<RepairReport, ClusterError> {
-    let cluster = &*membership.cluster;
-    let current = cluster.current_state(at_most(deadline, cluster.config().step_timeout));
-    let mut state = MetaState::clone(&*current.await?);
-    if !state.records_operations() {
-        return Err(refused(NOT_SWITCHED));
+    if node == cluster.me() {
+        return membership.repairs.backup_contents(id, deadline).await;
     }
-    let request = request(cluster, nodes, backup)?;
-    let running = state.operations.repair().cloned();
-    let joins = running.as_ref().filter(|it| it.intent.includes(&request));
-    let intent = joins.map_or_else(
-        || state.with_running_repair(request),
-        |it| it.intent.clone(),
-    );
-    let mut report = RepairReport {
-        lost: nodes.clone(),
-        groups: Vec::new(),
-        joins: joins.map(|it| it.id),
-        backup: backup_of(&intent).cloned(),
-    };
-    if joins.is_some() {
-        return Ok(report);
-    }
-    state.remove_lost(nodes)?;
-    let keeps_backup = running.filter(|it| backup_of(&it.intent) == backup_of(&intent));
-    let backup = match (backup_of(&intent), keeps_backup) {
-        (Some(&(node, _)), Some(running)) => read_backup(membership, running.id, node).await,
-        (Some((_, path)), None) => open_backup(path, &state).await.map(|it| it.heads),
-        (None, _) => Ok(Vec::new()),
-    };
-    let backup = backup.map_err(refused)?;
-    let survey = Survey {
-        cluster,
-        local: &membership.repairs,
-        state: &state,
-        is_final: false,
-        backup: &backup,
-    };
-    // A replica may be opening, and a link to a node that has just died needs a moment to end.
-    let patience = deadline.min(cluster.ask_deadline());
-    loop {
-        let findings = survey.run().await;
-        let reason = match (findings.connected, findings.obstacle) {
-            (Some((node, peer)), _) => {
-                format!(
-                    "node {node} is not lost, because node {peer} reaches it; remove it instead"
-                )
-            }
-            (None, Some(obstacle)) => obstacle,
-            (None, None) => {
-                report.groups = findings.lost.into_iter().map(|it| it.report).collect();
-                return Ok(report);
-            }
-        };
-        if Instant::now() >= patience {
-            return Err(refused(reason));
-        }
-        cluster.pause().await;
-    }
+    let asked = cluster.ask(node, method::BACKUP_CONTENTS, &id, deadline);
+    asked.await.map_err(|error| Unread::received(node, error))
 }
 
 /// Records a repair or joins the one in progress, and carries it out.
@@ -170,7 +106,11 @@ pub(crate) async fn repair(
     let request = request(cluster, &nodes, path)?;
     let state = cluster.meta.state();
     if state.operations.begun(u64::MAX, &request).is_none() {
-        Box::pin(plan(membership, &nodes, path, options.deadline)).await?;
+        // A large backup is verified after the repair has been recorded.
+        let plan = plan_within(membership, &nodes, path, options.deadline, false);
+        for group in Box::pin(plan).await?.groups {
+            rebuild_failed_replica(membership, group, options).await?;
+        }
     }
     drop(state);
     loop {
@@ -187,6 +127,30 @@ pub(crate) async fn repair(
         if cluster.meta.state().operations.outcome(id) != Some(&Outcome::Cancelled) {
             return result;
         }
+    }
+}
+
+/// Records the rebuild of the replica that a plan gives up, which permits its deletion.
+async fn rebuild_failed_replica(
+    membership: &Membership,
+    group: GroupRecovery,
+    options: &ChangeOptions,
+) -> Result<(), ClusterError> {
+    let (Some(node), Some(source)) = (group.failed, intact_replica(&group)) else {
+        return Ok(());
+    };
+    let role = membership.cluster.meta.state().role_in(&group.name, node);
+    let intent = Intent::Rebuild {
+        group: group.name,
+        node,
+        role: role.unwrap_or(GroupRole::Voter),
+        source,
+        is_trusted: false,
+    };
+    match membership.change(node, options).begin(&intent).await {
+        // The repair then reports that it cannot help this group.
+        Err(ClusterError::Refused(_)) => Ok(()),
+        recorded => recorded,
     }
 }
 
@@ -244,7 +208,12 @@ impl Repair<'_> {
         let is_new = |group: &LostGroup| self.source_of(state, group).is_none();
         if findings.lost.iter().any(is_new) {
             if let Some(node) = self.backup_node {
-                let backup = read_backup(self.membership, self.id, node).await?;
+                let backup = match read_backup(self.membership, self.id, node).await {
+                    Ok(backup) => backup,
+                    Err(unread) => {
+                        return Err(self.membership.repairs.give_up_on(self.id, unread).await);
+                    }
+                };
                 let survey = Survey {
                     backup: &backup,
                     ..survey
@@ -257,8 +226,18 @@ impl Repair<'_> {
             self.take_over(&findings.lost).await?;
             return Err("the groups are electing their leaders".to_owned());
         }
-        findings.obstacle.map_or(Ok(()), Err)?;
-        self.match_records(state, options).await
+        findings.reason_for(Obstacle::Passing).map_or(Ok(()), Err)?;
+        let matched = self.match_records(state, &findings, options).await;
+        findings
+            .reason_for(Obstacle::NodeDown)
+            .map_or(matched, Err)?;
+        match findings.reason_for(Obstacle::Failed) {
+            Some(reason) => {
+                let reason = format!("not every group could be repaired: {reason}");
+                Err(self.membership.repairs.fail(self.id, reason).await)
+            }
+            None => Ok(()),
+        }
     }
 
     fn source_of(&self, state: &MetaState, group: &LostGroup) -> Option<u64> {
@@ -282,11 +261,12 @@ impl Repair<'_> {
         recorded.await.map_err(|error| error.to_string())
     }
 
-    /// Asks the source of each lost group to take it over, if its replica is running by now.
+    /// Asks the source of each lost group to take it over, if its replica is running by now, and the
+    /// replica that the group gives up is gone.
     async fn take_over(&self, lost: &[LostGroup]) -> Result<(), String> {
         let (cluster, state) = (self.cluster, self.cluster.meta.state());
         let mut requests = BTreeMap::<_, (BTreeMap<_, _>, BTreeMap<_, _>)>::new();
-        for group in lost {
+        for group in lost.iter().filter(|it| it.report.failed.is_none()) {
             if let Some(source) = self.source_of(&state, group)
                 && let Some(position) = group.positions.get(&source)
             {
@@ -316,20 +296,25 @@ impl Repair<'_> {
     async fn match_records(
         &self,
         state: &MetaState,
+        findings: &Findings,
         options: &ChangeOptions,
     ) -> Result<(), String> {
         let (cluster, mut options) = (self.cluster, options.clone());
         options.deadline = at_most(options.deadline, cluster.config().step_timeout);
-        let names = state.groups.keys().filter(|name| {
-            state.operations.rebuild_in(name).is_none() && !cluster.progress.is_unused(state, name)
-        });
+        let skipped = BTreeSet::from_iter(findings.skipped.iter().map(|it| &it.name));
+        let names = state
+            .groups
+            .keys()
+            .filter(|it| !skipped.contains(it) && !cluster.progress.is_unused(state, it));
         let names = names.map(|name| (name.clone(), name.clone())).collect();
         let (replicas, options) = (&self.membership.replicas, &options);
         let matched = each_group(names, cluster.config().parallelism, |name| async move {
             // The controller finishes a move, which cannot be done while its source is outvoted.
-            let moving = state.replica_move(&name).map(|it| [it.from, it.to]);
-            let is_moving = |node| moving.is_some_and(|it| it.contains(&Some(node)));
-            let is_chosen = |node, _| !(is_moving(node) && state.stays(node));
+            let is_moving = |node| state.is_moving(&name, node) && state.stays(node);
+            let rebuild = state.operations.rebuild_in(&name);
+            let is_rebuilt =
+                |it| matches!(rebuild, Some(&Intent::Rebuild { node, .. }) if node == it);
+            let is_chosen = |node, _| !is_moving(node) && !is_rebuilt(node);
             Ok(match_record(cluster, replicas, &name, options, is_chosen).await)
         });
         let mut errors = matched

@@ -1,7 +1,6 @@
 //! Serves the requests of a repair on one surviving node (protocol rule M18).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
@@ -9,13 +8,15 @@ use quicraft_transport::{NodeId, Standing};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::backups::{Backups, Unread};
 use super::messages::{Inspect, Inspection, TAKING_OVER, TakeOver};
-use crate::backup::{BackupFile, BackupKind, GroupHead};
+use crate::backup::{BackupError, GroupHead};
 use crate::cluster::Cluster;
 use crate::cluster::inventory::Inventory;
+use crate::cluster::replicas::Replicas;
 use crate::group::{BackupChanged, NewestLogs, Repairable, Takeover};
 use crate::lock::lock;
-use crate::meta::{MetaCommand, MetaState};
+use crate::meta::MetaCommand;
 use crate::operations::{Intent, OperationCommand, Outcome, Repaired};
 use crate::{FactoryError, GroupName};
 
@@ -23,6 +24,8 @@ use crate::{FactoryError, GroupName};
 pub(crate) struct RepairService {
     cluster: Arc<Cluster>,
     inventory: Arc<Inventory>,
+    replicas: Arc<Replicas>,
+    pub(super) backups: Backups,
     /// The IDs of the groups that this node is taking over, until it has finished all of them.
     ///
     /// A takeover lists its groups before it checks that its repair is in progress, and an inspection
@@ -32,10 +35,16 @@ pub(crate) struct RepairService {
 }
 
 impl RepairService {
-    pub(in crate::cluster) fn new(cluster: &Arc<Cluster>, inventory: &Arc<Inventory>) -> Arc<Self> {
+    pub(in crate::cluster) fn new(
+        cluster: &Arc<Cluster>,
+        inventory: &Arc<Inventory>,
+        replicas: &Arc<Replicas>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             cluster: Arc::clone(cluster),
             inventory: Arc::clone(inventory),
+            replicas: Arc::clone(replicas),
+            backups: Backups::default(),
             taking: Mutex::default(),
         })
     }
@@ -67,6 +76,9 @@ impl RepairService {
             is_here && connected.is_none()
         });
         let replicas = groups.map(|(name, group)| async move {
+            if self.replicas.is_given_up(name, group.id) {
+                self.replicas.delete(name.clone(), group.id);
+            }
             let inspected = async {
                 if lock(&self.taking).contains(&group.id) {
                     return Err(TAKING_OVER.into());
@@ -90,39 +102,41 @@ impl RepairService {
     }
 
     /// Returns the groups in the backup of the repair `operation`, which is a file on this node.
-    pub(crate) async fn backup_contents(&self, operation: u64) -> Result<Vec<GroupHead>, String> {
-        let state = self.cluster.meta.state();
+    pub(crate) async fn backup_contents(
+        &self,
+        operation: u64,
+        deadline: Instant,
+    ) -> Result<Vec<GroupHead>, Unread> {
+        let (cluster, state) = (&self.cluster, self.cluster.meta.state());
         match state.operations.get(operation).map(|it| &it.intent) {
             Some(Intent::Repair {
                 backup: Some((node, path)),
                 ..
-            }) if *node == self.cluster.me() => {
-                Ok(self.open_or_fail(operation, path, &state).await?.heads)
+            }) if *node == cluster.me() => {
+                let file = self
+                    .backups
+                    .open(cluster, path, cluster.reply_deadline(deadline));
+                Ok(file.await?.heads.clone())
             }
-            _ => Err("it does not know the repair".to_owned()),
+            _ => Err(Unread::Pending("it does not know the repair".to_owned())),
         }
     }
 
-    async fn open_or_fail(
-        &self,
-        operation: u64,
-        path: &str,
-        state: &MetaState,
-    ) -> Result<BackupFile, String> {
-        match open_backup(path, state).await {
-            Ok(file) => Ok(file),
-            Err(error) => Err(self.fail(operation, &error).await),
+    /// Ends the repair `id` if it could never finish with its backup. Returns what it waits for, or
+    /// why it has failed.
+    pub(super) async fn give_up_on(&self, id: u64, unread: Unread) -> String {
+        match unread {
+            Unread::Pending(progress) => progress,
+            Unread::Unusable(cause) => {
+                let reason = format!("{cause}; run the repair again, with or without a backup");
+                self.fail(id, reason).await
+            }
         }
     }
 
-    /// Ends the repair `id`, which could never finish without its backup, and returns the reason.
-    async fn fail(&self, id: u64, cause: &str) -> String {
-        let (cluster, node) = (&self.cluster, self.cluster.me());
-        let reason = format!(
-            "node {node} cannot use the backup ({cause}); run the repair again, with or without a \
-             backup"
-        );
-        let outcome = Outcome::Failed(reason.clone());
+    /// Ends the repair `id` as failed, and returns the `reason`.
+    pub(super) async fn fail(&self, id: u64, reason: String) -> String {
+        let (cluster, outcome) = (&self.cluster, Outcome::Failed(reason.clone()));
         let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
         // If this fails, the repair's next attempt gets here again.
         drop(cluster.record_and_apply(end, cluster.ask_deadline()).await);
@@ -144,6 +158,10 @@ impl RepairService {
         self.cluster.spawn(async move {
             let ids = Vec::from_iter(request.positions.keys().copied());
             let result = this.take_all(request, newest).await;
+            // The file may have been damaged since it was verified.
+            if result.as_ref().is_err_and(|it| it.is::<BackupError>()) {
+                this.backups.forget_all();
+            }
             lock(&this.taking).retain(|it| ids.binary_search(it).is_err());
             drop(done.send(result.map_err(|error| error.to_string())));
         });
@@ -175,10 +193,14 @@ impl RepairService {
         let (mut first_error, names) = (None, state.groups.iter().map(|it| (it.1.id, it.0)));
         let names = BTreeMap::from_iter(names.filter(|it| positions.contains_key(&it.0)));
         let mut file = match backup.as_ref().filter(|it| it.0 == source) {
-            Some((_, path)) => {
-                let file = self.open_or_fail(operation, path, &state).await?;
-                Some(file.read().await?)
-            }
+            Some((_, path)) => match self
+                .backups
+                .open(cluster, path, cluster.ask_deadline())
+                .await
+            {
+                Ok(file) => Some(file.read().await?),
+                Err(unread) => return Err(self.give_up_on(operation, unread).await.into()),
+            },
             None => None,
         };
         // The groups in the backup come first, in the order of the file.
@@ -206,11 +228,10 @@ impl RepairService {
                     "a repair continues the group on this node alone; writes may have been lost"
                 ),
                 Err(error) if error.is::<BackupChanged>() => {
-                    return Err(self
-                        .fail(operation, &format!("{group}: {error}"))
-                        .await
-                        .into());
+                    let unread = Unread::unusable(source, &format!("{group}: {error}"));
+                    return Err(self.give_up_on(operation, unread).await.into());
                 }
+                Err(error) if error.is::<BackupError>() => return Err(error),
                 Err(error) => drop(first_error.get_or_insert_with(|| format!("{group}: {error}"))),
             }
         }
@@ -230,22 +251,5 @@ impl RepairService {
             .update(|it| drop(it.left.remove(&id)))
             .await?;
         replica.lead().await
-    }
-}
-
-/// Opens and verifies a backup of the cluster that has the state `state`.
-pub(super) async fn open_backup(path: &str, state: &MetaState) -> Result<BackupFile, String> {
-    let file = BackupFile::open(Path::new(path), |_, _| Ok(())).await;
-    let file = file.map_err(|error| match std::error::Error::source(&error) {
-        Some(source) => format!("{path}: {error}: {source}"),
-        None => format!("{path}: {error}"),
-    })?;
-    let header = &file.summary.header;
-    if header.uid != state.uid {
-        return Err(format!("{path} is a backup of another cluster"));
-    }
-    match header.kind {
-        BackupKind::Online => Ok(file),
-        BackupKind::Export => Err(format!("{path} is the export of a node, and not a backup")),
     }
 }

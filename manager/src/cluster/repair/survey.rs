@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use super::messages::{Inspect, Inspection, TAKING_OVER};
 use super::service::RepairService;
@@ -15,7 +15,9 @@ use crate::backup::GroupHead;
 use crate::cluster::Cluster;
 use crate::data_loss::{GroupCopy, GroupRecovery, data_loss};
 use crate::group::NewestLogs;
+use crate::health::nodes;
 use crate::meta::{GroupRecord, MetaState, NodeStanding};
+use crate::peers::{Table, Trouble};
 use crate::plan::repair::{Candidate, ReplicaState, Survivor, Verdict, choose_source, judge};
 
 type Round = BTreeMap<u64, Result<Inspection, String>>;
@@ -29,14 +31,42 @@ pub(super) struct LostGroup {
     pub(super) newest: NewestLogs,
 }
 
+/// The obstacle that keeps a repair from deciding about a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// A replica cannot be inspected at the moment.
+    Passing,
+    /// The group may depend on a node that is down, but has not been named as lost.
+    NodeDown,
+    /// The group has lost a voter, and other replicas have failed.
+    Failed,
+    /// The group's replicas have failed, and none shows that it had a lost voter.
+    Unrelated,
+}
+
+/// A group that a repair leaves as it is for now.
+pub(super) struct Skipped {
+    pub(super) name: GroupName,
+    pub(super) obstacle: Obstacle,
+    /// The cause and the remedy.
+    pub(super) reason: String,
+}
+
 /// The result of inspecting the survivors.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) lost: Vec<LostGroup>,
-    /// The reason why some other group cannot be judged and the remedy, if there is such a group.
-    pub(super) obstacle: Option<String>,
+    pub(super) skipped: Vec<Skipped>,
     /// A lost node that still reaches a survivor, and that survivor.
     pub(super) connected: Option<(u64, u64)>,
+}
+
+impl Findings {
+    /// Returns the reason for the first group that is skipped because of `obstacle`.
+    pub(super) fn reason_for(&self, obstacle: Obstacle) -> Option<String> {
+        let skipped = self.skipped.iter().find(|it| it.obstacle == obstacle);
+        skipped.map(|it| it.reason.clone())
+    }
 }
 
 /// The inputs of a survey.
@@ -53,7 +83,12 @@ pub(super) struct Survey<'a> {
 
 impl Survey<'_> {
     pub(super) async fn run(&self) -> Findings {
-        let first = self.ask(|_| BTreeMap::new()).await;
+        let survivors = self.state.admitted().map(|it| it.record.node);
+        let probed = self
+            .cluster
+            .monitor
+            .refresh(Vec::from_iter(survivors), self.cluster.ask_deadline());
+        let (first, table) = join(self.ask(|_| BTreeMap::new()), probed).await;
         let backups = self
             .backup
             .iter()
@@ -80,27 +115,87 @@ impl Survey<'_> {
         });
         for (name, record) in groups {
             let replicas = Replicas::new(record.id, [&first, &second]);
-            match replicas.judge(record, [&first, &second]) {
-                Verdict::Working => {}
+            let (obstacle, reason) = match replicas.judge(record, &table, [&first, &second]) {
+                Verdict::Working => continue,
                 Verdict::Undecided(node, reason) => {
-                    let remedy = match reason == TAKING_OVER {
-                        true => "wait until that has ended",
-                        false => "start that node, or name it as lost too",
+                    let (obstacle, remedy) = match table.is_up(node) {
+                        false => (
+                            Obstacle::NodeDown,
+                            "start that node, or name it as lost too",
+                        ),
+                        true if reason == TAKING_OVER => {
+                            (Obstacle::Passing, "wait until that has ended")
+                        }
+                        true => (
+                            Obstacle::Passing,
+                            "wait a moment, or stop that node and name it as lost too",
+                        ),
                     };
-                    let obstacle =
-                        || format!("group {name} may depend on node {node}: {reason}; {remedy}");
-                    findings.obstacle.get_or_insert_with(obstacle);
+                    (
+                        obstacle,
+                        format!("may depend on node {node}: {reason}; {remedy}"),
+                    )
                 }
-                Verdict::Lost => {
+                Verdict::Lost(failed) => {
                     let backup = backups.get(&record.id).copied();
                     // An older source would not overwrite the more recent log of an outvoted replica.
                     let avoids_outvoted = self.state.has_final_repairs();
                     let candidates = replicas.candidates(record, backup, avoids_outvoted);
-                    findings.lost.push(replicas.describe(name, &candidates));
+                    let mut lost = replicas.describe(name, &candidates);
+                    match self.give_up(&replicas, &mut lost.report, &failed) {
+                        Ok(()) => {
+                            findings.lost.push(lost);
+                            continue;
+                        }
+                        Err(obstacle) => (
+                            obstacle,
+                            format!(
+                                "has failed on {}; fix the cause and restart, and then run the repair \
+                             again if the group still has no majority",
+                                nodes(&failed)
+                            ),
+                        ),
+                    }
                 }
-            }
+            };
+            let (name, reason) = (name.clone(), format!("group {name} {reason}"));
+            findings.skipped.push(Skipped {
+                name,
+                obstacle,
+                reason,
+            });
         }
         findings
+    }
+
+    /// Records in `report` the failed replica that the repair deletes, if there is one.
+    ///
+    /// A failed replica may have a more recent log than the source, so it must not come back. It is
+    /// given up only in favour of a running replica, and only if the plan has announced that.
+    fn give_up(
+        &self,
+        replicas: &Replicas<'_>,
+        report: &mut GroupRecovery,
+        failed: &BTreeSet<u64>,
+    ) -> Result<(), Obstacle> {
+        let Some(&node) = failed.first() else {
+            return Ok(());
+        };
+        let mut voters = replicas
+            .ranked
+            .values()
+            .flat_map(|it| it.0.voters.iter().flatten());
+        if !voters.any(|&it| self.state.standing(it) == Some(NodeStanding::Removed)) {
+            return Err(Obstacle::Unrelated);
+        }
+        let is_accepted =
+            !self.is_final || self.state.operations.awaits_deletion(&report.name) == Some(node);
+        report.failed = Some(node);
+        let is_possible =
+            failed.len() == 1 && intact_replica(report).is_some() && self.state.has_final_repairs();
+        (is_possible && is_accepted)
+            .then_some(())
+            .ok_or(Obstacle::Failed)
     }
 
     /// Inspects every survivor. `positions` returns the positions that a node is asked to rank.
@@ -125,6 +220,14 @@ impl Survey<'_> {
         });
         join_all(Vec::from_iter(asked)).await.into_iter().collect()
     }
+}
+
+/// Returns a node whose replica of a lost group is running, and is not outvoted.
+pub(super) fn intact_replica(group: &GroupRecovery) -> Option<u64> {
+    let copies = group.chosen.iter().chain(&group.copies);
+    copies
+        .filter_map(|it| it.node)
+        .find(|it| !group.outvoted.contains(it))
 }
 
 /// Returns the replica of the group `id` in a node's `response`, if the node has one.
@@ -176,7 +279,7 @@ impl<'a> Replicas<'a> {
         Some(Survivor::Replica { state, rank })
     }
 
-    fn judge(&self, record: &GroupRecord, [first, second]: [&Round; 2]) -> Verdict {
+    fn judge(&self, record: &GroupRecord, table: &Table, [first, second]: [&Round; 2]) -> Verdict {
         let recorded = &record.voters | &record.learners;
         // A busy group keeps changing, but needs no repair if it could elect a leader at first.
         let at_first = self
@@ -187,6 +290,13 @@ impl<'a> Replicas<'a> {
             return Verdict::Working;
         }
         let unchanged = |node, before, after| {
+            let is_unknown = replica(before, self.id).is_err() && replica(after, self.id).is_err();
+            if is_unknown
+                && table.is_up(node)
+                && table.trouble(node, self.id) == Some(Trouble::Failed)
+            {
+                return Ok(Survivor::Failed);
+            }
             let survivor = match (replica(before, self.id)?, replica(after, self.id)?) {
                 (None, None) => Some(Survivor::Empty),
                 (Some(before), Some(after)) if before.0 == after.0 => self.survivor(node),
@@ -261,6 +371,7 @@ impl<'a> Replicas<'a> {
                 loss: data_loss(voters, &intact, chosen),
                 copies: candidates.iter().map(|it| it.copy).collect(),
                 outvoted: outvoted.map(|it| it.0).collect(),
+                failed: None,
                 chosen,
                 deleted: None,
             },

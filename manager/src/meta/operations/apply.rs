@@ -63,16 +63,24 @@ impl MetaState {
         command: &OperationCommand,
     ) -> Result<(), MetaRefusal> {
         match command {
+            OperationCommand::Begin { seen, intent } if self.checks_operations() => {
+                let operations = &self.operations;
+                if *seen != operations.last_id || operations.begun(*seen, intent).is_some() {
+                    return Ok(());
+                }
+                // The request may correct an address, or name further groups.
+                if operations.counterpart(intent).is_some() {
+                    return self.enter_stage(intent, Stage::Begun);
+                }
+                self.check_overlap(intent)?;
+                self.begin(&self.with_running_repair(intent.clone()))
+            }
             OperationCommand::Begin { seen, intent } => {
                 let operations = &self.operations;
                 // The outcome of an earlier copy of this command may have been forgotten.
                 let is_late = operations.last_id.saturating_sub(*seen) > ENDED_MAX as u64;
-                if is_late || operations.since(*seen).any(|it| it.intent == *intent) {
-                    return Ok(());
-                }
-                match self.has_final_repairs() {
-                    true if operations.begun(*seen, intent).is_some() => Ok(()),
-                    true => self.begin(&self.with_running_repair(intent.clone())),
+                match is_late || operations.since(*seen).any(|it| it.intent == *intent) {
+                    true => Ok(()),
                     false => self.begin(intent),
                 }
             }
@@ -111,6 +119,34 @@ impl MetaState {
             _ => self.enter_stage(intent, Stage::Begun)?,
         }
         self.operations.push(intent.clone())
+    }
+
+    /// Refuses a second addition, removal or replacement of a node. Only the exact opposite of an
+    /// operation is accepted, because that has always been a way to cancel it.
+    fn check_overlap(&self, later: &Intent) -> Result<(), MetaRefusal> {
+        for operation in &self.operations.running {
+            let Operation { id, intent, .. } = operation;
+            let mut nodes = intent.nodes().into_iter().flatten();
+            let Some(node) = nodes.find(|&it| later.nodes().contains(&Some(it))) else {
+                continue;
+            };
+            let is_leaving = |it| self.standing(it) == Some(NodeStanding::Leaving);
+            let is_opposite = match (intent, later) {
+                (Intent::Remove { .. }, Intent::Add { .. }) => true,
+                _ => intent.added() == Some(node) && later.removed() == Some(node),
+            };
+            if is_opposite && !intent.removed().is_some_and(is_leaving) {
+                continue;
+            }
+            let remedy = match self.can_cancel(operation) {
+                true => format!(", or end it with `quicraft cancel {id}`"),
+                false => String::new(),
+            };
+            return Err(MetaRefusal::Invalid(format!(
+                "node {node} is part of operation {id} ({intent}); wait until that has ended{remedy}"
+            )));
+        }
+        Ok(())
     }
 
     fn check_rebuild(&self, group: &GroupName) -> Result<(), MetaRefusal> {

@@ -144,6 +144,11 @@ impl Intent {
         }
     }
 
+    /// Returns the node that this change adds, and the node that it removes.
+    pub(crate) const fn nodes(&self) -> [Option<u64>; 2] {
+        [self.added(), self.removed()]
+    }
+
     /// Returns the commands with which this change enters `stage`, in order.
     pub(crate) fn commands(
         &self,

@@ -29,6 +29,9 @@ pub const RUNNING_MAX: usize = 256;
 /// The number of ended operations whose outcomes are kept.
 pub const ENDED_MAX: usize = 64;
 
+/// The first protocol version in which the log decides whether an operation may begin.
+const CHECKS_SINCE: u16 = 8;
+
 /// The recorded operations of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -83,6 +86,10 @@ impl fmt::Display for Outcome {
 pub enum OperationCommand {
     /// Records an operation and applies its first stage, unless the same operation is in progress.
     /// Two repairs are the same if the later one names no further node.
+    ///
+    /// Since protocol version 8, the command has no effect if any operation has begun after `seen`,
+    /// because the proposer's checks did not cover that one. A node can also be part of only one
+    /// addition, removal or replacement.
     Begin {
         /// The [latest ID](Operations::last_id) that the proposer knew. A command that is applied
         /// twice has no effect the second time, even if the operation has ended in between.
@@ -131,6 +138,15 @@ impl Operations {
         let ended = self.ended.iter().map(|it| &it.0);
         let ended = ended.filter(move |it| it.id > seen);
         self.running.iter().chain(ended)
+    }
+
+    /// Returns the operation in progress that adds and removes the same nodes as `intent`.
+    pub(crate) fn counterpart(&self, intent: &Intent) -> Option<&Operation> {
+        let mut running = self
+            .running
+            .iter()
+            .filter(|it| it.intent.nodes() != [None; 2]);
+        running.find(|it| it.intent.nodes() == intent.nodes())
     }
 
     /// Returns the operation `id` if it is in progress.
@@ -186,6 +202,16 @@ impl Operations {
         let mut intents = self.running.iter().map(|it| &it.intent);
         intents.find(|it| matches!(it, Intent::Rebuild { group, .. } if group == name))
     }
+
+    /// Returns the node whose replica of the group `name` is being rebuilt, but is not copied yet.
+    pub(crate) fn awaits_deletion(&self, name: &GroupName) -> Option<u64> {
+        self.running.iter().find_map(|it| match &it.intent {
+            Intent::Rebuild { group, node, .. } if group == name && it.stage != Stage::Copying => {
+                Some(*node)
+            }
+            _ => None,
+        })
+    }
 }
 
 impl MetaState {
@@ -195,11 +221,22 @@ impl MetaState {
         self.protocol >= Some(PROTOCOL_SWITCHES_SINCE)
     }
 
+    /// Returns whether the log enforces the rules of protocol version 8 for beginning an operation.
+    /// Until then, a command must have the same effect on older nodes.
+    pub(crate) fn checks_operations(&self) -> bool {
+        self.protocol >= Some(CHECKS_SINCE)
+    }
+
     /// Returns whether `operation` can still be cancelled.
     pub(crate) fn can_cancel(&self, operation: &Operation) -> bool {
         match &operation.intent {
             Intent::Add { record, .. } => self.standing(record.node) == Some(NodeStanding::Joining),
-            Intent::Remove { node } | Intent::Replace { old: node, .. } => self.stays(*node),
+            Intent::Remove { node } => self.stays(*node),
+            // A repair may have removed the old node, while the new one has never started.
+            Intent::Replace { old, new } => {
+                let is_joining = self.standing(new.node) == Some(NodeStanding::Joining);
+                self.stays(*old) || is_joining && self.checks_operations()
+            }
             Intent::Rebuild { .. } | Intent::Drain { .. } => true,
             Intent::Create { .. } | Intent::Retire { .. } | Intent::Repair { .. } => false,
         }

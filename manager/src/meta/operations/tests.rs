@@ -275,6 +275,69 @@ impl Cluster {
     }
 }
 
+/// Protocol rule M16: the proposer has not checked its request against the other operation.
+#[test]
+fn request_is_ignored_if_another_operation_has_begun_since_its_check() {
+    let cluster = Cluster::on_protocol_8();
+    for node in [2, 3] {
+        let (seen, intent) = (0, Intent::Drain { node, boot: 1 });
+        cluster
+            .apply(OperationCommand::Begin { seen, intent })
+            .unwrap();
+    }
+    assert_eq!(cluster.running(), ["drain node 2"]);
+}
+
+/// Protocol rule M16.
+#[test]
+fn second_operation_on_a_node_is_refused_with_the_command_that_ends_the_first() {
+    let cluster = Cluster::on_protocol_8();
+    cluster.begin(replace(3, 4)).unwrap();
+    let (record, groups, role) = (record(3), GroupSelection::All, GroupRole::Voter);
+    let add = Intent::Add {
+        record,
+        groups,
+        role,
+    };
+    for second in [
+        replace(3, 5),
+        replace(2, 4),
+        Intent::Remove { node: 3 },
+        add,
+    ] {
+        assert!(
+            cluster
+                .begin(second)
+                .unwrap_err()
+                .contains("quicraft cancel 1")
+        );
+    }
+    cluster.cancel(1).unwrap();
+    cluster.begin(replace(3, 5)).unwrap();
+    assert_eq!(
+        cluster.running(),
+        ["remove node 4", "replace node 3 with node 5"]
+    );
+}
+
+#[test]
+fn repeated_replacement_corrects_the_address_and_joins_the_first() {
+    let (cluster, new) = (Cluster::on_protocol_8(), NodeRecord::new(4, ["right:1"]));
+    cluster.begin(replace(3, 4)).unwrap();
+    cluster.begin(Intent::Replace { old: 3, new }).unwrap();
+    assert_eq!(cluster.running().len(), 1);
+    assert_eq!(cluster.0.state().nodes[&4].record.addresses, ["right:1"]);
+}
+
+#[test]
+fn replacement_can_be_cancelled_after_a_repair_has_removed_the_old_node() {
+    let cluster = Cluster::on_protocol_8();
+    cluster.begin(replace(3, 4)).unwrap();
+    cluster.begin(repair(&[3], None)).unwrap();
+    cluster.cancel(1).unwrap();
+    assert_eq!(cluster.running().last().unwrap(), "remove node 4");
+}
+
 /// Protocol rule M18: the log lets no request end a repair, or change its source.
 #[test]
 fn repeated_repair_joins_the_first_whatever_its_backup() {

@@ -299,15 +299,6 @@ fn new_groups_include_a_joining_node_that_votes_nowhere_yet() {
 }
 
 #[test]
-fn group_depends_on_a_node_if_its_other_voters_are_down() {
-    let state = cluster(3, 4, 2).state();
-    let count =
-        |down: &[u64], node| super::dependent_on(&state, &Table::down(down), node, &[]).count();
-    assert_eq!([count(&[], 1), count(&[2], 1), count(&[2], 2)], [0, 3, 0]);
-    assert_eq!([count(&[4], 1), count(&[2, 3], 1)], [1, 0]);
-}
-
-#[test]
 fn node_that_was_added_as_a_learner_gets_no_vote() {
     let meta = cluster(3, 3, 4);
     let groups = GroupSelection::Some([GroupName::parse("orders/0").unwrap()].into());

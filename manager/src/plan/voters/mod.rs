@@ -108,27 +108,6 @@ pub(crate) fn is_eligible(state: &MetaState, node: u64) -> bool {
     is_member && !state.is_vacating(node) && state.is_recruitable(node)
 }
 
-/// Returns the groups that have a majority, but would lose it if `node` stopped. The nodes that
-/// are `drained` count as stopped.
-pub(crate) fn dependent_on<'a>(
-    state: &'a MetaState,
-    table: &'a Table,
-    node: u64,
-    drained: &'a [u64],
-) -> impl Iterator<Item = &'a GroupName> {
-    let groups = state.groups.iter().filter(move |&(name, record)| {
-        let voters = record.voters.iter().copied();
-        let voters = voters.filter(|&it| !state.is_arriving(name, it));
-        let is_majority = |count| count * 2 > voters.clone().count();
-        let storing = voters.clone().filter(|&it| table.can_store(it, record.id));
-        let others = storing.clone().filter(|&it| it != node);
-        storing.clone().any(|it| it == node)
-            && is_majority(storing.count())
-            && !is_majority(others.filter(|it| !drained.contains(it)).count())
-    });
-    groups.map(|(name, _)| name)
-}
-
 /// Returns a member that has no zone although another member has one. The replicas of groups with a
 /// factor are then only repaired, because any other move might have to be undone.
 pub(crate) fn awaits_zone(state: &MetaState) -> Option<u64> {

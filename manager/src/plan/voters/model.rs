@@ -280,9 +280,8 @@ impl<'a> Model<'a> {
     /// Returns whether `group` has a working majority, both before and after `change`.
     pub(super) fn is_possible(&self, group: &Group<'_>, change: Change) -> bool {
         let has_majority = |change| {
-            let voters = self.voters_after(group, change);
-            let can_store = |it: &&Node<'_>| self.table.can_store(it.id, group.record.id);
-            voters.clone().filter(can_store).count() * 2 > voters.count()
+            let voters = self.voters_after(group, change).map(|it| it.id);
+            self.table.judge(group.record.id, voters).can_commit()
         };
         !group.is_busy && has_majority((None, None)) && has_majority(change)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Inputs;
 use super::model::Model;
-use crate::meta::NodeStanding;
+use crate::meta::{NUMBERS_END, NodeStanding};
 use crate::peers::Disk;
 use crate::{GroupName, NewGroup};
 
@@ -50,7 +50,9 @@ pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGr
         let id = |it: usize| model.nodes[it].id;
         let (up, down): (Vec<_>, Vec<_>) = voters.iter().partition(|&&it| is_available(id(it)));
         let founder = up.iter().copied().min_by_key(|&it| (led[it], it));
-        let Some(founder) = founder.filter(|_| up.len() > down.len()) else {
+        // The group has no ID yet, so use one that no replica has.
+        let verdict = table.judge(NUMBERS_END, voters.iter().map(|&it| id(it)));
+        let Some(founder) = founder.filter(|_| verdict.can_commit()) else {
             return Err(down.into_iter().map(id).collect());
         };
         led[founder] += 1;

@@ -1,14 +1,17 @@
 //! Combines the reports of all nodes into a cluster status. This module does no I/O.
 
+mod observe;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::observe::Observations;
 use super::cluster_status::{
     ClusterStatus, GroupHealth, GroupView, MemberView, NodeView, Problem, Reach,
 };
 use super::report::{FollowerReport, GroupReport, Liveness, NodeReport};
+use crate::peers::{GroupVerdict, VoterState};
 use crate::plan::voters;
 use crate::zones::Zone;
 use crate::{GroupName, GroupRecord, GroupRole, MetaState, NodeStanding};
@@ -23,9 +26,20 @@ pub fn assemble(
     reports: BTreeMap<u64, Result<NodeReport, String>>,
     meta: &MetaState,
 ) -> ClusterStatus {
-    let groups = groups(&reports, meta);
+    assemble_with(reports, meta, Observations::default())
+}
+
+/// Works like [`assemble`], and also bases the verdicts on this node's own `observations`.
+pub(crate) fn assemble_with(
+    reports: BTreeMap<u64, Result<NodeReport, String>>,
+    meta: &MetaState,
+    mut observations: Observations,
+) -> ClusterStatus {
+    observations.add_nodes(&reports, meta);
+    let groups = groups(&reports, meta, &mut observations);
     let mut nodes = nodes(reports, meta);
     for node in &mut nodes {
+        node.vitals = observations.vitals.remove(&node.node);
         let led = groups
             .iter()
             .filter(|group| group.leader == Some(node.node));
@@ -68,6 +82,9 @@ fn nodes(
             leads: 0,
             reach,
             zone: meta.zone(node).cloned(),
+            vitals: None,
+            refusal: None,
+            is_restarting: false,
         }
     };
     ids.into_iter().map(view).collect()
@@ -76,7 +93,11 @@ fn nodes(
 /// The reports that the nodes have sent about the same group, by node ID.
 type Reports<'a> = BTreeMap<u64, &'a GroupReport>;
 
-fn groups(reports: &BTreeMap<u64, Result<NodeReport, String>>, meta: &MetaState) -> Vec<GroupView> {
+fn groups(
+    reports: &BTreeMap<u64, Result<NodeReport, String>>,
+    meta: &MetaState,
+    observations: &mut Observations,
+) -> Vec<GroupView> {
     let mut by_node: BTreeMap<&GroupName, Reports<'_>> = BTreeMap::new();
     for name in meta.groups.keys() {
         by_node.entry(name).or_default();
@@ -89,22 +110,45 @@ fn groups(reports: &BTreeMap<u64, Result<NodeReport, String>>, meta: &MetaState)
                 .insert(node, group);
         }
     }
-    let views = by_node
-        .into_iter()
-        .map(|(name, by_node)| group(name, &by_node, meta));
+    let views = by_node.into_iter().map(|(name, by_node)| {
+        let mut view = group(name, &by_node, meta);
+        let is_known = view.members.iter().any(|it| it.role.is_some());
+        // If no responding node knows the membership, use the desired roles.
+        let role = |member: &MemberView| if is_known { member.role } else { member.goal };
+        let voters = view
+            .members
+            .iter()
+            .filter(|it| role(it) == Some(GroupRole::Voter));
+        for voter in voters.clone() {
+            let has_responded = reports.get(&voter.node).is_some_and(Result::is_ok);
+            let replicas = (&by_node, view.leader.is_some());
+            observations.add_replica((name, view.id), replicas, voter, has_responded);
+        }
+        view.verdict = observations.table.judge(view.id, voters.map(|it| it.node));
+        view.verdict.factor = meta.voters_wanted(name);
+        let is_founded = is_known || meta.groups.get(name).is_some_and(|it| it.founded);
+        view.health = health(&view, is_founded);
+        view
+    });
     views.collect()
 }
 
+/// Describes a group, apart from its verdict and its health.
 fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView {
     let goal = meta.groups.get(name);
     // Prefer the newest term, because a partitioned leader may not know that it was replaced.
-    let newest = by_node.values().max_by_key(|group| term(group)).copied();
+    let replicas = by_node.values().copied();
+    let newest = replicas.max_by_key(|it| {
+        (
+            !it.status.voters.is_empty(),
+            term(it),
+            it.status.last_log_index,
+        )
+    });
     let leaders = by_node.iter().filter(|(_, group)| group.leads());
     let leader = leaders.max_by_key(|(_, group)| term(group));
     let leader = leader.map(|(&node, group)| (node, *group));
     let members = members(by_node, leader, newest, goal);
-    let founded = goal.is_some_and(|goal| goal.founded);
-    let health = health(leader.is_some(), founded, &members);
     let id = newest.map(|group| group.status.id.get());
     let in_place = |member: &MemberView| member.role == member.goal;
     let zones = meta.zones.as_ref().and_then(|it| it.groups.get(name));
@@ -118,7 +162,9 @@ fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView
         // settled.
         settled: goal.is_none() || members.iter().all(in_place),
         members,
-        health,
+        health: GroupHealth::NotFounded,
+        verdict: GroupVerdict::default(),
+        is_unused: false,
         zone_policy: zones.map(|group| group.policy.clone()),
     }
 }
@@ -193,27 +239,21 @@ fn liveness(
     }
 }
 
-/// Determines a group's health from its members. `led` is whether the group has a leader, and
-/// `founded` is whether the meta state records the group as bootstrapped.
-fn health(led: bool, founded: bool, members: &[MemberView]) -> GroupHealth {
-    let known = members.iter().any(|member| member.role.is_some());
-    // If no responding node knows the membership, use the desired roles.
-    let role = |member: &MemberView| if known { member.role } else { member.goal };
-    // Without a leader, only voters matter.
-    let counts = |member: &&MemberView| match role(member) {
-        Some(GroupRole::Learner) => led,
-        role => role.is_some(),
-    };
-    let counted = members.iter().filter(counts);
-    let dead = counted.clone().filter(|it| it.liveness == Liveness::Dead);
-    let dead: BTreeSet<_> = dead.map(|member| member.node).collect();
-    let count = counted.count();
-    match led {
-        true if dead.is_empty() => GroupHealth::Healthy,
-        true => GroupHealth::Degraded(dead),
-        false if count == 0 || (!known && !founded) => GroupHealth::NotFounded,
-        false if (count - dead.len()) * 2 > count => GroupHealth::Leaderless,
-        false => GroupHealth::Lost(dead),
+/// Summarizes the verdict on a group. `is_founded` is whether the group has been bootstrapped.
+fn health(group: &GroupView, is_founded: bool) -> GroupHealth {
+    let members = group.members.iter().filter(|it| it.role.is_some());
+    let dead = members.filter(|it| it.liveness == Liveness::Dead);
+    let dead = BTreeSet::from_iter(dead.map(|it| it.node));
+    let down = group
+        .verdict
+        .impaired()
+        .filter(|it| it.state == VoterState::Down);
+    match group.leader {
+        Some(_) if dead.is_empty() => GroupHealth::Healthy,
+        Some(_) => GroupHealth::Degraded(dead),
+        None if !is_founded => GroupHealth::NotFounded,
+        None if group.verdict.can_commit() => GroupHealth::Leaderless,
+        None => GroupHealth::Lost(down.map(|it| it.node).collect()),
     }
 }
 
@@ -266,21 +306,15 @@ fn problems(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Problem> {
 /// Returns the groups that would have no quorum without the voters of one zone, with those zones.
 fn at_risk(groups: &[GroupView], meta: &MetaState) -> BTreeMap<GroupName, BTreeSet<Zone>> {
     let risks = groups.iter().map(|group| {
-        let is_known = group.members.iter().any(|member| member.role.is_some());
-        // If no responding node knows the membership, use the desired roles.
-        let role = |member: &MemberView| if is_known { member.role } else { member.goal };
-        let members = group.members.iter();
-        let voters = members.filter(|member| role(member) == Some(GroupRole::Voter));
-        let alive = voters.clone().filter(|it| it.liveness != Liveness::Dead);
-        let alive: Vec<_> = alive.map(|member| meta.zone(member.node)).collect();
-        let count = voters.count();
-        let is_needed = |zone: &&&Zone| {
-            let left = alive.iter().filter(|other| **other != Some(**zone));
-            left.count() * 2 <= count
-        };
-        let needed = alive.iter().flatten().filter(is_needed);
-        let needed: BTreeSet<Zone> = needed.copied().cloned().collect();
-        (group.name.clone(), needed)
+        let voters = group
+            .verdict
+            .voters
+            .iter()
+            .filter(|it| it.state < VoterState::Down);
+        let zones = voters.filter_map(|it| meta.zone(it.node));
+        let needed =
+            zones.filter(|&zone| !group.verdict.survives(&|it| meta.zone(it) == Some(zone)));
+        (group.name.clone(), BTreeSet::from_iter(needed.cloned()))
     });
     risks.filter(|(_, zones)| !zones.is_empty()).collect()
 }

@@ -17,7 +17,7 @@ use crate::trace::Trace;
 
 /// The time within which the majority must begin to serve. It covers the longest dial backoff, and
 /// timeouts that the earlier faults have stretched.
-const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
+pub(super) const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The number of slow disk syncs by which that time is extended. An election and the first write need
 /// about ten in a row, and a group may move its leader after the failover.
 const SLOW_SYNCS: u64 = 20;

@@ -10,6 +10,7 @@
 //! - [`Simulation`]: plays a schedule and produces a [`Report`].
 //! - [`grow_and_lose_a_zone`]: one scripted run of a large cluster.
 
+mod answers;
 mod generate;
 mod impairment;
 mod injector;

@@ -15,7 +15,7 @@ use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
 use super::schedule::{Disaster, Remedy, Schedule, Step};
 use super::spec::{Kind, SimulationSpec, round};
-use super::{isolation, liveness, replicas};
+use super::{answers, isolation, liveness, replicas};
 use crate::clients::{Clients, Pace, TimerClients, Workload};
 use crate::cluster::{CREATED, Cluster, Contents, Node, Plan, Tail, only_shard};
 use crate::trace::{Datagram, Trace};
@@ -130,12 +130,7 @@ impl Simulation {
             let checked = liveness::check(outage, &mut injector, &clients, &mut observer, &trace);
             report.served_after = checked.await;
         }
-        injector.heal();
-        let drained = injector.drained;
-        watch(&mut injector, &mut observer, drained).await;
-        trace.record("healed");
-        let healed = Instant::now();
-        observer.healed = Some(healed);
+        let mut healed = heal(&mut injector, &mut observer, &trace).await;
         // Members cannot change while a shard that no node runs is waiting to be retired.
         if features.changes_shards {
             switch_release(&mut injector, &mut observer, false).await;
@@ -145,12 +140,19 @@ impl Simulation {
         if self.plan.uses_api {
             switch_release(&mut injector, &mut observer, true).await;
         }
+        // A table of few sessions makes some writes fail even in a healthy cluster.
+        let serves_reliably = self.plan.uses_api && !features.has_few_sessions;
+        if serves_reliably {
+            observer.healed = None;
+            answers::check(&mut injector, &clients, &mut observer).await;
+            healed = heal(&mut injector, &mut observer, &trace).await;
+            self.members(&mut injector, &mut observer).await;
+        }
         let settled = Instant::now();
         let rested = (settled + LOAD_AFTER_FAULTS).max(healed + LINK_TIMEOUT + CHECK_INTERVAL);
         watch(&mut injector, &mut observer, rested).await;
         observer.linked(&injector.cluster);
-        // A table of few sessions makes some writes fail even in a healthy cluster.
-        if self.plan.uses_api && !features.has_few_sessions {
+        if serves_reliably {
             isolation::check(&mut injector, &clients, &mut observer).await;
         }
         // Wait only while a group has no leader. The checker reports it if that lasts too long.
@@ -449,6 +451,14 @@ async fn watch(injector: &mut Injector, observer: &mut Observer, until: Instant)
         }
         tick(injector, observer);
     }
+}
+
+/// Ends all faults, waits for their effects to pass, and returns the time at which they have.
+async fn heal(injector: &mut Injector, observer: &mut Observer, trace: &Trace) -> Instant {
+    injector.heal();
+    watch(injector, observer, injector.drained).await;
+    trace.record("healed");
+    *observer.healed.insert(Instant::now())
 }
 
 /// Advances the clocks, lets the operator repair damage, and observes the cluster.

@@ -21,6 +21,9 @@ const TWICE: &str = "34,41,65,73";
 /// A seed that repairs shards, which needs five nodes.
 const REPAIR: &str = "168";
 
+/// The arguments for a small run.
+const SMALL: &str = "--nodes 3 --groups 2 --seconds 10";
+
 /// Makes the runs that these arguments select, asserts that none fails, and returns their summaries.
 fn summaries(arguments: &str) -> String {
     let line = format!("{arguments} --jobs 2 --shrink 0");
@@ -36,7 +39,7 @@ fn summaries(arguments: &str) -> String {
 
 /// Makes small runs of the seeds that these arguments select, and asserts that none fails.
 fn holds(arguments: &str) {
-    summaries(&format!("{arguments} --nodes 3 --groups 2 --seconds 10"));
+    summaries(&format!("{arguments} {SMALL}"));
 }
 
 /// Returns the names of the kinds of run and of the features that `seeds` select.
@@ -69,7 +72,11 @@ fn repair_that_is_repeated_on_other_nodes_has_no_violations() {
 /// No acknowledged write is lost, and the checkers find no violation.
 #[test]
 fn small_runs_have_no_violations() {
-    holds(&format!("--seeds {ONCE}"));
+    let summaries = summaries(&format!("--seeds {ONCE} {SMALL}"));
+    assert!(
+        summaries.contains("statuses checked"),
+        "choose a seed that checks the status: {summaries}"
+    );
 }
 
 #[test]

@@ -186,9 +186,11 @@ impl Injector {
                 .plan_repair(lost, backup.as_deref(), deadline)
                 .await
             {
-                Ok(report) => return Ok((caller.id, report)),
+                // The report must cover every shard, because the run checks the loss that it shows.
+                Ok(report) if report.skipped.is_empty() => return Ok((caller.id, report)),
+                Ok(report) if Instant::now() >= deadline => return Err(report.to_string()),
                 Err(error) if Instant::now() >= deadline => return Err(error.to_string()),
-                Err(_) => sleep(REACTION).await,
+                _ => sleep(REACTION).await,
             }
         }
     }

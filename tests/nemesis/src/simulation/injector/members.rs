@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quicraft_manager::zones::ZonePolicy;
 use quicraft_manager::{
-    ChangeOptions, GroupRole, GroupSelection, MetaState, NewGroup, NodeStanding,
+    ChangeOptions, GroupName, GroupRole, GroupSelection, MetaState, NewGroup, NodeStanding,
 };
 use tokio::time::Instant;
 
@@ -88,10 +88,15 @@ impl Injector {
     pub(super) fn rebuild_replica(&mut self, group: u32, node: u64) {
         let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
         let group = self.groups[group as usize].clone();
-        self.tolerance.allow(&group, node);
+        self.allow_rebuild(&group, node);
         self.call(node + 1, move |manager| async move {
             drop(manager.rebuild_replica(&group, node, &options).await);
         });
+    }
+
+    /// Records that the operator has asked to rebuild a replica, which takes its vote for a while.
+    pub(in crate::simulation) fn allow_rebuild(&mut self, group: &GroupName, node: u64) {
+        self.tolerance.allow(group, node);
     }
 
     /// Returns the first running member from `id` on, wrapping around. Other nodes may no longer

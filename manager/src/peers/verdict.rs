@@ -1,0 +1,230 @@
+//! Judges one group: which of its voters work, whether it is served, and which losses it survives.
+//! This module does no I/O.
+//!
+//! The status, the drain, removals and the planners all use this verdict, so they cannot disagree.
+//! Raft's own safety checks do not, because observations may be wrong.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Table, Trouble};
+
+/// The ability of a voter's replica to take part in its group, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum VoterState {
+    /// The replica is up to date, and could lead.
+    Working,
+    /// The replica serves, but the group cannot rely on it. For example, it is catching up.
+    Behind,
+    /// The replica stores entries but serves no request, because it is stuck or outvoted, or has
+    /// been without a leader for longer than an election takes.
+    Storing,
+    /// The replica is empty, has failed or cannot store entries, or its node does not respond.
+    Down,
+}
+
+/// One voter in a [`GroupVerdict`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Voter {
+    /// The voter's node ID.
+    pub node: u64,
+    /// The state of the voter's replica.
+    pub state: VoterState,
+    /// The other voters to which this voter has no link.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlinked: Vec<u64>,
+}
+
+impl Voter {
+    /// Describes a voter that has a link to every other voter.
+    pub const fn new(node: u64, state: VoterState) -> Self {
+        let unlinked = Vec::new();
+        Self {
+            node,
+            state,
+            unlinked,
+        }
+    }
+}
+
+/// The state of a group's voters, and the conclusions that follow from it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupVerdict {
+    /// The voters in the group's actual membership.
+    pub voters: Vec<Voter>,
+    /// The number of voters that the group should have.
+    pub factor: usize,
+}
+
+impl Table {
+    /// Judges the group with the ID `group`, which has these `voters` and should have as many.
+    pub(crate) fn judge(&self, group: u64, voters: impl IntoIterator<Item = u64>) -> GroupVerdict {
+        let nodes = Vec::from_iter(voters);
+        let voters = nodes.iter().map(|&node| {
+            let state = match self.trouble(node, group) {
+                _ if !self.can_store(node, group) => VoterState::Down,
+                None if !self.is_out(node) => VoterState::Working,
+                None | Some(Trouble::Behind) => VoterState::Behind,
+                Some(_) => VoterState::Storing,
+            };
+            let unlinked = nodes.iter().copied().filter(|&it| self.is_cut(node, it));
+            Voter {
+                node,
+                state,
+                unlinked: unlinked.collect(),
+            }
+        });
+        GroupVerdict {
+            voters: voters.collect(),
+            factor: nodes.len(),
+        }
+    }
+}
+
+impl GroupVerdict {
+    /// Returns the voters that reach a majority. Only the voters that `counts` accepts take part.
+    fn electable(&self, counts: impl Fn(&Voter) -> bool + Copy) -> impl Iterator<Item = &Voter> {
+        let counted = self.voters.iter().filter(move |it| counts(it));
+        counted.clone().filter(move |leader| {
+            let reached = counted.clone();
+            let reached = reached.filter(|it| !leader.unlinked.contains(&it.node));
+            reached.count() * 2 > self.voters.len()
+        })
+    }
+
+    /// Returns whether the group could store new entries without the nodes that `is_lost` selects.
+    pub fn can_commit_without(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
+        let stores = |it: &Voter| it.state < VoterState::Down && !is_lost(it.node);
+        self.electable(stores).next().is_some()
+    }
+
+    /// Returns whether the group can store new entries, and so can change its members.
+    pub fn can_commit(&self) -> bool {
+        self.can_commit_without(&|_| false)
+    }
+
+    /// Returns the voters that could lead the group and respond to its requests.
+    pub(crate) fn serving(&self) -> impl Iterator<Item = &Voter> {
+        let leaders = self.electable(|it| it.state < VoterState::Down);
+        leaders.filter(|it| it.state <= VoterState::Behind)
+    }
+
+    /// Returns whether the group responds to requests. That includes a group that is electing a
+    /// leader.
+    pub fn is_served(&self) -> bool {
+        self.serving().next().is_some()
+    }
+
+    /// Returns whether the group has all the voters that it should have, and all of them work.
+    pub fn is_complete(&self) -> bool {
+        self.voters.len() >= self.factor && self.impaired().next().is_none()
+    }
+
+    /// Returns the voters that are not [working](VoterState::Working).
+    pub fn impaired(&self) -> impl Iterator<Item = &Voter> {
+        let voters = self.voters.iter();
+        voters.filter(|it| it.state != VoterState::Working)
+    }
+
+    /// Returns whether the group is certain to be served without the nodes that `is_lost` selects.
+    /// Only the voters that are [working](VoterState::Working) count.
+    pub fn survives(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
+        let works = |it: &Voter| it.state == VoterState::Working && !is_lost(it.node);
+        self.electable(works).next().is_some()
+    }
+
+    /// Returns the nodes that the group could not [survive](Self::survives) losing.
+    pub fn indispensable(&self) -> impl Iterator<Item = u64> {
+        let voters = self.voters.iter().filter(|it| it.state < VoterState::Down);
+        let nodes = voters.map(|it| it.node);
+        nodes.filter(|&node| !self.survives(&|it| it == node))
+    }
+
+    /// Returns the number of nodes that may fail, whichever they are. If some working voters cannot
+    /// reach each other, the result is at most 1.
+    pub fn spare(&self) -> usize {
+        let voters = self.voters.iter();
+        let working = voters.filter(|it| it.state == VoterState::Working);
+        let is_working = |node: &u64| working.clone().any(|it| it.node == *node);
+        match working.clone().flat_map(|it| &it.unlinked).any(is_working) {
+            true => usize::from(self.indispensable().next().is_none()),
+            false => working.count().saturating_sub(self.voters.len() / 2 + 1),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const GROUP: u64 = 7;
+
+    fn troubled(troubles: &[(u64, Trouble)]) -> GroupVerdict {
+        let mut table = Table::default();
+        for &(node, trouble) in troubles {
+            table.add_trouble(node, GROUP, trouble);
+        }
+        table.judge(GROUP, 1..=3)
+    }
+
+    fn indispensable(verdict: &GroupVerdict) -> Vec<u64> {
+        verdict.indispensable().collect()
+    }
+
+    #[test]
+    fn group_is_complete_only_with_as_many_working_voters_as_its_factor() {
+        let mut verdict = troubled(&[]);
+        assert!(verdict.is_complete() && verdict.spare() == 1);
+        verdict.factor = 4;
+        assert!(verdict.is_served() && !verdict.is_complete());
+    }
+
+    #[test]
+    fn replica_with_any_trouble_makes_the_others_indispensable() {
+        use Trouble::{Behind, Failed, Full, Outvoted, Stuck};
+        for trouble in [Behind, Stuck, Outvoted, Full, Failed] {
+            let verdict = troubled(&[(3, trouble)]);
+            assert!(verdict.is_served() && !verdict.is_complete());
+            assert_eq!(indispensable(&verdict), [1, 2], "{trouble:?}");
+        }
+    }
+
+    #[test]
+    fn stuck_replicas_store_entries_but_cannot_serve() {
+        assert!(troubled(&[(2, Trouble::Stuck), (3, Trouble::Failed)]).is_served());
+        let stuck = troubled(&[1, 2, 3].map(|it| (it, Trouble::Stuck)));
+        assert!(stuck.can_commit() && !stuck.is_served());
+        assert!(!troubled(&[(2, Trouble::Failed), (3, Trouble::Failed)]).can_commit());
+    }
+
+    #[test]
+    fn node_that_connects_the_others_is_indispensable() {
+        let verdict = Table::default().cut(1, 3).judge(GROUP, 1..=3);
+        assert!(verdict.is_served());
+        assert_eq!((indispensable(&verdict), verdict.spare()), (vec![2], 0));
+        let isolated = Table::down(&[2]).cut(1, 3).judge(GROUP, 1..=3);
+        assert!(!isolated.can_commit());
+    }
+
+    proptest! {
+        #[test]
+        fn group_survives_the_loss_of_any_spare_nodes(
+            count in 1..=7_u64,
+            down in prop::collection::vec(1..=7_u64, 0..3),
+            cuts in prop::collection::vec((1..=7_u64, 1..=7_u64), 0..4),
+            lost in prop::collection::btree_set(1..=7_u64, 1..4),
+        ) {
+            let cuts = cuts.into_iter().filter(|it| it.0 != it.1);
+            let table = cuts.fold(Table::down(&down), |table, (a, b)| table.cut(a, b));
+            let verdict = table.judge(GROUP, 1..=count);
+            if verdict.is_served() && lost.len() <= verdict.spare() {
+                prop_assert!(verdict.survives(&|it| lost.contains(&it)));
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Decides whether an operation would leave a group without a majority once the drained nodes stop.
+
+use std::collections::BTreeSet;
+
+use crate::GroupName;
+use crate::meta::{MetaState, NodeStanding};
+use crate::operations::Intent;
+use crate::peers::{GroupVerdict, Voter, VoterState};
+
+/// The nodes that may be stopped at any moment, and the operations that may take a vote meanwhile.
+#[derive(Clone)]
+pub(crate) struct Stops<'a> {
+    state: &'a MetaState,
+    drained: BTreeSet<u64>,
+    intents: Vec<&'a Intent>,
+}
+
+impl<'a> Stops<'a> {
+    /// Collects the operations in progress. The drained nodes are those of them that have not
+    /// restarted yet.
+    pub(crate) fn new(state: &'a MetaState, drained: BTreeSet<u64>) -> Self {
+        let intents = state.operations.running.iter().map(|it| &it.intent);
+        Self {
+            state,
+            drained,
+            intents: intents.collect(),
+        }
+    }
+
+    /// Returns whether beginning `intent` would put the group `name` at risk.
+    pub(crate) fn endangers(
+        &self,
+        intent: &Intent,
+        name: &GroupName,
+        verdict: &GroupVerdict,
+    ) -> bool {
+        let mut after: Stops<'_> = self.clone();
+        after.intents.push(intent);
+        let has_something_to_lose = match *intent {
+            Intent::Drain { node, .. } => {
+                after.drained.insert(node);
+                let is_down = |it: &Voter| it.node == node && it.state == VoterState::Down;
+                let is_voter = verdict.voters.iter().any(|it| it.node == node);
+                (is_voter || self.state.role_in(name, node).is_some())
+                    && verdict.is_served()
+                    && !verdict.voters.iter().any(is_down)
+            }
+            // Without a drain, the leader itself keeps the votes that the group needs.
+            _ => self.is_safe(name, verdict) && verdict.voters.iter().any(|it| self.stops(it.node)),
+        };
+        has_something_to_lose && !after.is_safe(name, verdict)
+    }
+
+    fn stops(&self, node: u64) -> bool {
+        self.drained.contains(&node)
+    }
+
+    /// Returns whether the group can do without the drained nodes, both with its current voters and
+    /// with those that it is about to have.
+    fn is_safe(&self, name: &GroupName, verdict: &GroupVerdict) -> bool {
+        let mut next = verdict.clone();
+        let recorded = self.state.groups.get(name).into_iter();
+        for &node in recorded.flat_map(|it| it.voters.intersection(&self.drained)) {
+            next.voters.retain(|it| it.node != node);
+            next.voters.push(Voter::new(node, VoterState::Down));
+        }
+        next.voters.retain(|it| !self.leaves(name, it.node));
+        [verdict, &next]
+            .iter()
+            .all(|it| it.survives(&|node| self.stops(node)))
+    }
+
+    /// Returns whether `node` is about to lose its vote in `group` without a substitute. A
+    /// substitute catches up before the exchange, so the group loses nothing by that.
+    fn leaves(&self, group: &GroupName, node: u64) -> bool {
+        let takes_vote = |intent: &&Intent| match intent {
+            Intent::Rebuild {
+                group: name,
+                node: it,
+                ..
+            } => (name, *it) == (group, node),
+            &&Intent::Remove { node: it } => it == node && !self.has_substitutes(group),
+            _ => false,
+        };
+        let moving = self.state.replica_move(group);
+        self.intents.iter().any(takes_vote)
+            || moving.is_some_and(|it| (it.from, it.to) == (Some(node), None))
+    }
+
+    fn has_substitutes(&self, group: &GroupName) -> bool {
+        let is_removed = |node| self.intents.iter().any(|it| it.removed() == Some(node));
+        let nodes = self.state.nodes.iter();
+        let staying = nodes.filter(|(_, it)| it.standing == NodeStanding::Member);
+        let staying = staying.filter(|(node, _)| !is_removed(**node)).count();
+        let factor = self.state.replication_factor(group);
+        factor.is_some_and(|it| staying >= it)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::GroupRole;
+    use crate::peers::Table;
+    use crate::plan::voters::factor_tests::cluster;
+
+    fn group() -> GroupName {
+        GroupName::parse("orders/0").unwrap()
+    }
+
+    fn drain(node: u64) -> Intent {
+        Intent::Drain { node, boot: 1 }
+    }
+
+    fn rebuild(node: u64) -> Intent {
+        Intent::Rebuild {
+            group: group(),
+            node,
+            role: GroupRole::Voter,
+            source: 1,
+            is_trusted: false,
+        }
+    }
+
+    /// Returns whether `intent` is refused for a group on the first three of `nodes` nodes.
+    fn is_refused(nodes: u64, table: &Table, running: Option<Intent>, intent: &Intent) -> bool {
+        let state = cluster(3, nodes, 1).state();
+        let mut stops = Stops::new(&state, BTreeSet::new());
+        stops.intents.extend(&running);
+        if let Some(Intent::Drain { node, .. }) = running {
+            stops.drained.insert(node);
+        }
+        stops.endangers(intent, &group(), &table.judge(1, 1..=3))
+    }
+
+    #[test]
+    fn drain_is_refused_if_another_voter_is_down_or_unreachable() {
+        let refused = |table, node| is_refused(4, &table, None, &drain(node));
+        assert!(!refused(Table::default(), 1));
+        assert!(refused(Table::down(&[2]), 1));
+        assert!(refused(Table::default().cut(1, 3), 2));
+        // Stopping these nodes makes nothing worse.
+        assert!(!refused(Table::down(&[2]), 2));
+        assert!(!refused(Table::down(&[2]), 4));
+        assert!(!refused(Table::down(&[2, 3]), 1));
+    }
+
+    #[test]
+    fn drain_and_the_loss_of_another_vote_exclude_each_other_in_either_order() {
+        let table = Table::default();
+        for other in [drain(3), rebuild(3), Intent::Remove { node: 3 }] {
+            assert!(
+                is_refused(3, &table, Some(other.clone()), &drain(2)),
+                "{other}"
+            );
+            assert!(is_refused(3, &table, Some(drain(2)), &other), "{other}");
+            assert!(!is_refused(3, &table, Some(drain(3)), &other), "{other}");
+        }
+    }
+
+    #[test]
+    fn removal_with_a_substitute_does_not_hold_up_a_drain() {
+        let removal = Some(Intent::Remove { node: 3 });
+        assert!(!is_refused(4, &Table::default(), removal, &drain(2)));
+    }
+}
