@@ -92,7 +92,11 @@ pub(super) fn of_fatal<C: RaftTypeConfig>(
 
 /// Describes a fatal error. A storage error is described by its cause, which the application knows.
 pub(super) fn describe<C: RaftTypeConfig>(error: &Fatal<C>) -> String {
-    without_subject(&error.to_string()).to_owned()
+    let text = error.to_string();
+    let cause = without_subject(&text);
+    cause
+        .trim_start_matches("std::io::error::Error: ")
+        .to_owned()
 }
 
 /// Removes the prefix `when VERB SUBJECT: ` of a storage error, whose fields are private. The

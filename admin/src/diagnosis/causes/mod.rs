@@ -24,6 +24,8 @@ pub(super) struct Cause {
     groups: BTreeSet<GroupName>,
     /// Whether the nodes may be lost for good, so that the remedy depends on the effects.
     may_be_lost: bool,
+    /// Whether the cause is that the nodes do not respond.
+    is_silence: bool,
 }
 
 impl Cause {
@@ -45,7 +47,7 @@ impl Cause {
     fn explains(&self, overview: &Overview, group: &GroupName, verdict: &GroupVerdict) -> bool {
         verdict.impaired().any(|it| self.nodes.contains(&it.node))
             && (self.groups.is_empty() || self.groups.contains(group))
-            && (!self.may_be_lost || verdict.is_served() || needs_silent_nodes(overview, verdict))
+            && (!self.is_silence || verdict.is_served() || needs_silent_nodes(overview, verdict))
     }
 }
 

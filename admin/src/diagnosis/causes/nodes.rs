@@ -59,7 +59,8 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
         Cause {
             details: details.collect(),
             may_be_lost: is_stale || refusal.is_none() && !is_joining && !is_restarting,
-            nodes: ids.clone(),
+            is_silence: true,
+nodes: ids.clone(),
             ..cause.affecting(Effect::Unready, &ids)
         }
     });
