@@ -53,7 +53,8 @@ pub struct GroupRecovery {
     pub copies: Vec<GroupCopy>,
     /// The nodes whose copy is known to differ from that of a majority. Only a repair reports them.
     pub outvoted: BTreeSet<u64>,
-    /// The node whose replica has failed, and is deleted and rebuilt. Only a repair reports one.
+    /// The node whose replica has failed, and [must be deleted](crate::RaftManager::repair_deleting)
+    /// before the group can continue. Only a repair reports one.
     pub failed: Option<u64>,
     /// The copy with the most recent log, which is not always the longest log. A repair chooses an
     /// outvoted copy only if there is no other.

@@ -20,6 +20,9 @@ pub(super) struct Repair {
     nodes: BTreeSet<u64>,
     /// The path of a backup on this node.
     backup: Option<PathBuf>,
+    /// The failed replicas that may be deleted, as the node for each group.
+    #[serde(default)]
+    delete: BTreeMap<GroupName, u64>,
     /// The field is required, so that no write is given up by mistake.
     dry_run: bool,
 }
@@ -63,11 +66,13 @@ pub(super) async fn repair(
     let Json(Repair {
         nodes,
         backup,
+        delete,
         dry_run,
     }) = body?;
     let (manager, options) = (&context.manager, context.change_options(&headers)?);
     if !dry_run {
-        Box::pin(manager.repair(nodes.clone(), backup.as_deref(), &options)).await?;
+        Box::pin(manager.repair_deleting(nodes.clone(), backup.as_deref(), &delete, &options))
+            .await?;
         return Ok(Json(Response { nodes, plan: None }));
     }
     let report = Box::pin(manager.plan_repair(&nodes, backup.as_deref(), options.deadline)).await?;

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, ChangeOptions};
-use super::{Cluster, Membership};
+use super::{Cluster, Membership, operations};
 use crate::control::halfway_to;
 use crate::error::ClusterError;
 use crate::meta::{MetaRefusal, MetaState};
@@ -44,7 +44,8 @@ pub(crate) fn record(
         let (boot, mut change) = (boot_of(cluster, node), membership.change(node, &options));
         let intent = Intent::Drain { node, boot };
         if !is_forced {
-            return change.begin_if(&intent, check).await;
+            change.begin_if(&intent, check).await?;
+            return check_again(&change, &state, &intent).await;
         }
         if state.records_operations()
             && let Err(error) = change.begin(&intent).await
@@ -56,6 +57,25 @@ pub(crate) fn record(
         }
         Ok(())
     })
+}
+
+/// Withdraws a drain that another operation has overtaken since the state `before`, if its check now
+/// fails. Since protocol version 8, the log does not record such a drain in the first place.
+async fn check_again(
+    change: &Change<'_>,
+    before: &MetaState,
+    intent: &Intent,
+) -> Result<(), ClusterError> {
+    let is_overtaken =
+        |&id: &u64| id > before.operations.last_id + 1 && !before.checks_operations();
+    let Some(id) = change.operation.filter(is_overtaken) else {
+        return Ok(());
+    };
+    let checked = check(change, &change.cluster.meta.state(), intent).await;
+    if checked.is_err() {
+        operations::cancel(change.cluster, id, change.options.deadline).await?;
+    }
+    checked
 }
 
 /// Checks that no group would lose its majority if `intent` began, and the drained nodes stopped.

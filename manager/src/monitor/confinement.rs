@@ -47,7 +47,7 @@ impl Situation<'_> {
             ..
         } = self;
         // A node that only this one cannot reach still serves the others.
-        let table = &self.table.clone().as_seen_by_peers();
+        let table = &self.table.clone().seen_by_peers();
         let is_served = |name: &&GroupName| {
             let record = cluster.groups.get(name);
             record.is_none_or(|it| {

@@ -103,7 +103,7 @@ impl Table {
     }
 
     /// Returns this table with every node counted as up that only this node cannot reach.
-    pub(crate) fn as_seen_by_peers(mut self) -> Self {
+    pub(crate) fn seen_by_peers(mut self) -> Self {
         let nodes = self.rows.keys().copied();
         let hidden = Vec::from_iter(nodes.filter(|&it| !self.is_reported_down(it)));
         for node in hidden {
@@ -130,6 +130,11 @@ impl Table {
     /// Returns whether `node` works, and serves every group that other nodes serve.
     pub(crate) fn is_sound(&self, node: u64) -> bool {
         self.holds(node, |row| row.is_working() && !row.condition.is_impaired)
+    }
+
+    /// Returns whether `node` is drained, or is being removed.
+    pub(crate) fn is_stopping(&self, node: u64) -> bool {
+        !self.holds(node, |row| !row.is_stopping)
     }
 
     pub(crate) fn is_lost(&self, node: u64) -> bool {

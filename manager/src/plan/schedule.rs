@@ -217,6 +217,24 @@ mod tests {
     }
 
     #[test]
+    fn lower_factor_takes_the_replicas_of_a_drained_node() {
+        let (meta, family) = (cluster(3, 3, 6), "orders".to_owned());
+        apply(
+            &meta,
+            ReplicationCommand::Factor {
+                family,
+                replicas: 2,
+            },
+        );
+        let table = Table::default().with(&[2], |row| row.is_stopping = true);
+        let planned = plan(Inputs::new(&meta.state(), &table), 14);
+        assert_eq!(
+            Vec::from_iter(planned.iter().map(|it| (it.from, it.to))),
+            [(Some(2), None); 6]
+        );
+    }
+
+    #[test]
     fn move_in_a_group_without_a_leader_holds_no_slot() {
         let (meta, mut table) = (cluster(3, 4, 24), Table::default());
         let first = begun(&meta, &table);

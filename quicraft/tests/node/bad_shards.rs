@@ -2,11 +2,12 @@
 
 use std::fs;
 
-use quicraft::manager::GroupName;
-use quicraft::manager::operations::{OperationStatus, Outcome};
+use quicraft::manager::operations::{Intent, OperationStatus, Outcome};
 use quicraft::manager::recovery::{DataLoss, DeletedCopy, RecoveryReport};
+use quicraft::manager::{ChangeOptions, GroupName};
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, Shard};
+use tokio::time::Instant;
 
 use crate::failures::{Ambiguous, flip_a_bit, snapshot_and_purge};
 use crate::file_state::FileState;
@@ -118,9 +119,19 @@ async fn repair_rebuilds_a_damaged_replica_from_the_only_intact_one() {
         [Some(2)],
         "{plan}"
     );
-    cluster.node(1).repair(&[3], None).await.unwrap();
+    let unaccepted = cluster.node(1).repair(&[3], None).await.unwrap_err();
+    assert_error(&unaccepted, ErrorKind::Rejected, "has failed on node 2");
+    let deletions = first().map(|it| (it, 2)).into();
+    let options = ChangeOptions::until(Instant::now() + PATIENCE);
+    let manager = cluster.node(1).manager();
+    manager
+        .repair_deleting([3].into(), None, &deletions, &options)
+        .await
+        .unwrap();
     assert_eq!(increment_both(cluster.node(1)).await, [2, 2]);
-    let is_done = |it: &OperationStatus| it.outcome == Some(Outcome::Done);
+    let is_done = |it: &OperationStatus| {
+        matches!(it.intent, Intent::Repair { .. }) || it.outcome == Some(Outcome::Done)
+    };
     eventually(|| cluster.node(1).operations().unwrap().iter().all(is_done)).await;
     assert_eq!(increment_both(cluster.node(2)).await, [3, 3]);
     cluster.shutdown().await.unwrap();

@@ -29,10 +29,17 @@ pub(crate) async fn run(
     session.confirm(
         "This removes the lost nodes for good, and can be neither cancelled nor undone.",
     )?;
+    // Only the deletions that the operator has just seen are permitted.
+    let mut body = request(false);
+    for group in plan["groups"].as_array().into_iter().flatten() {
+        if let (Some(name), Some(node)) = (group["group"].as_str(), group["failed"].as_u64()) {
+            body["delete"][name] = node.into();
+        }
+    }
     let request = Request {
         method: Method::POST,
         path: ROUTE,
-        body: request(false),
+        body,
         subject: "repair".to_owned(),
         late_result: Value::Null,
     };

@@ -144,6 +144,7 @@ fn default_cause(
     verdict: &GroupVerdict,
     effect: Effect,
 ) -> (&'static str, &'static str) {
+    let is_removed = |it: &Voter| overview.nodes.iter().all(|node| node.node != it.node);
     match effect {
         Effect::Unused => (
             "the application no longer declares some shards",
@@ -156,6 +157,10 @@ fn default_cause(
         Effect::Unavailable if overview.has_unfinished_repair => (
             "a repair has not finished",
             "follow it with `quicraft operations`; if it has failed, run `quicraft repair` again",
+        ),
+        Effect::Unavailable if verdict.voters.iter().any(is_removed) => (
+            "some groups depend on nodes that have been removed",
+            "run `quicraft repair` again for the lost nodes",
         ),
         Effect::Unavailable => (
             "some groups have not elected a leader, although their nodes respond",

@@ -34,6 +34,7 @@ pub(crate) use self::service::RepairService;
 use self::survey::{Findings, LostGroup, Obstacle, Survey, intact_replica};
 use super::change::{Change, ChangeOptions, match_record};
 use super::{Cluster, Membership};
+use crate::GroupName;
 use crate::backup::GroupHead;
 use crate::control::{at_most, method};
 use crate::data_loss::GroupRecovery;
@@ -95,11 +96,13 @@ async fn read_backup(
     asked.await.map_err(|error| Unread::received(node, error))
 }
 
-/// Records a repair or joins the one in progress, and carries it out.
+/// Records a repair or joins the one in progress, and carries it out. `deletions` has the failed
+/// replicas that it may delete.
 pub(crate) async fn repair(
     membership: &Membership,
     nodes: BTreeSet<u64>,
     path: Option<&Path>,
+    deletions: &BTreeMap<GroupName, u64>,
     options: &ChangeOptions,
 ) -> Result<(), ClusterError> {
     let cluster = &*membership.cluster;
@@ -109,7 +112,10 @@ pub(crate) async fn repair(
         // A large backup is verified after the repair has been recorded.
         let plan = plan_within(membership, &nodes, path, options.deadline, false);
         for group in Box::pin(plan).await?.groups {
-            rebuild_failed_replica(membership, group, options).await?;
+            // A replica may have failed since the plan that the operator has accepted.
+            if group.failed == deletions.get(&group.name).copied() {
+                rebuild_failed_replica(membership, group, options).await?;
+            }
         }
     }
     drop(state);

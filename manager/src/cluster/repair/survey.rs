@@ -40,7 +40,7 @@ pub(super) enum Obstacle {
     NodeDown,
     /// The group has lost a voter, and other replicas have failed.
     Failed,
-    /// The group's replicas have failed, and none shows that it had a lost voter.
+    /// The group's replicas have failed, but the lost nodes have not cost it its majority.
     Unrelated,
 }
 
@@ -114,64 +114,54 @@ impl Survey<'_> {
             record.founded && **name != self.cluster.meta_name && !is_unused
         });
         for (name, record) in groups {
-            let replicas = Replicas::new(record.id, [&first, &second]);
-            let (obstacle, reason) = match replicas.judge(record, &table, [&first, &second]) {
-                Verdict::Working => continue,
-                Verdict::Undecided(node, reason) => {
-                    let (obstacle, remedy) = match table.is_up(node) {
-                        false => (
-                            Obstacle::NodeDown,
-                            "start that node, or name it as lost too",
-                        ),
-                        true if reason == TAKING_OVER => {
-                            (Obstacle::Passing, "wait until that has ended")
-                        }
-                        true => (
-                            Obstacle::Passing,
-                            "wait a moment, or stop that node and name it as lost too",
-                        ),
-                    };
-                    (
-                        obstacle,
-                        format!("may depend on node {node}: {reason}; {remedy}"),
-                    )
-                }
+            let (replicas, backup) = (
+                Replicas::new(record.id, [&first, &second]),
+                backups.get(&record.id).copied(),
+            );
+            match replicas.judge(record, &table, [&first, &second]) {
+                Verdict::Working => {}
+                Verdict::Undecided(node, reason) => findings
+                    .skipped
+                    .push(undecided(name, &table, node, &reason)),
                 Verdict::Lost(failed) => {
-                    let backup = backups.get(&record.id).copied();
                     // An older source would not overwrite the more recent log of an outvoted replica.
                     let avoids_outvoted = self.state.has_final_repairs();
                     let candidates = replicas.candidates(record, backup, avoids_outvoted);
                     let mut lost = replicas.describe(name, &candidates);
                     match self.give_up(&replicas, &mut lost.report, &failed) {
-                        Ok(()) => {
-                            findings.lost.push(lost);
-                            continue;
-                        }
-                        Err(obstacle) => (
-                            obstacle,
-                            format!(
-                                "has failed on {}; fix the cause and restart, and then run the repair \
-                             again if the group still has no majority",
-                                nodes(&failed)
-                            ),
-                        ),
+                        Ok(()) => findings.lost.push(lost),
+                        Err(obstacle) => findings.skipped.push(blocked(name, obstacle, &failed)),
                     }
                 }
-            };
-            let (name, reason) = (name.clone(), format!("group {name} {reason}"));
-            findings.skipped.push(Skipped {
-                name,
-                obstacle,
-                reason,
-            });
+            }
         }
         findings
+    }
+
+    /// Returns whether the group `name` may have lost its majority through the lost nodes.
+    fn is_affected(&self, name: &GroupName, replicas: &Replicas<'_>) -> bool {
+        let is_lost = |&node: &u64| self.state.standing(node) == Some(NodeStanding::Removed);
+        if !replicas.ranked.is_empty() {
+            let mut voters = replicas
+                .ranked
+                .values()
+                .flat_map(|it| it.0.voters.iter().flatten());
+            return voters.any(is_lost);
+        }
+        // The record no longer has the lost nodes, so estimate how many voters the group had.
+        let remaining = self.state.groups.get(name).map_or(0, |it| it.voters.len());
+        let lost = self.state.nodes.keys().copied().filter(is_lost).count();
+        remaining * 2
+            <= self
+                .state
+                .replication_factor(name)
+                .unwrap_or(remaining + lost)
     }
 
     /// Records in `report` the failed replica that the repair deletes, if there is one.
     ///
     /// A failed replica may have a more recent log than the source, so it must not come back. It is
-    /// given up only in favour of a running replica, and only if the plan has announced that.
+    /// given up only in favour of a running replica, and only if the operator has accepted that.
     fn give_up(
         &self,
         replicas: &Replicas<'_>,
@@ -181,11 +171,7 @@ impl Survey<'_> {
         let Some(&node) = failed.first() else {
             return Ok(());
         };
-        let mut voters = replicas
-            .ranked
-            .values()
-            .flat_map(|it| it.0.voters.iter().flatten());
-        if !voters.any(|&it| self.state.standing(it) == Some(NodeStanding::Removed)) {
+        if !self.is_affected(&report.name, replicas) {
             return Err(Obstacle::Unrelated);
         }
         let is_accepted =
@@ -219,6 +205,40 @@ impl Survey<'_> {
             }
         });
         join_all(Vec::from_iter(asked)).await.into_iter().collect()
+    }
+}
+
+/// Describes a group that may depend on `node`, which cannot be inspected because of `cause`.
+fn undecided(name: &GroupName, table: &Table, node: u64, cause: &str) -> Skipped {
+    let (obstacle, remedy) = match table.is_up(node) {
+        false => (
+            Obstacle::NodeDown,
+            "start that node, or name it as lost too",
+        ),
+        true if cause == TAKING_OVER => (Obstacle::Passing, "wait until that has ended"),
+        true => (
+            Obstacle::Passing,
+            "wait a moment, or stop that node and name it as lost too",
+        ),
+    };
+    Skipped {
+        name: name.clone(),
+        obstacle,
+        reason: format!("group {name} may depend on node {node}: {cause}; {remedy}"),
+    }
+}
+
+/// Describes a group whose replicas have `failed` on some nodes.
+fn blocked(name: &GroupName, obstacle: Obstacle, failed: &BTreeSet<u64>) -> Skipped {
+    let reason = format!(
+        "group {name} has failed on {}; fix the cause and restart, and then run the repair again if \
+         the group still has no majority",
+        nodes(failed)
+    );
+    Skipped {
+        name: name.clone(),
+        obstacle,
+        reason,
     }
 }
 

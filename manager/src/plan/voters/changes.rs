@@ -42,7 +42,9 @@ impl Model<'_> {
         let possible = staying.filter(|&from| self.is_possible(group, (Some(from), None)));
         let from = possible.min_by_key(|&from| {
             let has_room = self.table.disk(self.nodes[from].id) == Disk::Working;
-            let health = (self.can_store(group, from), has_room);
+            // A drained node may be stopped at any moment, so the group must not come to rely on it.
+            let stays_up = !self.table.is_stopping(self.nodes[from].id);
+            let health = (self.can_store(group, from), stays_up, has_room);
             let load = Reverse(self.load(group.family, from));
             (self.penalty(group, (Some(from), None)), health, load)
         });
@@ -128,7 +130,9 @@ impl Model<'_> {
     /// `evens_totals`, this includes moves that only even out the totals of all families.
     pub(super) fn even_out(&mut self, family: usize, evens_totals: bool, limit: usize) {
         let count = self.nodes.len();
-        let is_usable = |it: &Node<'_>| it.is_eligible && self.table.is_up(it.id);
+        let is_usable = |it: &Node<'_>| {
+            it.is_eligible && self.table.is_up(it.id) && !self.table.is_stopping(it.id)
+        };
         let mut nodes: Vec<_> = (0..count)
             .filter(|&it| is_usable(&self.nodes[it]))
             .collect();
