@@ -207,10 +207,9 @@ pub const CONTROL_WRITE_FRAMES_MAX: usize = 256;
 #[doc(hidden)]
 pub const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
-/// Maximum number of calls in flight for one group on a link's Call lane. The limit shrinks in
-/// proportion as other groups fill the lane, so each unresponsive group leaves a quarter of the free
-/// capacity to the others. At the limit, a call fails immediately with `LaneFull`. Groups are hashed
-/// into 256 buckets, and groups in the same bucket share this limit.
+/// Maximum number of calls in flight for one group on a link's Call lane. At the limit, a call fails
+/// immediately with `LaneFull`, so an unresponsive group leaves a quarter of the lane to the others.
+/// Groups are hashed into 256 buckets, and groups in the same bucket share this limit.
 #[doc(hidden)]
 pub const GROUP_CALLS_MAX: usize = 768;
 

@@ -16,9 +16,8 @@ use crate::report::{Ratio, Report, Samples, Table, number, rotated};
 /// Options of the `rpc` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Numbers of concurrent calls to measure. Busy groups leave part of the Call lane to the others,
-    /// so calls are refused before the lane's limit of 1,024 is reached.
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256, 512])]
+    /// Numbers of concurrent calls to measure.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256, 1_024])]
     in_flight: Vec<usize>,
     /// Transports to measure.
     #[arg(long, value_delimiter = ',', default_values_t = PeerName::ALL, value_enum)]

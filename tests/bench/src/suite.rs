@@ -44,7 +44,7 @@ pub(crate) const PLAN: [(&str, &str, &str); 12] = [
     ),
     (
         "rpc",
-        "--in-flight 1,64,512 --seconds 0.5 --rounds 3",
+        "--in-flight 1,64,1024 --seconds 0.5 --rounds 3",
         "--in-flight 1,64 --seconds 0.05 --rounds 2",
     ),
     ("bulk", "--mib 512 --rounds 3", "--mib 4 --rounds 1"),

@@ -58,6 +58,8 @@ impl Peer {
     ///
     /// Dropping the future abandons the call, but the peer may still have run it. On the Call lane,
     /// the peer cancels its handler immediately. On the Control lane, it does so at the deadline.
+    ///
+    /// A call stops counting towards the lane's limits when it ends, even if the future is not polled.
     pub async fn call(
         &self,
         lane: CallLane,

@@ -452,26 +452,44 @@ async fn calls_of_a_group_are_bounded_and_leave_room_to_the_others() {
     assert_eq!(ask(GROUP, 0).await.unwrap(), "x");
 }
 
-/// Protocol rule L6: each unresponsive group takes only part of what the earlier ones have left.
+/// Protocol rule L6: two groups may fill the lane together.
 #[tokio::test]
-async fn several_unresponsive_groups_cannot_fill_the_lane() {
+async fn calls_of_all_groups_are_bounded() {
     let pair = pair().await;
     let (peer, deadline) = (pair.one.peer(id(2)), Instant::now() + LIMIT);
-    let mut calls = Vec::new();
-    for (group, share) in [(100, GROUP_CALLS_MAX), (101, 192), (102, 48), (103, 12)] {
-        let never = || {
-            let request = Request::new(GroupId::new(group), 3, Bytes::new());
-            Box::pin(peer.call(CallLane::Call, request, deadline))
-        };
-        for mut call in std::iter::repeat_with(never).take(share) {
-            assert!(futures_util::poll!(call.as_mut()).is_pending());
-            calls.push(call);
-        }
-        assert_eq!(full(futures_util::poll!(never().as_mut())), share);
+    let never = |number: usize| {
+        let request = Request::new(GroupId::new(100 + number as u64 % 2), 3, Bytes::new());
+        Box::pin(peer.call(CallLane::Call, request, deadline))
+    };
+    let mut calls = Vec::from_iter((0..CALLS_IN_FLIGHT_MAX).map(never));
+    for call in &mut calls {
+        assert!(futures_util::poll!(call.as_mut()).is_pending());
     }
-    let body = Bytes::from_static(b"x");
-    let answer = call(&pair.one, 2, CallLane::Call, 0, body.clone()).await;
-    assert_eq!(answer.unwrap(), body);
+    let past = futures_util::poll!(never(0).as_mut());
+    assert_eq!(full(past), CALLS_IN_FLIGHT_MAX);
+}
+
+/// The stalled calls exceed both the lane's number of calls and its byte budget.
+#[tokio::test]
+async fn calls_that_are_no_longer_polled_leave_the_lane_when_they_end() {
+    let pair = pair().await;
+    let (peer, deadline) = (pair.one.peer(id(2)), Instant::now() + LIMIT);
+    let echo = |bytes| {
+        let request = Request::new(GROUP, 0, Bytes::from(vec![7; bytes]));
+        Box::pin(peer.call(CallLane::Call, request, deadline))
+    };
+    let mut stalled = Vec::new();
+    for (count, bytes) in [(CALLS_IN_FLIGHT_MAX + 1, 8 << 10), (3, 3 << 20)] {
+        for _ in 0..count {
+            let mut call = echo(bytes);
+            assert!(futures_util::poll!(call.as_mut()).is_pending());
+            stalled.push(call);
+            assert_eq!(echo(bytes).await.unwrap().len(), bytes);
+        }
+    }
+    for call in stalled {
+        call.await.unwrap();
+    }
 }
 
 /// Protocol rule L9: one group's unanswered large calls do not block other groups' small calls.

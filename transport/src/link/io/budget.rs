@@ -100,8 +100,9 @@ impl Budget {
 
     /// Acquires the given number of bytes from the budget without waiting. Returns `None` if not
     /// enough bytes are available, or if other tasks are already waiting.
-    pub(crate) fn try_borrow(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
-        self.left.try_acquire_many(self.counted(bytes)).ok()
+    pub(crate) fn try_take(&self, bytes: usize) -> Option<BudgetShare> {
+        let left = Arc::clone(&self.left);
+        left.try_acquire_many_owned(self.counted(bytes)).ok()
     }
 
     fn counted(&self, bytes: usize) -> u32 {
@@ -159,11 +160,11 @@ mod tests {
         let first = budget.take(10).now_or_never().unwrap();
         assert!(budget.take(1).now_or_never().is_none());
         assert!(budget.borrow(1).now_or_never().is_none());
-        assert!(budget.try_borrow(1).is_none());
+        assert!(budget.try_take(1).is_none());
         drop(first);
         assert!(budget.take(1).now_or_never().is_some());
         assert!(budget.borrow(10).now_or_never().is_some());
-        assert!(budget.try_borrow(11).is_some(), "the whole budget");
+        assert!(budget.try_take(11).is_some(), "the whole budget");
     }
 
     #[tokio::test(start_paused = true)]
@@ -215,7 +216,7 @@ mod tests {
         // A later small request must not overtake, or the large one could starve.
         assert!(budget.take(1).now_or_never().is_none());
         assert!(budget.borrow(1).now_or_never().is_none());
-        assert!(budget.try_borrow(1).is_none());
+        assert!(budget.try_take(1).is_none());
         drop(held);
         assert!(large.now_or_never().is_some());
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod budget;
 pub(crate) mod call_queue;
+pub(crate) mod call_slots;
 pub(crate) mod deadline;
 pub(crate) mod last_progress;
 pub(crate) mod partial_frames;

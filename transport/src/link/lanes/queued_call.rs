@@ -11,12 +11,12 @@ use crate::limits::CALLS_WAITING_MAX;
 use crate::link::connection::Connection;
 use crate::link::failure::Failure;
 use crate::link::io::call_queue::CallQueue;
+use crate::link::io::call_slots::CallSlot;
 use crate::link::io::pending_calls::{NoPlace, Outcome, outcome_of};
 use crate::link::io::send_queue::SendQueue;
 
-/// Queues a call for sending, and waits for its response until the deadline. If the returned future
-/// is dropped and a `cancels` queue was given, a `Cancel` frame for the peer is added to that
-/// queue.
+/// Queues a call for sending, and waits for its response until the deadline. A call on the Call lane
+/// is `counted`: it has a slot, and a queue for the `Cancel` frame that is sent if it is dropped.
 ///
 /// This is not an `async fn`, because the future of an `async fn` would reserve space for three
 /// copies of the frame.
@@ -25,11 +25,11 @@ pub(crate) fn queued_call<'a>(
     queue: &'a CallQueue,
     mut frame: Frame,
     deadline: Instant,
-    cancels: Option<&'a SendQueue>,
+    counted: Option<(CallSlot, &'a SendQueue)>,
 ) -> impl Future<Output = Result<Bytes, Failure>> {
     let lane = frame.header.lane;
     let begin = move |waker: &Waker| {
-        let begun = queue.pending.begin(waker, deadline, cancels);
+        let begun = queue.pending.begin(waker, deadline, counted);
         let pending_call = begun.map_err(|none| match none {
             NoPlace::Full => link.lane_full(lane, CALLS_WAITING_MAX, "calls"),
             NoPlace::Ended(reason) => link.cut(&reason),

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::call_slots::CallSlot;
 use crate::Refusal;
 use crate::frame::{Frame, FrameKind, Lane};
 use crate::limits::CALLS_WAITING_MAX;
@@ -78,6 +79,8 @@ struct Place {
     waker: Option<Waker>,
     /// The call's outcome, until the caller collects it.
     outcome: Option<Outcome>,
+    /// The call's part of the Call lane, until the call has an outcome.
+    lane_slot: Option<CallSlot>,
 }
 
 impl PendingCalls {
@@ -85,16 +88,17 @@ impl PendingCalls {
     /// `deadline`. `waker` must be the waker of the calling task (see [`outcome_of`]).
     ///
     /// Dropping the guard frees the slot. If the peer may be running the call at that point, a
-    /// `Cancel` frame is added to the `cancels` queue.
+    /// `Cancel` frame is added to the queue in `counted`.
     pub(crate) fn begin<'a>(
         &'a self,
         waker: &Waker,
         deadline: Instant,
-        cancels: Option<&'a SendQueue>,
+        counted: Option<(CallSlot, &'a SendQueue)>,
     ) -> Result<PendingCall<'a>, NoPlace> {
+        let (lane_slot, cancels) = counted.unzip();
         let (id, earlier) = {
             let mut table = lock(&self.table);
-            let id = table.begin(waker, deadline)?;
+            let id = table.begin(waker, deadline, lane_slot)?;
             let earlier = table.sweep_at.is_none_or(|at| deadline < at);
             if earlier {
                 table.sweep_at = Some(deadline);
@@ -199,7 +203,12 @@ impl PendingCalls {
 }
 
 impl Table {
-    fn begin(&mut self, waker: &Waker, deadline: Instant) -> Result<u64, NoPlace> {
+    fn begin(
+        &mut self,
+        waker: &Waker,
+        deadline: Instant,
+        lane_slot: Option<CallSlot>,
+    ) -> Result<u64, NoPlace> {
         if let Some(reason) = &self.ended {
             return Err(NoPlace::Ended(Arc::clone(reason)));
         }
@@ -216,6 +225,7 @@ impl Table {
             under_way: false,
             waker: Some(waker.clone()),
             outcome: None,
+            lane_slot,
         };
         match self.places.get_mut(place) {
             Some(free) => *free = taken,
@@ -241,6 +251,7 @@ impl Table {
         };
         let under_way = place.under_way;
         (place.id, place.waker, place.outcome) = (0, None, None);
+        place.lane_slot = None;
         self.free.push(place_of(id));
         if self.free.len() == self.places.len() && self.places.len() > KEPT_PLACES {
             // Free the memory that a burst allocated.
@@ -265,6 +276,7 @@ impl Place {
         // A call that timed out may still be running on the peer.
         self.under_way &= matches!(outcome, Outcome::Late);
         self.outcome = Some(outcome);
+        self.lane_slot = None;
         self.waker.take()
     }
 

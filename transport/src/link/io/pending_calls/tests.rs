@@ -5,6 +5,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use super::*;
+use crate::GroupId;
+use crate::link::io::call_slots::CallSlots;
 
 const LIMIT: Duration = Duration::from_secs(5);
 
@@ -12,6 +14,10 @@ impl PendingCall<'_> {
     async fn outcome(mut self) -> Outcome {
         poll_fn(|context| self.poll(context)).await
     }
+}
+
+fn slot() -> CallSlot {
+    CallSlots::new().acquire(GroupId::new(1)).unwrap()
 }
 
 fn later() -> Instant {
@@ -99,7 +105,7 @@ async fn cancel_is_sent_only_for_sent_and_unanswered_calls() {
     let (pending, send_queue) = (PendingCalls::default(), SendQueue::for_tests());
     let begin = || {
         pending
-            .begin(Waker::noop(), later(), Some(&send_queue))
+            .begin(Waker::noop(), later(), Some((slot(), &send_queue)))
             .unwrap()
     };
     let (unsent, sent, answered, late) = (begin(), begin(), begin(), begin());

@@ -4,30 +4,35 @@
 //! Small calls share one stream (see the `shared_stream` module). A large call borrows a dedicated
 //! stream from a pool, so that it does not delay other calls. Large calls always leave part of the
 //! lane's byte budget for small calls. The same server code handles both kinds of stream.
+//!
+//! A caller that stops polling must not keep its part of the lane. The slot of a small call therefore
+//! belongs to the table of pending calls, and any other call runs on a task of its own.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quinn::WriteError;
-use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::frame::{Frame, FrameKind, Lane};
-use crate::limits::{
-    CALL_SHARED_BYTES_MAX, CALLS_IN_FLIGHT_MAX, LARGE_CALLS_BYTES_MAX, REPLY_FREE_BYTES_MAX,
-};
+use crate::limits::{CALL_SHARED_BYTES_MAX, LARGE_CALLS_BYTES_MAX, REPLY_FREE_BYTES_MAX};
 use crate::link::connection::Connection;
 use crate::link::failure::Failure;
-use crate::link::io::budget::Budget;
+use crate::link::io::budget::{Budget, BudgetShare};
+use crate::link::io::call_queue::LINK_ENDED;
+use crate::link::io::call_slots::CallSlot;
 use crate::link::io::deadline::remaining_ms;
 use crate::link::io::stream::write_frames;
 use crate::link::lanes::answer::{answer_in, answers_call};
-use crate::link::lanes::call::state::{CallStream, Counted};
+use crate::link::lanes::call::state::CallStream;
 use crate::link::lanes::queued_call::queued_call;
 use crate::link::lock::lock;
 use crate::link::request::Request;
 
 /// Makes one call on the Call lane.
 pub(crate) async fn call(
-    link: &Connection,
+    link: &Arc<Connection>,
     request: Request,
     deadline: Instant,
 ) -> Result<Bytes, Failure> {
@@ -36,24 +41,49 @@ pub(crate) async fn call(
     if size > limit {
         return Err(Failure::TooLarge { size, limit });
     }
-    let Some(_counted) = Counted::new(&link.calls.in_flight, CALLS_IN_FLIGHT_MAX) else {
-        return Err(link.lane_full(Lane::Call, CALLS_IN_FLIGHT_MAX, "calls"));
-    };
-    let of_group = link.calls.of_group(request.group);
-    let limit = link.calls.group_limit(of_group);
-    let Some(_of_group) = Counted::new(of_group, limit) else {
-        return Err(link.lane_full(Lane::Call, limit, "calls of one group"));
-    };
-    // Box the rare paths, so that they do not enlarge the future of every small call.
-    if size > CALL_SHARED_BYTES_MAX {
-        return Box::pin(large_call(link, request, deadline)).await;
+    let slot = link.calls.slots.acquire(request.group);
+    let mut slot = slot.map_err(|(limit, unit)| link.lane_full(Lane::Call, limit, unit))?;
+    if size <= CALL_SHARED_BYTES_MAX {
+        slot.share = link.call_budget.try_take(size);
     }
-    let _share = match link.call_budget.try_borrow(size) {
-        Some(share) => share,
-        None => Box::pin(wait_for(link, &link.call_budget, size, deadline)).await?,
-    };
+    if slot.share.is_some() {
+        return small_call(link, request, deadline, slot).await;
+    }
+    let call = queue_for_budget(Arc::clone(link), request, deadline, slot);
+    let task = AbortOnDropHandle::new(link.peer.local.runtime.spawn(call));
+    task.await.unwrap_or_else(|_| Err(link.cut(&LINK_ENDED)))
+}
+
+/// Makes a call that is large, or has to wait for the byte budget.
+async fn queue_for_budget(
+    link: Arc<Connection>,
+    request: Request,
+    deadline: Instant,
+    mut slot: CallSlot,
+) -> Result<Bytes, Failure> {
+    let size = request.body.len();
+    if size > CALL_SHARED_BYTES_MAX {
+        return large_call(&link, request, deadline).await;
+    }
+    slot.share = Some(wait_for(&link, &link.call_budget, size, deadline).await?);
+    small_call(&link, request, deadline, slot).await
+}
+
+/// Makes a call on the shared stream.
+fn small_call(
+    link: &Connection,
+    request: Request,
+    deadline: Instant,
+    slot: CallSlot,
+) -> impl Future<Output = Result<Bytes, Failure>> {
     let (frame, shared) = (request.into_frame(Lane::Call, 0), &link.calls.shared);
-    queued_call(link, shared, frame, deadline, Some(&shared.send_queue)).await
+    queued_call(
+        link,
+        shared,
+        frame,
+        deadline,
+        Some((slot, &shared.send_queue)),
+    )
 }
 
 /// Makes a call that is too large for the shared stream.
@@ -74,13 +104,13 @@ async fn large_call(
 
 /// Acquires the given number of bytes from a budget. Fails with `LaneFull` if the bytes do not
 /// become available before the deadline.
-async fn wait_for<'a>(
+async fn wait_for(
     link: &Connection,
-    budget: &'a Budget,
+    budget: &Budget,
     bytes: usize,
     deadline: Instant,
-) -> Result<SemaphorePermit<'a>, Failure> {
-    let share = timeout_at(deadline, budget.borrow(bytes)).await;
+) -> Result<BudgetShare, Failure> {
+    let share = timeout_at(deadline, budget.take(bytes)).await;
     // Report `LaneFull` rather than a timeout, so that the caller knows that nothing was sent.
     share.map_err(|_| link.lane_full(Lane::Call, budget.total(), "bytes"))
 }

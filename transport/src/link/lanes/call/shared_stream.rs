@@ -7,7 +7,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quinn::{SendStream, WriteError};
 use tokio::time::timeout;
@@ -84,7 +83,7 @@ async fn share(link: &Connection, send: &mut SendStream, reader: &mut FrameReade
         });
     };
     let next = |here| {
-        let in_flight = link.calls.in_flight.load(Ordering::Relaxed);
+        let in_flight = link.calls.slots.in_flight();
         // Wait for more frames if other calls are in flight, because their callers may soon call
         // again.
         (Join::all_if(in_flight > here), frames_of_write(in_flight))
