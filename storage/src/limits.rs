@@ -28,8 +28,12 @@ pub const APPLY_ENTRIES_MAX: usize = 256;
 /// applies its entries on the blocking thread pool until it is fast again.
 pub const APPLY_INLINE_MAX: Duration = Duration::from_millis(10);
 
-/// The interval at which a watchdog checks whether application code occupies an async worker: 50 ms.
-/// The first slow call of a state machine can delay the node's other tasks by this much.
+/// The interval of the watchdog with which 0.1.4 noticed a slow state machine.
+#[deprecated(
+    since = "0.1.5",
+    note = "a slow state machine no longer delays other tasks"
+)]
+#[doc(hidden)]
 pub const WATCHDOG_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The pause after a failed attempt to replace a snapshot that cannot be read: 5 s. Without it, a

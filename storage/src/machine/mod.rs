@@ -3,6 +3,7 @@
 mod build;
 mod digest;
 mod durable;
+mod lending;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use openraft::type_config::alias::{
 use openraft::{EntryPayload, LogIdOptionExt as _, OptionalSend, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
+use tokio::runtime::Handle;
 use tokio::sync::{RwLock, SetOnce};
 use tokio::time::Instant;
 
@@ -39,6 +41,8 @@ pub struct Machine<C: RaftTypeConfig, S>(Arc<Shared<C, S>>);
 struct Shared<C: RaftTypeConfig, S> {
     group: GroupId,
     applied: Arc<RwLock<Applied<C, S>>>,
+    /// The runtime on which the state machine was opened.
+    runtime: Handle,
     may_block: bool,
     /// The error that may have left the state half changed. It is set under the write lock.
     failure: SetOnce<StorageError>,
@@ -91,6 +95,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         metrics::counter!("quicraft_snapshot_errors_total").increment(0);
         Self(Arc::new(Shared {
             group,
+            runtime: Handle::current(),
             may_block: state.may_block() || state.durable().is_some(),
             applied: Arc::new(RwLock::new(Applied {
                 state,
@@ -128,7 +133,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     }
 
     /// Calls `read` with the state that this node has applied so far. Commands wait until it
-    /// returns.
+    /// returns, but not for a future that is no longer polled.
     ///
     /// The state may be behind the leader's. For a linearizable read, first wait for openraft or
     /// the manager to confirm that it is up to date.
@@ -158,22 +163,20 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         &self,
         read: impl FnOnce(&S, u64) -> T,
     ) -> Result<T, StorageError> {
-        let applied = self.0.applied.read().await;
-        self.check()?;
-        let index = applied.position.last_log_id.index();
-        Ok(read(&applied.state, index.unwrap_or(0)))
+        let read = |applied: &Applied<C, S>| {
+            self.check()?;
+            let index = applied.position.last_log_id.index();
+            Ok(read(&applied.state, index.unwrap_or(0)))
+        };
+        lending::read(&self.0.applied, &self.0.runtime, read).await
     }
 
-    /// Reads like [`Machine::read`], for a function that may occasionally be slow. On a runtime with
-    /// several workers, other tasks keep running in the meantime.
+    /// Reads like [`Machine::read`], for a function that may occasionally be slow. On a
+    /// multi-threaded runtime, other tasks keep running in the meantime.
     ///
     /// # Errors
     ///
     /// See [`Machine::read`].
-    ///
-    /// # Panics
-    ///
-    /// Panics inside a `LocalSet`, if the runtime has several workers.
     ///
     /// # Cancel safety
     ///
@@ -324,8 +327,7 @@ where
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         };
         if !(self.0.may_block || applied.was_slow || batch.iter().flatten().any(is_slow)) {
-            // Respond only after the batch. A caller's task that was woken earlier would be stuck on
-            // this worker if a later command blocked it.
+            // Respond only after the batch, because waking a task is cheaper on a worker.
             let mut responses = Vec::new();
             let defer = |responder, response| responses.push((responder, response));
             let result = shield(|| self.apply_batch(&mut applied, batch, defer));
