@@ -52,8 +52,8 @@ pub(crate) const PROBES: GroupId = GroupId::new(0xffff_ffff_ffff_0000);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftManagerConfig {
-    /// The maximum number of in-flight proposals and reads per group that originate on this node,
-    /// including those forwarded to a leader. Further requests fail immediately with
+    /// The maximum number of proposals and reads per group that originate on this node, and are queued
+    /// or in flight. Further requests fail immediately with
     /// [`RequestError::Overloaded`](crate::RequestError).
     ///
     /// Defaults to 4,096, which allows 400,000 requests per second at 10 ms per commit. Requests
@@ -69,8 +69,8 @@ pub struct RaftManagerConfig {
     ///
     /// Defaults to 250 ms, which is shorter than an election, so that a new leader is found soon.
     /// When this node learns of a new leader, the delay ends immediately and starts over at
-    /// `retry_min`. If more than 16 requests for one group are waiting to retry, each waits up to
-    /// eight times as long until the group recovers.
+    /// `retry_min`. After each delay, only the oldest of a group's waiting requests are sent, and the
+    /// others follow once the leader accepts those.
     pub retry_max: Duration,
     /// The number of groups that bulk operations work on concurrently. Defaults to 32.
     pub parallelism: usize,

@@ -189,9 +189,7 @@ fn rows_of_groups() -> Vec<Row> {
             "READ_POINT",
             0x101,
             (
-                vec![crate::forward::policy_byte(
-                    &openraft::ReadPolicy::LeaseRead,
-                )],
+                crate::forward::policy_body(&openraft::ReadPolicy::LeaseRead).to_vec(),
                 "01",
             ),
             (done(log_id), "00 030107"),

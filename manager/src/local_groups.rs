@@ -8,7 +8,7 @@ use quicraft_transport::{GroupId, Registration, TransportHandle};
 
 use crate::compare::Findings;
 use crate::config::{PROBES, Timing};
-use crate::forward::{Concerns, GroupClient, Origin, Windows};
+use crate::forward::{Concerns, GroupClient, LeaderQueues, Origin};
 use crate::group::{Backlogs, Cycles, Repairable, Retention, Services};
 use crate::group_table::GroupTable;
 use crate::lock::lock;
@@ -27,7 +27,7 @@ pub(crate) struct LocalGroups {
     pub(crate) findings: Arc<Findings>,
     pub(crate) peers: Arc<Peers>,
     cycles: Arc<Cycles>,
-    windows: Arc<Windows>,
+    leaders: Arc<LeaderQueues>,
     backlogs: Arc<Backlogs>,
     retention: Arc<Retention>,
     /// The running groups, as a repair sees them.
@@ -64,7 +64,10 @@ impl LocalGroups {
             findings,
             peers: Arc::new(peers),
             cycles: Arc::new(Cycles::new(transport.runtime().clone())),
-            windows: Arc::new(Windows::new(transport.runtime().clone())),
+            leaders: Arc::new(LeaderQueues::new(
+                transport.node_id().get(),
+                transport.runtime().clone(),
+            )),
             backlogs: Arc::new(Backlogs::new(config.backlog_bytes_max)),
             transport,
             config,
@@ -83,8 +86,8 @@ impl LocalGroups {
     /// Creates the state for this node's requests to a group.
     pub(crate) fn origin(&self, name: GroupName, id: GroupId) -> Origin {
         let (handle, config) = (self.transport.clone(), Arc::clone(&self.config));
-        let (concerns, windows) = (self.concerns.clone(), Arc::clone(&self.windows));
-        Origin::new(name, id, handle, config, concerns, windows)
+        let (concerns, leaders) = (self.concerns.clone(), Arc::clone(&self.leaders));
+        Origin::new(name, id, handle, config, concerns, leaders)
     }
 
     /// Returns the services for a group that is starting.

@@ -64,7 +64,7 @@ async fn keep(
              if it is right, rebuild the other replicas from it"
         )));
     }
-    let trusted = client.request::<()>(method::TRUST, &node, soon, |()| false);
+    let trusted = client.request::<()>(method::TRUST, &node, soon, |_| false);
     trusted.await.map_err(|it| refused(&it))?;
     // This only ends the health report sooner than the next comparison in the background would.
     drop(compare::request(&client, deadline).await);
@@ -353,7 +353,7 @@ impl Rebuild<'_> {
         if trouble == Some(Trouble::Outvoted) {
             // Protocol rule M8.
             group
-                .request::<()>(method::TRUST, &source, deadline, |()| false)
+                .request::<()>(method::TRUST, &source, deadline, |_| false)
                 .await?;
             return Ok(None);
         }

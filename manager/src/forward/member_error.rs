@@ -42,6 +42,14 @@ pub(crate) enum MemberError {
 }
 
 impl MemberError {
+    /// Returns whether the request was not executed, and another attempt may succeed.
+    pub(super) const fn is_temporary(&self) -> bool {
+        matches!(
+            self,
+            Self::NotLeader(_) | Self::NotHosted(_) | Self::NotNow(_) | Self::Unreachable(_)
+        )
+    }
+
     /// Returns the error for a request that reached its deadline and that the local Raft may
     /// already have received.
     pub(crate) fn late() -> Self {

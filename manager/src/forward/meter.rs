@@ -2,9 +2,9 @@
 //! cached, so measuring such a request costs only two clock reads and two additions.
 
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use metrics::{Counter, Histogram};
-use tokio::time::Instant;
 
 use super::method;
 use crate::{GroupName, RequestError};
@@ -19,6 +19,17 @@ const OPERATIONS: [(u16, &str); 7] = [
     (method::COMPARE, "compare"),
     (method::QUERY, "query"),
 ];
+
+/// Returns the position of `method` in [`OPERATIONS`], and its label.
+fn operation(method: u16) -> (usize, &'static str) {
+    let method = match method {
+        method::SET_VOTERS => method::CHANGE,
+        method::TRUST => method::COMPARE,
+        other => other,
+    };
+    let position = OPERATIONS.iter().position(|it| it.0 == method).unwrap_or(0);
+    (position, OPERATIONS[position].1)
+}
 
 /// The value of the `outcome` metric label for a successful request.
 const DONE: &str = "done";
@@ -53,21 +64,28 @@ impl CommandMeter {
         }
     }
 
-    /// Starts measuring a request. If the returned value is dropped before its `end` method is
-    /// called, the request is counted with the outcome `dropped`.
-    pub(crate) fn begin(&self, method: u16) -> Measure<'_> {
-        let method = match method {
-            method::SET_VOTERS => method::CHANGE,
-            method::TRUST => method::COMPARE,
-            other => other,
+    /// Records the duration of a successful request, or the error of a failed one. Only successes are
+    /// timed, because immediate refusals would make the latency look too low.
+    pub(super) fn record(&self, method: u16, result: Result<Duration, &RequestError>) {
+        let (position, operation) = operation(method);
+        let took = match result {
+            Ok(took) => took,
+            Err(error) => return self.counter(operation, outcome(error)).increment(1),
         };
-        let known = OPERATIONS.iter().position(|&(known, _)| known == method);
-        Measure {
-            meter: self,
-            operation: known.unwrap_or_default(),
-            start: Instant::now(),
-            outcome: Some("dropped"),
-        }
+        let (seconds, counter) = self.done[position].get_or_init(|| {
+            let group = self.group.clone();
+            let seconds = metrics::histogram!(
+                "quicraft_command_seconds", "group" => group, "operation" => operation
+            );
+            (seconds, self.counter(operation, DONE))
+        });
+        seconds.record(took);
+        counter.increment(1);
+    }
+
+    /// Records a request whose caller has stopped waiting before it had a result.
+    pub(super) fn record_dropped(&self, method: u16) {
+        self.counter(operation(method).1, "dropped").increment(1);
     }
 
     fn counter(&self, operation: &'static str, outcome: &'static str) -> Counter {
@@ -75,48 +93,5 @@ impl CommandMeter {
             "quicraft_commands_total",
             "group" => self.group.clone(), "operation" => operation, "outcome" => outcome
         )
-    }
-}
-
-/// The measurement of an in-flight request.
-#[derive(Debug)]
-pub(crate) struct Measure<'a> {
-    meter: &'a CommandMeter,
-    operation: usize,
-    start: Instant,
-    /// `None` if the request is not recorded.
-    outcome: Option<&'static str>,
-}
-
-impl Measure<'_> {
-    /// Ends the measurement with the request's outcome.
-    pub(crate) fn end(mut self, error: Option<&RequestError>) {
-        self.outcome = Some(error.map_or(DONE, outcome));
-    }
-
-    /// Ends the measurement without recording it.
-    pub(crate) fn discard(mut self) {
-        self.outcome = None;
-    }
-}
-
-impl Drop for Measure<'_> {
-    fn drop(&mut self) {
-        let (meter, (_, operation)) = (self.meter, OPERATIONS[self.operation]);
-        let Some(outcome) = self.outcome else { return };
-        if outcome != DONE {
-            meter.counter(operation, outcome).increment(1);
-            return;
-        }
-        let (seconds, counter) = meter.done[self.operation].get_or_init(|| {
-            let group = meter.group.clone();
-            let seconds = metrics::histogram!(
-                "quicraft_command_seconds", "group" => group, "operation" => operation
-            );
-            (seconds, meter.counter(operation, DONE))
-        });
-        // Only successes are timed, because immediate refusals would make the latency look too low.
-        seconds.record(self.start.elapsed());
-        counter.increment(1);
     }
 }

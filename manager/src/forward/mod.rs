@@ -8,16 +8,20 @@
 //! A request that was refused or not sent is retried. A request that was sent but got no response
 //! fails with `Unknown`, unless the caller marked it as idempotent.
 
+mod attempt;
 mod client;
 mod command;
+mod group_queue;
 mod guide;
+mod leader_queue;
+mod limit;
 mod member_error;
 mod meter;
 mod origin;
+mod pending;
 mod remote_group;
 mod request;
-mod retry_delay;
-mod retry_gate;
+mod retry;
 mod route;
 mod window;
 mod wire;
@@ -26,10 +30,12 @@ pub use client::GroupClient;
 pub use remote_group::RemoteGroup;
 pub use request::{Proposed, RequestOptions};
 
+pub(crate) use attempt::LAST_WORD;
 pub(crate) use command::{Checked, answer_bytes_max, fits_log};
 pub(crate) use guide::{Guide, Members, TimedOut};
+pub(crate) use leader_queue::LeaderQueues;
 pub(crate) use member_error::MemberError;
 pub(crate) use origin::{Concerns, Origin, link_problem, reaches};
-pub(crate) use request::{ProposeHere, Written};
-pub(crate) use window::Windows;
-pub(crate) use wire::{Answer, encoded, method, parked, policy_byte};
+pub(crate) use pending::{OnParked, Proposing, Response};
+pub(crate) use request::{Held, ProposeHere, Written};
+pub(crate) use wire::{Answer, encoded, method, parked, policy_body};

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use quicraft_transport::connection_state::Backoff;
 use quicraft_transport::{GroupId, LinkState, NodeId, TransportHandle};
-use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tokio::time::{Instant, timeout_at};
 
 use super::MemberError;
+use super::group_queue::GroupQueue;
+use super::leader_queue::LeaderQueues;
 use super::meter::CommandMeter;
-use super::retry_delay::RetryDelay;
-use super::retry_gate::RetryGate;
-use super::window::{NoRoom, Windows};
 use crate::config::RaftManagerConfig;
 use crate::health::{Reason, nodes};
 use crate::lock::lock;
@@ -70,10 +69,12 @@ pub(crate) struct Origin {
     pub(crate) handle: TransportHandle,
     pub(crate) config: Arc<RaftManagerConfig>,
     pub(crate) meter: CommandMeter,
-    requests: Semaphore,
-    pub(super) windows: Arc<Windows>,
-    pub(super) retries: RetryGate,
-    pub(super) retry_delay: RetryDelay,
+    requests: Arc<Semaphore>,
+    pub(super) leaders: Arc<LeaderQueues>,
+    /// The leader may refuse one kind of request and serve the others, so each kind has its own queue.
+    pub(super) proposals: Arc<GroupQueue>,
+    pub(super) reads: Arc<GroupQueue>,
+    pub(super) queries: Arc<GroupQueue>,
     /// Whether the application's proposals and reads are refused. Membership changes and leadership
     /// transfers are still allowed.
     refusing: AtomicBool,
@@ -93,13 +94,14 @@ impl Origin {
         handle: TransportHandle,
         config: Arc<RaftManagerConfig>,
         concerns: Concerns,
-        windows: Arc<Windows>,
+        leaders: Arc<LeaderQueues>,
     ) -> Self {
         Self {
-            requests: Semaphore::new(config.requests_max),
-            windows,
-            retries: RetryGate::default(),
-            retry_delay: RetryDelay::default(),
+            requests: Arc::new(Semaphore::new(config.requests_max)),
+            leaders,
+            proposals: Arc::default(),
+            reads: Arc::default(),
+            queries: Arc::default(),
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),
@@ -117,30 +119,23 @@ impl Origin {
         self.handle.node_id().get()
     }
 
-    /// Acquires a permit for one in-flight request.
-    pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, RequestError> {
-        self.requests.try_acquire().map_err(|error| match error {
+    /// Acquires a permit for one request that is queued or in flight.
+    pub(super) fn admit(&self) -> Result<OwnedSemaphorePermit, RequestError> {
+        let permit = Arc::clone(&self.requests).try_acquire_owned();
+        permit.map_err(|error| match error {
             TryAcquireError::Closed => self.stopped(),
-            TryAcquireError::NoPermits => RequestError::Overloaded {
-                group: self.name.clone(),
-                limit: self.config.requests_max,
-            },
+            TryAcquireError::NoPermits => self.overloaded(self.config.requests_max),
         })
     }
 
-    /// Returns the error for a proposal that found no room in the window. `leader` is the group's
-    /// leader, if one is known.
-    pub(super) fn no_room(&self, leader: Option<u64>, window: NoRoom) -> RequestError {
-        // The window of a leader that cannot commit fills up without any overload.
-        let has_concerns = leader.is_none() || !lock(&self.concerns.0).is_empty();
-        if has_concerns && !window.is_moving {
-            let last = "earlier proposals are still in flight".to_owned();
-            return self.no_leader(leader, window.waited, last);
-        }
-        RequestError::Overloaded {
-            group: self.name.clone(),
-            limit: window.proposals,
-        }
+    pub(super) fn overloaded(&self, limit: usize) -> RequestError {
+        let group = self.name.clone();
+        RequestError::Overloaded { group, limit }
+    }
+
+    /// Returns whether the node's latest health report has any problem.
+    pub(super) fn has_concerns(&self) -> bool {
+        !lock(&self.concerns.0).is_empty()
     }
 
     /// Refuses all further proposals and reads from the application.
@@ -217,14 +212,6 @@ impl Origin {
 
     pub(crate) fn backoff(&self) -> Backoff {
         Backoff::new(self.config.retry_min, self.config.retry_max)
-    }
-
-    /// Records that the leader has served a request. An overloaded leader also serves some, so this
-    /// counts as a recovery only if no proposal was refused recently.
-    pub(super) fn record_served(&self) {
-        let (gate, period) = (&self.retries, self.config.retry_max);
-        let has_recovered = || gate.has_been_open_for(period, Instant::now());
-        self.retry_delay.end_if(has_recovered);
     }
 
     /// Returns the ID and last known address of `node`, for use in an error.

@@ -7,8 +7,7 @@ use openraft::raft::linearizable_read::ReadLogId;
 use openraft::{RaftTypeConfig, ReadPolicy};
 use tokio::time::Instant;
 
-use super::client::Nowhere;
-use super::{GroupClient, Proposed, RequestOptions};
+use super::{GroupClient, Held, Proposed, RequestOptions};
 use crate::RequestError;
 
 /// A typed handle to a group that this node does not need to host. If this node does host the
@@ -65,18 +64,22 @@ impl<C: RaftTypeConfig> RemoteGroup<C> {
         command: C::D,
         options: RequestOptions,
     ) -> Result<Proposed<C>, RequestError> {
-        self.client
-            .propose(command, options, None::<&Nowhere>)
-            .await
+        self.propose_holding(command, options, None).await
+    }
+
+    pub(crate) fn propose_holding(
+        &self,
+        command: C::D,
+        options: RequestOptions,
+        held: Held,
+    ) -> impl Future<Output = Result<Proposed<C>, RequestError>> {
+        self.client.propose(command, options, None, held)
     }
 
     /// Asks the leader for a read point, which is a log ID at or after every entry committed so
     /// far. The leader confirms with a majority that it still leads before it responds.
     pub(crate) async fn read_point(&self, deadline: Instant) -> Result<ReadLogId<C>, RequestError> {
-        let nowhere = None::<Nowhere>;
-        let point = self
-            .client
-            .read_point(ReadPolicy::ReadIndex, deadline, nowhere);
+        let point = self.client.read_point(&ReadPolicy::ReadIndex, deadline);
         Ok(point.await?.1)
     }
 }

@@ -25,7 +25,7 @@ pub(crate) enum Step {
     Wait(Duration),
 }
 
-/// The routing state of one request.
+/// The routing state of the request at the head of a queue.
 #[derive(Debug)]
 pub(crate) struct Route {
     /// The position of the next member to try. While no leader is known, members are tried in
@@ -39,9 +39,6 @@ pub(crate) struct Route {
     wait: bool,
     /// Whether the next attempt may skip the wait if a leader is known.
     again: bool,
-    refused_by: Option<u64>,
-    /// The latest node that was believed to be the leader.
-    leader: Option<u64>,
     backoff: Backoff,
 }
 
@@ -55,8 +52,6 @@ impl Route {
             strangers: 0,
             wait: false,
             again: false,
-            refused_by: None,
-            leader: None,
             backoff,
         }
     }
@@ -72,12 +67,6 @@ impl Route {
         others: impl FnOnce() -> Vec<u64>,
         random: f64,
     ) -> Step {
-        // A new leader refuses proposals for its first round trip, so the first retry there must not
-        // inherit the long wait that has built up during the election.
-        if leader.is_some() && leader != self.leader {
-            self.leader = leader;
-            self.backoff.reset();
-        }
         let known = self.hint.take().or(leader);
         let again = std::mem::take(&mut self.again) && known.is_some();
         if std::mem::take(&mut self.wait) && !again {
@@ -95,14 +84,15 @@ impl Route {
         self.backoff.next_wait(random)
     }
 
-    /// Returns the node that has refused the last attempt because it could not serve it for now.
-    pub(crate) const fn refused_by(&self) -> Option<u64> {
-        self.refused_by
+    /// Returns the backoff with which the route began.
+    pub(crate) fn first_backoff(&self) -> Backoff {
+        let mut backoff = self.backoff.clone();
+        backoff.reset();
+        backoff
     }
 
     /// Records that `node` did not serve the request, and why.
     pub(crate) fn missed(&mut self, node: u64, why: &MemberError) {
-        self.refused_by = matches!(why, MemberError::NotNow(_)).then_some(node);
         match why {
             MemberError::NotLeader(Some(leader)) if *leader != node && self.hints < HINTS_MAX => {
                 self.hints += 1;
@@ -189,18 +179,6 @@ mod tests {
         let mut route = route(&[]);
         route.missed(2, MemberError::NotLeader(Some(2)));
         assert!(matches!(route.next(Some(2), 0.5), Step::Wait(_)));
-    }
-
-    #[test]
-    fn waits_start_over_only_for_a_new_leader() {
-        let mut route = route(&[]);
-        let wait = |leader| {
-            route.missed(2, MemberError::NotNow("busy".to_owned()));
-            route.next(leader, 1.0)
-        };
-        let leaders = [Some(2), Some(2), None, Some(2), Some(3), Some(3)];
-        let expected = [20, 40, 80, 160, 20, 40].map(|millis| Step::Wait(millis * MS));
-        assert_eq!(leaders.map(wait), expected);
     }
 
     #[test]

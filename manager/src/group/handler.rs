@@ -15,7 +15,7 @@ use quicraft_transport::openraft_010::{
 use quicraft_transport::{Refusal, RefusalCode};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use super::change::MembershipChanger;
@@ -28,8 +28,8 @@ use super::{LocalRaft, Queries, errors, leases};
 use crate::change::GroupRefusal;
 use crate::clock::Stamping;
 use crate::forward::{
-    Answer, Checked, Guide, MemberError, Written, answer_bytes_max, encoded, fits_log, method,
-    parked,
+    Answer, Checked, Guide, LAST_WORD, MemberError, Written, answer_bytes_max, encoded, fits_log,
+    method, parked,
 };
 use crate::{ClusterNode, Comparison};
 
@@ -108,7 +108,7 @@ where
                     .propose(method::form(method), version, body, deadline)
                     .await;
             }
-            method::OUTCOME => return self.outcome(version, &body).await,
+            method::OUTCOME => return self.outcome(version, &body).boxed().await,
             method::READ_POINT => {
                 self.raft.timers.record_request();
                 Answer::from(self.reader.read_point(policy_of(&body)?).await).encode()
@@ -202,8 +202,17 @@ where
     /// Waits for the outcome of the proposal that is parked with `ticket`.
     async fn outcome(&self, version: u16, ticket: &[u8]) -> Result<Bytes, Refusal> {
         let ticket = ticket.try_into().map(u64::from_le_bytes);
+        // The state machine may be stuck, and a caller without a replica sees no election. A caller
+        // with a replica gives up sooner.
+        let replaced = self.raft.until_replaced().then(|_| sleep(2 * LAST_WORD));
         let written = match ticket.ok().and_then(|it| self.parked.take(it)) {
-            Some(proposal) => proposal.await,
+            Some(proposal) => tokio::select! {
+                biased;
+                written = proposal => written,
+                () = replaced => Err(MemberError::Unknown(
+                    "it has lost its leadership, and has not applied the command yet".to_owned(),
+                )),
+            },
             None => Err(MemberError::Unknown(
                 "it has forgotten the proposal".to_owned(),
             )),

@@ -109,6 +109,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
+    /// Waits until another node is the leader, and returns that node.
+    pub(super) async fn until_replaced(&self) -> u64 {
+        loop {
+            match self.live_leader() {
+                Some(leader) if leader != self.origin.me() => return leader,
+                leader => self.wait_for_leader_change(leader).await,
+            }
+        }
+    }
+
     /// Returns whether the local Raft has stopped while the group has other voters that may
     /// continue without it. A stopped Raft processes no more requests and never learns of a new
     /// leader.

@@ -52,11 +52,19 @@ impl Queries {
         let not_now = |error: &dyn fmt::Display| MemberError::NotNow(error.to_string());
         raft.timers.record_request();
         let point = reader.read_point(ReadPolicy::ReadIndex).await?;
-        let wait = raft.wait(Some(deadline.saturating_duration_since(Instant::now())));
-        let applied = Metric::Applied(Some(point.log_id().clone()));
-        let applied = wait.ge(applied, "a query").await;
-        applied.map_err(|_| not_now(&"its state machine has not caught up"))?;
-        let response = (self.0)(query).await.map_err(MemberError::NotNow)?;
+        let respond = async {
+            let wait = raft.wait(Some(deadline.saturating_duration_since(Instant::now())));
+            let applied = Metric::Applied(Some(point.log_id().clone()));
+            let applied = wait.ge(applied, "a query").await;
+            applied.map_err(|_| not_now(&"its state machine has not caught up"))?;
+            (self.0)(query).await.map_err(MemberError::NotNow)
+        };
+        // The state machine may be stuck, and a caller without a replica sees no election.
+        let response = tokio::select! {
+            biased;
+            response = respond => response?,
+            leader = raft.until_replaced() => return Err(MemberError::NotLeader(Some(leader))),
+        };
         // A replica that has stopped may have lost its files during the query.
         match raft.origin.is_closed() {
             true => Err(not_now(&raft.origin.stopped())),

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::numbers::{Number, Numbers};
 use super::{CommandId, SessionLimits};
+use crate::forward::Held;
 use crate::group::Group;
 use crate::{GroupName, Proposed, RemoteGroup, RequestError, RequestOptions};
 
@@ -20,18 +21,18 @@ type Proposing<'a, C> = BoxFuture<'a, Result<Proposed<C>, RequestError>>;
 
 /// A local or remote group that accepts proposals.
 trait Target<C: RaftTypeConfig>: Send + Sync {
-    fn propose(&self, command: C::D, options: RequestOptions) -> Proposing<'_, C>;
+    fn propose(&self, command: C::D, options: RequestOptions, held: Held) -> Proposing<'_, C>;
 }
 
 impl<C: RaftTypeConfig<D: Clone>, SM: RaftStateMachine<C>> Target<C> for Group<C, SM> {
-    fn propose(&self, command: C::D, options: RequestOptions) -> Proposing<'_, C> {
-        self.propose(command, options).boxed()
+    fn propose(&self, command: C::D, options: RequestOptions, held: Held) -> Proposing<'_, C> {
+        self.propose_holding(command, options, held).boxed()
     }
 }
 
 impl<C: RaftTypeConfig<D: Clone>> Target<C> for RemoteGroup<C> {
-    fn propose(&self, command: C::D, options: RequestOptions) -> Proposing<'_, C> {
-        self.propose(command, options).boxed()
+    fn propose(&self, command: C::D, options: RequestOptions, held: Held) -> Proposing<'_, C> {
+        self.propose_holding(command, options, held).boxed()
     }
 }
 
@@ -71,7 +72,8 @@ where
     /// Opens a session with a group that this node hosts. `limits` must match the limits of the
     /// [`SessionTable`](super::SessionTable) in the group's state machine.
     ///
-    /// Opening a session reads the group's current log index, and writes nothing to the log.
+    /// Opening a session asks the leader for the current log index. It writes nothing to the log, and
+    /// does not wait for the local replica.
     ///
     /// # Errors
     ///
@@ -85,7 +87,11 @@ where
         limits: SessionLimits,
         deadline: Instant,
     ) -> Result<Self, RequestError> {
-        let opened = group.read(ReadPolicy::ReadIndex, deadline).await?;
+        let opened = group
+            .read_point(ReadPolicy::ReadIndex, deadline)
+            .await?
+            .1
+            .index();
         let name = group.name().clone();
         Ok(Self::new(name, opened, limits, group.clone()))
     }
@@ -183,7 +189,10 @@ where
     ) -> Result<Proposed<C>, RequestError> {
         let reservation = self.reserve()?;
         let command = command(reservation.id(), reservation.oldest());
-        self.send(deadline, command).await
+        // A caller that stops polling must not keep the session's window from advancing.
+        let options = RequestOptions::until(deadline).idempotent();
+        let held = Box::new(reservation);
+        self.target.propose(command, options, Some(held)).await
     }
 
     /// Reserves the ID of a new command. For as long as the reservation exists, the command can be
@@ -225,7 +234,7 @@ where
         command: C::D,
     ) -> impl Future<Output = Result<Proposed<C>, RequestError>> + Send {
         let options = RequestOptions::until(deadline).idempotent();
-        self.target.propose(command, options)
+        self.target.propose(command, options, None)
     }
 }
 

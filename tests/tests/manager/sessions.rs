@@ -46,6 +46,19 @@ async fn commands_in_flight_are_limited_by_the_window() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn command_that_is_no_longer_polled_does_not_hold_the_window() {
+    let (_nodes, groups) = TypedCluster::with_group(|_| {}).await;
+    let session = ClientSession::open(&groups[1], SessionLimits::new(1, 2), soon());
+    let session = session.await.unwrap();
+    let mut stalled = Box::pin(session.propose(soon(), deposit));
+    assert!(futures_util::poll!(&mut stalled).is_pending());
+    for _ in 0..3 {
+        session.propose(soon(), deposit).await.unwrap();
+    }
+    stalled.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn remote_session_reports_an_unknown_outcome_if_no_retry_gets_a_response() {
     let (nodes, _groups) = TypedCluster::with_group(|_| {}).await;
     let (cluster, id) = (&nodes.cluster, GroupId::new(1));

@@ -41,6 +41,24 @@ async fn groups_end_with_the_last_handle() {
     timeout(Duration::from_secs(10), ended).await.unwrap();
 }
 
+#[tokio::test]
+async fn request_fails_once_the_runtime_of_its_node_has_shut_down() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let started = runtime.spawn(async {
+        let transport = transport();
+        let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default()).unwrap();
+        (start(&manager, 7).await, manager, transport)
+    });
+    let (group, _manager, _transport) = started.await.unwrap();
+    // The group has no leader, so the first read stays in its queue.
+    let read = || group.read(ReadPolicy::ReadIndex, after(60 * SECOND));
+    let mut queued = Box::pin(read());
+    assert!(futures_util::poll!(&mut queued).is_pending());
+    runtime.shutdown_background();
+    timeout(10 * SECOND, queued).await.unwrap().unwrap_err();
+    timeout(10 * SECOND, read()).await.unwrap().unwrap_err();
+}
+
 /// The watcher task keeps running for as long as the manager exists.
 ///
 /// The task may first run on another thread while the manager is still being built. This test

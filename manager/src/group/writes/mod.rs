@@ -35,7 +35,7 @@ use self::patience::{PATIENCE_MAX, Patience, is_near};
 use self::queue::WriteQueue;
 use super::{LocalRaft, errors};
 use crate::clock::{ClockReading, ClusterClock, Stamping};
-use crate::forward::{MemberError, ProposeHere, Written};
+use crate::forward::{MemberError, OnParked, ProposeHere, Proposing, Response, Written};
 use crate::lock::lock;
 
 pub(crate) use self::cycle::Cycles;
@@ -271,7 +271,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     }
 }
 
-impl<C, SM> ProposeHere<C> for Arc<Writer<C, SM>>
+impl<C, SM> ProposeHere<C> for Writer<C, SM>
 where
     C: RaftTypeConfig<D: Clone>,
     SM: RaftStateMachine<C>,
@@ -280,14 +280,18 @@ where
         self.leads()
     }
 
-    fn propose(
-        &self,
+    fn propose<'a>(
+        self: Arc<Self>,
         command: &C::D,
         bytes: usize,
         deadline: Instant,
-        on_parked: impl FnOnce() + Send,
-    ) -> impl Future<Output = Result<Written<C>, MemberError>> + Send {
-        self.submit_one(command.clone(), bytes, deadline, on_parked)
+        on_parked: OnParked<'a>,
+    ) -> Proposing<'a> {
+        let command = command.clone();
+        Box::pin(async move {
+            let written = self.submit_one(command, bytes, deadline, on_parked).await?;
+            Ok(Response::Written(Box::new(written)))
+        })
     }
 }
 

@@ -27,6 +27,9 @@ const QUEUE_DIVISOR: u32 = 8;
 /// The longest latency is remembered for twice its length, and at least this long.
 const MEMORY_MIN: Duration = Duration::from_secs(1);
 
+/// A latency that is this many times shorter shows that the cause of the longest one has passed.
+const OUTLIER_FACTOR: u32 = 4;
+
 /// A proposal that is no longer in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
@@ -35,7 +38,7 @@ pub(super) struct Sample {
     pub(super) took: Duration,
     pub(super) timeout: Duration,
     pub(super) is_applied: bool,
-    /// Whether the limit has held back this proposal, or now holds back others of its group. The
+    /// Whether the limit has held back this proposal, or later ones of its group. The
     /// speed of any other proposal says nothing about the queue that the limit controls.
     pub(super) is_limited: bool,
 }
@@ -68,24 +71,23 @@ impl Default for Limit {
 }
 
 impl Limit {
-    /// Returns the longest time that a proposal has recently taken to be applied.
-    pub(super) fn latency(&self) -> Duration {
-        self.longest.map_or(Duration::ZERO, |it| it.0)
-    }
-
     /// Returns the time that a proposal should have left when it is admitted.
     ///
     /// In an overload, each proposal is admitted with just this time left. If that is too short, none
     /// is applied, so only the overdue ones can show that the latency has risen. They at most double
     /// the reserve, because an outage must not cause all waiting proposals to be refused.
     pub(super) fn reserve(&self) -> Duration {
-        let latency = self.latency();
+        let latency = self.longest.map_or(Duration::ZERO, |it| it.0);
         self.overdue.clamp(latency, latency * 2) * 3 / 2
     }
 
-    /// Records that no proposal waits any more. The next queue may have another base latency.
-    pub(super) const fn relax(&mut self) {
+    /// Records that no proposal waits any more. The next queue may have another base latency. Once
+    /// the window `is_empty`, the other latencies say nothing about that queue either.
+    pub(super) const fn relax(&mut self, is_empty: bool) {
         self.base = None;
+        if is_empty {
+            (self.longest, self.overdue) = (None, Duration::ZERO);
+        }
     }
 
     /// Adjusts the limit. `in_flight` is the number of bytes in flight, including the sample's.
@@ -101,8 +103,10 @@ impl Limit {
             return;
         }
         (self.applied_at, self.overdue) = (Some(now), Duration::ZERO);
-        self.longest
-            .take_if(|(longest, at)| took >= *longest || now - *at > MEMORY_MIN.max(*longest * 2));
+        self.longest.take_if(|&mut (longest, at)| {
+            let memory = MEMORY_MIN.max(2 * longest.min(OUTLIER_FACTOR * took));
+            took >= longest || now - at > memory
+        });
         self.longest.get_or_insert((took, now));
         if sample.is_limited {
             let base = *self.base.insert(self.base.map_or(took, |it| it.min(took)));
@@ -150,7 +154,7 @@ mod tests {
         assert_eq!(round_trip(limit, 1, true), 2 * LIMIT_START);
         assert_eq!(round_trip(limit, 126, true), 4 * LIMIT_START);
         assert_eq!(round_trip(limit, 127, true), 4 * LIMIT_START);
-        limit.relax();
+        limit.relax(false);
         assert_eq!(round_trip(limit, 900, true), 8 * LIMIT_START);
         for expected in [4 * LIMIT_START, 2 * LIMIT_START, LIMIT_START] {
             assert_eq!(round_trip(limit, 1_001, true), expected);
@@ -169,14 +173,29 @@ mod tests {
         }
     }
 
-    #[test]
-    fn reserve_covers_the_longest_recent_latency() {
+    /// Returns the reserve in ms after each of the latencies, which come with the time of their end.
+    fn reserves(latencies: [(u32, u32); 3]) -> [u128; 3] {
         let (mut limit, start) = (Limit::default(), Instant::now());
-        let reserves = [(600, 0), (2, 1_200), (4, 1_201)].map(|(millis, at)| {
+        latencies.map(|(millis, at)| {
             limit.update(sample(1, millis, false), 1, start + at * MS);
             limit.reserve().as_millis()
-        });
-        assert_eq!(reserves, [900, 900, 6]);
+        })
+    }
+
+    #[test]
+    fn reserve_covers_the_longest_recent_latency() {
+        let latencies = [(600, 0), (200, 1_200), (400, 1_201)];
+        assert_eq!(reserves(latencies), [900, 900, 600]);
+    }
+
+    #[test]
+    fn pause_of_the_process_is_forgotten_after_a_second_or_when_the_window_is_empty() {
+        let latencies = [(8_000, 0), (2, 1_000), (4, 1_001)];
+        assert_eq!(reserves(latencies), [12_000, 12_000, 6]);
+        let mut limit = Limit::default();
+        limit.update(sample(1, 8_000, false), 1, Instant::now());
+        limit.relax(true);
+        assert_eq!(limit.reserve(), Duration::ZERO);
     }
 
     #[test]

@@ -1,0 +1,215 @@
+//! A request that the node owns, from when it is queued until its caller has been sent the result.
+
+use std::any::Any;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use quicraft_transport::TransportConfig;
+use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
+
+use super::{GroupClient, MemberError, method};
+use crate::RequestError;
+
+/// A request for a group's leader.
+pub(super) struct Question {
+    pub(super) method: u16,
+    pub(super) body: Body,
+    /// Whether the request is safe to send twice.
+    pub(super) repeatable: bool,
+    pub(super) deadline: Instant,
+    /// Returns whether a request with this encoded result counts in the metrics.
+    pub(super) is_measured: fn(&[u8]) -> bool,
+}
+
+impl Question {
+    /// Creates a request other than a proposal. It changes nothing or names a desired state, so
+    /// sending it twice is harmless.
+    pub(super) const fn encoded(
+        method: u16,
+        body: Bytes,
+        deadline: Instant,
+        is_measured: fn(&[u8]) -> bool,
+    ) -> Self {
+        Self {
+            method,
+            body: Body::Encoded(body),
+            repeatable: true,
+            deadline,
+            is_measured,
+        }
+    }
+}
+
+pub(super) enum Body {
+    Encoded(Bytes),
+    /// A command, and its encoded size in bytes.
+    Command(Box<dyn Command>, usize),
+}
+
+/// A command of any type.
+pub(super) trait Command: Send + Sync {
+    /// Encodes the command with an `encoder` whose output the leader can decode.
+    fn encode(&self, config: &TransportConfig, encoder: ValueEncoder)
+    -> Result<Bytes, MemberError>;
+
+    /// Passes the command to the local Raft without encoding it, if the caller's handle has one.
+    fn propose_here<'a>(&self, deadline: Instant, on_parked: OnParked<'a>)
+    -> Option<Proposing<'a>>;
+}
+
+/// Is called when a command is in the leader's log but no longer needs the network, because it waits
+/// for a slow state machine or for a lost majority.
+pub(crate) type OnParked<'a> = &'a (dyn Fn() + Sync);
+
+pub(crate) type Proposing<'a> = BoxFuture<'a, Result<Response, MemberError>>;
+
+/// The result of a request. The caller decodes it, because that may take long.
+pub(crate) enum Response {
+    Encoded(Bytes, ValueForm),
+    /// The [result](super::Written) of a command that was proposed on this node.
+    Written(Box<dyn Any + Send>),
+}
+
+/// The result of a request, and how it was obtained.
+pub(super) struct Served {
+    pub(super) node: u64,
+    pub(super) response: Response,
+    /// Whether an earlier attempt may have taken effect.
+    pub(super) was_repeated: bool,
+}
+
+/// A request that is queued or in flight.
+pub(super) struct Pending {
+    pub(super) client: GroupClient,
+    pub(super) question: Question,
+    pub(super) started: Instant,
+    /// The position of the request in the order of its queue.
+    pub(super) number: u64,
+    /// The error of the latest attempt whose outcome is unknown.
+    pub(super) lost: Option<Box<RequestError>>,
+    /// Counts the request towards `RaftManagerConfig::requests_max`.
+    pub(super) permit: OwnedSemaphorePermit,
+    pub(super) caller: oneshot::Sender<Result<Served, RequestError>>,
+}
+
+impl Pending {
+    /// Returns the bytes that the request takes up in a window, if it is a proposal.
+    pub(super) fn bytes(&self) -> Option<usize> {
+        match self.question.body {
+            Body::Command(_, bytes) => Some(bytes.max(1)),
+            Body::Encoded(_) => None,
+        }
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.question.deadline - self.started
+    }
+
+    /// Sends the caller the response of a node, or an error.
+    pub(super) fn finish(self, result: Result<(u64, Response), RequestError>) {
+        let (method, was_repeated) = (self.question.method, self.lost.is_some());
+        let result = result.map_err(|error| reported(method, error, self.lost.map(|it| *it)));
+        let is_measured = match &result {
+            Ok((_, Response::Encoded(bytes, _))) => (self.question.is_measured)(bytes),
+            _ => true,
+        };
+        if is_measured && !self.caller.is_closed() {
+            let outcome = result.as_ref().map(|_| self.started.elapsed());
+            self.client.origin.meter.record(method, outcome);
+        }
+        // The caller may make its next request immediately.
+        drop((self.permit, self.question));
+        drop(self.caller.send(result.map(|(node, response)| Served {
+            node,
+            response,
+            was_repeated,
+        })));
+    }
+}
+
+/// Returns the error to report for a request whose last attempt failed with `error`.
+///
+/// `lost` is the error of an earlier attempt whose outcome is unknown, if there was one. That
+/// attempt may have taken effect even though later attempts failed, so the reported error must not
+/// claim otherwise.
+fn reported(method: u16, mut error: RequestError, lost: Option<RequestError>) -> RequestError {
+    match (method, &mut error, lost) {
+        (method::PROPOSE, error, Some(lost)) if !error.is_unknown() => return lost,
+        (
+            method::CHANGE | method::TRANSFER,
+            RequestError::NoLeader { last, .. },
+            Some(RequestError::Unknown { asked, .. }),
+        ) => *last = format!("the attempt on {asked} may have taken effect; {last}"),
+        _ => {}
+    }
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{GroupName, NodeAt};
+
+    fn group() -> GroupName {
+        GroupName::parse("orders/0").unwrap()
+    }
+
+    fn lost() -> Option<RequestError> {
+        Some(RequestError::Unknown {
+            group: group(),
+            asked: NodeAt {
+                node: 2,
+                address: None,
+            },
+            reason: "the link was lost".to_owned(),
+        })
+    }
+
+    fn no_leader() -> RequestError {
+        RequestError::NoLeader {
+            group: group(),
+            leader: None,
+            waited: Duration::ZERO,
+            last: "node 3: it does not lead".to_owned(),
+        }
+    }
+
+    #[test]
+    fn proposal_stays_unknown_whatever_a_later_attempt_reports() {
+        let (size, limit, reason) = (2, 1, "node 3 is too old".to_owned());
+        for error in [
+            no_leader(),
+            RequestError::Stopped { group: group() },
+            RequestError::TooLarge {
+                group: group(),
+                size,
+                limit,
+            },
+            RequestError::Unsendable {
+                group: group(),
+                reason,
+            },
+        ] {
+            assert!(!reported(method::PROPOSE, error.clone(), None).is_unknown());
+            assert!(reported(method::PROPOSE, error, lost()).is_unknown());
+        }
+    }
+
+    #[test]
+    fn interrupted_attempt_is_mentioned_only_if_it_can_have_an_effect() {
+        for (method, has_effect) in [
+            (method::CHANGE, true),
+            (method::TRANSFER, true),
+            (method::READ_POINT, false),
+            (method::PROGRESS, false),
+        ] {
+            let error = reported(method, no_leader(), lost());
+            assert!(error.is_retryable(), "{error}");
+            let is_mentioned = error.to_string().contains("node 2 may have taken effect");
+            assert_eq!(is_mentioned, has_effect, "{error}");
+        }
+    }
+}

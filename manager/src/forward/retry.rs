@@ -1,0 +1,199 @@
+//! Decides how many requests of a queue are sent while they do not find a leader that serves them.
+//!
+//! A group may be without a leader, or refuse thousands of proposals, for seconds. If each request
+//! retried on its own, the retries would use up the CPU time and the bandwidth that other groups need.
+//! After a pause, only the head of the queue is therefore sent, and each accepted request lets several
+//! more follow. This module performs no I/O.
+
+use quicraft_transport::connection_state::Backoff;
+use tokio::time::Instant;
+
+use super::MemberError;
+use super::route::{Route, Step};
+
+/// The number of requests that may follow each accepted one.
+const GROWTH: usize = 8;
+
+/// The retries of one queue.
+#[derive(Debug)]
+pub(super) struct Retry {
+    route: Route,
+    /// The latest node that was believed to be the leader.
+    leader: Option<u64>,
+    /// The node that the route has chosen, until a request misses there.
+    target: Option<u64>,
+    /// The number of requests that may still be sent before the next pause.
+    credit: usize,
+    /// The number of pauses since a request was accepted. Each lets one more request be sent, so that
+    /// requests that are refused for reasons of their own cannot block the queue.
+    pauses: usize,
+    paused_until: Option<Instant>,
+}
+
+impl Retry {
+    /// Starts with the node that was believed to be the `leader` so far.
+    pub(super) const fn new(backoff: Backoff, leader: Option<u64>) -> Self {
+        Self {
+            route: Route::new(backoff),
+            leader,
+            target: None,
+            credit: usize::MAX,
+            pauses: 0,
+            paused_until: None,
+        }
+    }
+
+    /// Returns the node to send requests to, or the time at which to ask again. See [`Route::next`]
+    /// for the arguments.
+    pub(super) fn next(
+        &mut self,
+        leader: Option<u64>,
+        others: &dyn Fn() -> Vec<u64>,
+        random: f64,
+        now: Instant,
+    ) -> Result<u64, Instant> {
+        // A new leader refuses proposals for its first round trip, so the first retry there must not
+        // inherit the long pause that has built up during the election.
+        if leader.is_some() && leader != self.leader {
+            *self = Self::new(self.route.first_backoff(), leader);
+        }
+        match self.paused_until {
+            Some(until) if now < until && self.credit == 0 => return Err(until),
+            Some(until) if now >= until => {
+                self.pauses += 1;
+                self.credit = self.credit.max(self.pauses);
+            }
+            _ => {}
+        }
+        self.paused_until = None;
+        let step = match self.target {
+            Some(node) => Step::Ask(node),
+            None => self.route.next(leader, others, random),
+        };
+        let pause = match step {
+            Step::Ask(node) if self.credit > 0 => return Ok(*self.target.insert(node)),
+            // The requests in flight may take any time, so the queue does not only wait for them.
+            Step::Ask(node) => {
+                self.target = Some(node);
+                self.route.pause(random)
+            }
+            Step::Wait(pause) => pause,
+        };
+        self.credit = 0;
+        Err(*self.paused_until.insert(now + pause))
+    }
+
+    pub(super) const fn has_credit(&self) -> bool {
+        self.credit > 0
+    }
+
+    pub(super) const fn record_sent(&mut self) {
+        self.credit -= 1;
+    }
+
+    /// Records that the leader has served or parked a request.
+    pub(super) fn record_accepted(&mut self) {
+        self.route = Route::new(self.route.first_backoff());
+        (self.credit, self.pauses) = (self.credit.saturating_add(GROWTH), 0);
+    }
+
+    /// Records that `node` did not serve a request. Only a request that is repeated has a reason `why`,
+    /// which may cause a pause. The others that were sent to the same target are then ignored.
+    pub(super) fn record_missed(&mut self, node: u64, why: Option<&MemberError>) {
+        if self.target.is_none_or(|target| target == node) {
+            self.target = None;
+            why.inspect(|why| self.route.missed(node, why));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// The retries of a queue, and the current time.
+    struct Clocked(Retry, Instant);
+
+    impl Clocked {
+        fn new() -> Self {
+            let backoff = Backoff::new(20 * MS, 500 * MS);
+            Self(Retry::new(backoff, Some(2)), Instant::now())
+        }
+
+        fn refuse(&mut self, node: u64) {
+            let why = MemberError::NotNow("busy".to_owned());
+            self.0.record_missed(node, Some(&why));
+        }
+
+        /// Waits for the next node. Returns the milliseconds that took, and the node.
+        fn wait(&mut self, leader: Option<u64>) -> (u128, u64) {
+            let start = self.1;
+            loop {
+                match self.0.next(leader, &|| vec![2, 3], 1.0, self.1) {
+                    Ok(node) => return ((self.1 - start).as_millis(), node),
+                    Err(until) => self.1 = until,
+                }
+            }
+        }
+
+        /// Sends as many requests as the credit allows, but at most 100.
+        fn send(&mut self) -> usize {
+            let sent = self.0.credit.min(100);
+            (0..sent).for_each(|_| self.0.record_sent());
+            sent
+        }
+    }
+
+    #[test]
+    fn head_retries_first_and_accepted_requests_let_more_follow() {
+        let mut retry = Clocked::new();
+        retry.refuse(2);
+        assert_eq!((retry.wait(Some(2)), retry.send()), ((20, 2), 1));
+        retry.0.record_accepted();
+        assert_eq!((retry.wait(Some(2)), retry.send()), ((0, 2), GROWTH));
+    }
+
+    #[test]
+    fn requests_that_are_refused_or_slow_do_not_block_the_next_ones() {
+        for is_refused in [true, false] {
+            let mut retry = Clocked::new();
+            retry.refuse(2);
+            for (millis, requests) in [(20, 1), (40, 2), (80, 3)] {
+                assert_eq!((retry.wait(Some(2)).0, retry.send()), (millis, requests));
+                if is_refused {
+                    retry.refuse(2);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn new_leader_gets_the_whole_queue_and_the_shortest_pause() {
+        let mut retry = Clocked::new();
+        for (leader, millis) in [(Some(2), 20), (None, 40), (Some(2), 80)] {
+            retry.refuse(2);
+            assert_eq!(retry.wait(leader), (millis, 2));
+        }
+        retry.refuse(2);
+        assert_eq!((retry.wait(Some(3)), retry.send()), ((0, 3), 100));
+        // This response of the former leader is outdated.
+        retry.refuse(2);
+        assert_eq!(retry.wait(Some(3)), (0, 3));
+        retry.refuse(3);
+        assert_eq!(retry.wait(Some(3)), (20, 3));
+    }
+
+    #[test]
+    fn redirect_and_timeout_cause_no_pause() {
+        let mut retry = Clocked::new();
+        let redirect = MemberError::NotLeader(Some(3));
+        retry.0.record_missed(2, Some(&redirect));
+        assert_eq!((retry.wait(Some(2)), retry.send()), ((0, 3), 100));
+        retry.0.record_missed(3, None);
+        assert_eq!(retry.wait(Some(2)), (0, 2));
+    }
+}
