@@ -18,10 +18,16 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Returns how many IDs of the table's average size make it reach `bytes_max`.
+    /// Returns the number of IDs from which the table counts as having reached `bytes_max`.
+    ///
+    /// The responses to the commands in flight are not known yet, so those commands are refused only if
+    /// even empty responses would not fit. They can therefore make the table exceed its limit.
     pub(super) fn ids_in(self, bytes_max: u64) -> u64 {
-        let (ids, bytes) = (self.ids.max(1), self.bytes.max(ID_BYTES));
-        let fitting = (u128::from(bytes_max) * u128::from(ids)).div_ceil(bytes.into());
+        if let Some(free) = bytes_max.checked_sub(self.bytes) {
+            return self.ids + free.div_ceil(ID_BYTES);
+        }
+        // A full table accepts IDs again once enough of them have expired.
+        let fitting = (u128::from(bytes_max) * u128::from(self.ids)).div_ceil(self.bytes.into());
         u64::try_from(fitting).unwrap_or(u64::MAX)
     }
 }
@@ -156,6 +162,12 @@ mod tests {
         };
         assert_eq!([0, 1_000, 1_001].map(|it| usage.ids_in(it)), [0, 3, 4]);
         assert_eq!(Usage::default().ids_in(2 * ID_BYTES), 2);
+    }
+
+    #[test]
+    fn large_response_does_not_count_against_the_ids_in_flight() {
+        let (ids, bytes) = (1, 1 << 20);
+        assert_eq!(Usage { ids, bytes }.ids_in(bytes + 500 * ID_BYTES), 501);
     }
 
     #[test]

@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quicraft_manager::{ClientSession, CommandId, Group, RemoteGroup, RequestError};
-use tokio::sync::OnceCell;
+use quicraft_transport::task::detach;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::entry::{Command, Origin, Parts, Stamp, Types};
@@ -25,9 +26,7 @@ const RETAINED_BYTES_MAX: u64 = 64 << 10;
 /// A session that the first proposal opens.
 #[derive(Debug, Default)]
 pub(crate) struct Session {
-    pub(super) client: OnceCell<ClientSession<Types>>,
-    /// The local replica through which `client` proposes, if any.
-    pub(super) local: OnceLock<Group<Types, ShardMachine>>,
+    pub(super) opened: OnceLock<Opened>,
     /// The route to the replicas on other nodes, which remembers the leader.
     pub(super) remote: OnceLock<RemoteGroup<Types>>,
     /// The total size of the large responses that the shard may still keep.
@@ -36,12 +35,14 @@ pub(crate) struct Session {
     latest: AtomicU64,
 }
 
-impl Session {
-    /// Returns whether the session proposes through a local replica that no longer serves.
-    pub(super) fn has_lost_replica(&self) -> bool {
-        self.local.get().is_some_and(is_out_of_service)
-    }
+#[derive(Debug)]
+pub(super) struct Opened {
+    pub(super) client: ClientSession<Types>,
+    /// The local replica through which `client` proposes, if any.
+    pub(super) local: Option<Group<Types, ShardMachine>>,
+}
 
+impl Session {
     /// Records that a new command acknowledges all earlier responses.
     pub(super) fn acknowledged(&self) {
         // Most sessions have only small responses, and then never write to this shared value.
@@ -52,7 +53,7 @@ impl Session {
 
     /// Records that the command `id` was applied and had a response of `bytes` bytes. Releases the
     /// earlier responses if they are large and no command is in flight.
-    pub(super) fn received(self: &Arc<Self>, id: CommandId, bytes: usize) {
+    pub(super) fn received(self: &Arc<Self>, runtime: &Handle, id: CommandId, bytes: usize) {
         let earlier = if bytes > INLINE_BYTES {
             self.latest.fetch_max(id.sequence, Ordering::SeqCst);
             self.retained_bytes
@@ -65,7 +66,7 @@ impl Session {
         }
         // This is read first, so that an idle session has no earlier command in flight.
         let sequence = self.latest.load(Ordering::SeqCst);
-        let is_idle = self.client.get().is_some_and(ClientSession::is_idle);
+        let is_idle = self.opened.get().is_some_and(|it| it.client.is_idle());
         if is_idle && self.retained_bytes.swap(0, Ordering::SeqCst) != 0 {
             let command = Command::new(Parts {
                 origin: Origin {
@@ -78,12 +79,12 @@ impl Session {
                 stamp: Stamp::default(),
                 value: &[],
             });
-            tokio::spawn(Arc::clone(self).release(command));
+            detach(runtime, Arc::clone(self).release(command));
         }
     }
 
     async fn release(self: Arc<Self>, command: Command) {
-        if let Some(client) = self.client.get() {
+        if let Some(Opened { client, .. }) = self.opened.get() {
             // After a failure, the responses are released by the next command or with the session.
             drop(client.send(Instant::now() + TIMEOUT, command).await);
         }

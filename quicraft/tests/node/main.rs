@@ -27,6 +27,7 @@ mod sql;
 #[path = "../../examples/sqlite.rs"]
 #[expect(dead_code, reason = "the example has its own entry point")]
 mod sqlite;
+mod stalled_callers;
 mod time;
 mod waiting;
 mod waiting_queries;

@@ -1,19 +1,22 @@
 //! A slow state machine delays only its own shard, and its backlog stays bounded.
 
-use std::sync::{Condvar, Mutex};
+use std::sync::{Condvar, LazyLock, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quicraft::testing::TestCluster;
-use quicraft::{Node, NodeBuilder, Shard, StateMachine};
+use quicraft::{Node, NodeBuilder, Queryable, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::{PATIENCE, eventually, transfer};
 
 /// The commands that are being held up, as a bit for each test.
 static HELD: (Mutex<u8>, Condvar) = (Mutex::new(0), Condvar::new());
+
+/// The number of queries that have begun.
+static QUERIES: LazyLock<watch::Sender<u32>> = LazyLock::new(watch::Sender::default);
 
 /// Holds up the commands with its bit until it is dropped.
 struct Hold(u8);
@@ -53,6 +56,18 @@ impl StateMachine for Slow {
     }
 }
 
+impl Queryable for Slow {
+    /// The bit of the test.
+    type Query = u8;
+    type Output = u64;
+
+    fn query(&self, &bit: &u8) -> u64 {
+        QUERIES.send_modify(|begun| *begun += 1);
+        wait_while_held(bit);
+        self.0
+    }
+}
+
 fn shard(node: &Node, number: u32) -> Shard<Slow> {
     let shards = node.shards::<Slow>("slow").unwrap();
     shards.get(number).unwrap().with_timeout(PATIENCE)
@@ -62,6 +77,7 @@ fn shard(node: &Node, number: u32) -> Shard<Slow> {
 async fn cluster(shards: u32, backlog_bytes_max: u64) -> TestCluster {
     let configure = move |node: NodeBuilder| {
         node.shards::<Slow>("slow", shards)
+            .queries::<Slow>()
             .configure_manager(move |it| {
                 (it.balances_leaders, it.health_grace) = (false, PATIENCE);
                 it.failure_timeout_min = Duration::from_secs(3);
@@ -84,9 +100,9 @@ fn last_index(node: &Node, number: u32) -> u64 {
     group.unwrap().status().last_log_index.unwrap()
 }
 
-/// Twelve replicas block concurrently, on two workers. The large commands exceed the link's budget for
+/// Twelve replicas block concurrently, on one worker. The large commands exceed the link's budget for
 /// calls, and the small ones its limit on their number.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn healthy_shard_serves_while_all_others_are_stuck() {
     let cluster = cluster(5, 128 << 20).await;
     let (node, hold) = (cluster.node(2), Hold::new(1));
@@ -119,6 +135,46 @@ async fn healthy_shard_serves_while_all_others_are_stuck() {
         outcome.unwrap().unwrap();
     }
     assert_eq!(shard(node, 4).read(|it| it.0).await.unwrap(), 601);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn slow_queries_on_a_replica_delay_no_other_shard() {
+    let cluster = cluster(2, 1 << 20).await;
+    let (node, hold) = (cluster.node(1), Hold::new(8));
+    let queries = [(); 2].map(|()| {
+        let shard = shard(node, 0);
+        tokio::spawn(async move { shard.query(8).await })
+    });
+    drop(QUERIES.subscribe().wait_for(|&begun| begun == 2).await);
+    assert_eq!(shard(node, 1).propose((0, String::new())).await.unwrap(), 2);
+    assert!(queries.iter().all(|it| !it.is_finished()));
+    drop(hold);
+    for outcome in join_all(queries).await {
+        assert_eq!(outcome.unwrap().unwrap(), 1);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+/// A reader keeps one replica from applying anything.
+#[tokio::test(flavor = "multi_thread")]
+async fn first_write_of_a_node_does_not_wait_for_its_replica() {
+    let cluster = cluster(1, 1 << 20).await;
+    let (behind, hold) = (shard(cluster.node(3), 0), Hold::new(16));
+    let (begin, has_begun) = tokio::sync::oneshot::channel();
+    let reader = behind.clone();
+    let read =
+        move |_: &Slow| tokio::task::block_in_place(|| (begin.send(()), wait_while_held(16)));
+    let reader = tokio::spawn(async move { reader.read(read).await });
+    has_begun.await.unwrap();
+    let command = || (0, String::new());
+    assert_eq!(
+        shard(cluster.node(2), 0).propose(command()).await.unwrap(),
+        2
+    );
+    assert_eq!(behind.propose(command()).await.unwrap(), 3);
+    assert!(!reader.is_finished());
+    drop(hold);
     cluster.shutdown().await.unwrap();
 }
 

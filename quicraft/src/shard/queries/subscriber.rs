@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quicraft_manager::RemoteGroup;
 use quicraft_transport::chance;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -114,10 +115,10 @@ impl Subscriber {
 
 impl Enrolled<'_> {
     /// Waits until the query, which the leader keeps under `epoch`, should be repeated.
-    pub(crate) async fn wait(mut self, group: RemoteGroup<Types>, epoch: u64) {
+    pub(crate) async fn wait(mut self, runtime: &Handle, group: RemoteGroup<Types>, epoch: u64) {
         let token = self.ticket.token;
         if let Some(mut it) = self.subscriber.current(token) {
-            let poll = || tokio::spawn(Arc::clone(self.subscriber).poll(group, token, epoch));
+            let poll = || runtime.spawn(Arc::clone(self.subscriber).poll(group, token, epoch));
             // Another epoch means that the leader has changed, and lacks the earlier queries.
             if it
                 .polled

@@ -12,6 +12,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::lapse::{Lapse, with_lapse};
 use super::proposals::Proposal;
 use super::{CLIENTS, REGISTERS_MAX, Shared, Workload, lock};
 use crate::cluster::{ClientAccess, Hosted, Proposer};
@@ -37,6 +38,8 @@ pub(super) struct Client {
     /// The last value that this client saw in each register.
     known: [Option<u64>; REGISTERS_MAX as usize],
     session: Option<Proposer>,
+    /// The lapse with which the client makes its current requests.
+    lapse: Option<Lapse>,
     shared: Shared,
 }
 
@@ -55,6 +58,7 @@ impl Client {
             workload,
             known: [None; REGISTERS_MAX as usize],
             session: None,
+            lapse: None,
             shared,
         }
     }
@@ -64,6 +68,7 @@ impl Client {
             let pace = self.workload.pace;
             sleep(pace.rest(self.shared.started.elapsed(), &mut self.rng)).await;
             let register = self.rng.random_range(0..pace.registers);
+            self.lapse = Lapse::choose(&mut self.rng);
             match self.rng.random_range(0..5) {
                 _ if self.shared.read_only.load(Ordering::Relaxed) => self.read(register).await,
                 0 | 1 => self.read(register).await,
@@ -75,6 +80,15 @@ impl Client {
     /// Returns an operation number that is unique within the run.
     fn operation(&self) -> u64 {
         self.shared.operations.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Runs `request` on a node. Returns `None` if the node crashes first, or the client drops it.
+    async fn request<T>(
+        &self,
+        access: &ClientAccess,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        while_up(access, with_lapse(self.lapse, request)).await?
     }
 
     /// Runs `request`, and records its outcome in the history and the trace.
@@ -130,7 +144,7 @@ impl Client {
     ) -> Outcome {
         let read = async {
             let read = hosted.read(policy, deadline(), |content| content.value(register));
-            let value = while_up(access, read).await.flatten();
+            let value = self.request(access, read).await.flatten();
             value.map_or(Outcome::NotDone, Outcome::Read)
         };
         let key = Key {
@@ -143,7 +157,8 @@ impl Client {
     /// Reads a register with a query, at the node of `route`.
     pub(super) async fn query_at(&self, route: &Proposer, register: u64) -> Outcome {
         let query = async {
-            let value = while_up(&route.access, route.query(register))
+            let value = self
+                .request(&route.access, route.query(register))
                 .await
                 .flatten();
             value.map_or(Outcome::NotDone, Outcome::Read)
@@ -185,7 +200,7 @@ impl Client {
             return Some(proposer);
         }
         let access = proposer.access.clone();
-        while_up(&access, proposer.into_session(deadline()))
+        self.request(&access, proposer.into_session(deadline()))
             .await?
             .ok()
     }
@@ -283,7 +298,7 @@ impl Client {
         let mut options = RequestOptions::until(deadline());
         options.idempotent = may_repeat;
         let proposing = proposer.propose(request, encoding, options);
-        let applied = match while_up(&proposer.access, proposing).await {
+        let applied = match self.request(&proposer.access, proposing).await {
             Some(Ok(response)) => response.applied().ok_or(Outcome::Unknown),
             Some(Err(error)) if !error.is_outcome_unknown() => Err(Outcome::NotDone),
             Some(Err(_)) | None => Err(Outcome::Unknown),

@@ -3,6 +3,7 @@
 
 mod client;
 mod failover;
+mod lapse;
 mod proposals;
 mod timers;
 
