@@ -64,6 +64,7 @@ mod machine;
 mod progress;
 mod runner;
 mod shield;
+mod short_work;
 mod snapshot;
 mod snapshot_errors;
 mod storage;

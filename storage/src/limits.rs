@@ -24,9 +24,13 @@ pub const SNAPSHOT_SYNC_BYTES: u64 = 16 << 20;
 /// The maximum number of entries that a state machine applies before it lets reads run: 256.
 pub const APPLY_ENTRIES_MAX: usize = 256;
 
-/// How long a batch of entries may occupy an async worker: 10 ms. After a slower one, a state machine
-/// applies its entries on the blocking thread pool until it is fast again.
+/// How long a batch of entries may take and still count as short: 10 ms. After a slower one, a state
+/// machine applies its entries on a thread of its own until it is fast again.
 pub const APPLY_INLINE_MAX: Duration = Duration::from_millis(10);
+
+/// How long the short work of all groups may occupy one thread before another joins in: 2 ms. The first
+/// slow batch of a state machine can delay the other groups by this much.
+pub(crate) const SHORT_WORK_MAX: Duration = Duration::from_millis(2);
 
 /// The interval of the watchdog with which 0.1.4 noticed a slow state machine.
 #[deprecated(

@@ -7,11 +7,13 @@ use std::{fmt, io};
 use futures_util::future::BoxFuture;
 use quicraft_transport::GroupId;
 
+use crate::short_work::ShortWork;
+
 /// The place where blocking work runs.
 #[derive(Clone)]
 pub(crate) enum Runner {
     /// tokio's blocking thread pool.
-    BlockingPool,
+    BlockingPool(Arc<ShortWork>),
     /// The caller's task, after the delay that a simulator chooses.
     Simulated(Arc<dyn Fn(SimulatedWork) -> BoxFuture<'static, ()> + Send + Sync>),
 }
@@ -31,7 +33,7 @@ pub enum SimulatedWork {
 impl fmt::Debug for Runner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::BlockingPool => "BlockingPool",
+            Self::BlockingPool(_) => "BlockingPool",
             Self::Simulated(_) => "Simulated",
         })
     }
@@ -44,13 +46,24 @@ impl Runner {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         match self {
-            Self::BlockingPool => {
+            Self::BlockingPool(_) => {
                 quicraft_transport::task::spawn_blocking(|| catch_panic(work)).await?
             }
             Self::Simulated(delay) => {
                 delay(SimulatedWork::Sync).await;
                 catch_panic(work)
             }
+        }
+    }
+
+    /// Runs `work` like [`Runner::run_unsynced`], if it is expected to take only microseconds.
+    pub(crate) async fn run_short<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        match self {
+            Self::BlockingPool(short) => short.run(|| catch_panic(work)).await,
+            Self::Simulated(_) => catch_panic(work),
         }
     }
 
@@ -67,7 +80,7 @@ impl Runner {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         match self {
-            Self::BlockingPool => self.run(work).await,
+            Self::BlockingPool(_) => self.run(work).await,
             Self::Simulated(_) => catch_panic(work),
         }
     }

@@ -1,7 +1,7 @@
 //! Runs application code on the current thread, without letting it stall the runtime.
 //!
-//! Most calls take microseconds, and the code may borrow from its caller, so it is not moved to
-//! another thread. The worker's other tasks move instead.
+//! Code that borrows from its caller cannot move to another thread, so the worker's other tasks move
+//! instead.
 
 use tokio::runtime::{Handle, RuntimeFlavor, worker_index};
 use tokio::task::block_in_place;

@@ -59,7 +59,7 @@ impl Storage {
         Self::new(
             log,
             parent.disk("snapshots"),
-            Runner::BlockingPool,
+            Runner::BlockingPool(Arc::default()),
             Some(lock),
         )
     }

@@ -1,7 +1,7 @@
 //! Collects the Raft work of all groups into one batch. This module is public only so that
 //! Quicraft's other crates can use it.
 //!
-//! Submitting proposals, syncing the log and sending packets each have a fixed cost that all groups
+//! Submitting proposals, syncing the log, applying and sending packets each have a fixed cost that all groups
 //! can share. The task that pays such a cost first waits for [`collect`], which lets the other
 //! ready tasks run for as long as they mostly do Raft work. No timer is involved, so an idle node
 //! does not wait at all.

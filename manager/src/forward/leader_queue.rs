@@ -9,8 +9,8 @@ use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use quicraft_transport::task::detach;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -97,7 +97,7 @@ impl LeaderQueue {
 struct Sender {
     leaders: Arc<LeaderQueues>,
     node: u64,
-    /// Signals that a group has been listed, or that the window has more room.
+    /// Signals that a group has been listed, or that a proposal has been parked.
     changed: Arc<Notify>,
 }
 
@@ -107,10 +107,11 @@ impl Sender {
         while self.fill(|group, sent| in_flight.push(self.send(group, sent))) {
             // tokio would interrupt a burst of responses after 128, and all others would then be
             // polled in vain. The burst is bounded, because no request is added in the meantime.
-            let responses = unconstrained(in_flight.by_ref().count());
             tokio::select! {
                 biased;
-                _ = responses => {}
+                _ = unconstrained(in_flight.next()) => {
+                    while unconstrained(in_flight.next()).now_or_never() == Some(Some(())) {}
+                }
                 () = self.changed.notified() => {}
             }
             consume_budget().await;
@@ -139,7 +140,6 @@ impl Sender {
         if let Some(queue) = lock(&self.leaders.queues).get_mut(&self.node) {
             release(&mut queue.window);
         }
-        self.changed.notify_one();
     }
 
     /// Makes one attempt, and returns the request to its group's `queue`.
@@ -163,6 +163,7 @@ impl Sender {
         let on_parked = || {
             is_parked.store(true, Ordering::Relaxed);
             self.release(|window| release_bytes(window, false));
+            self.changed.notify_one();
             queue.record_parked();
         };
         let result = pending.attempt(self.node, sent.leader, &on_parked).await;

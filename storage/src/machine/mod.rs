@@ -326,19 +326,23 @@ where
             EntryPayload::Normal(command) => applied.state.is_slow(command),
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         };
-        if !(self.0.may_block || applied.was_slow || batch.iter().flatten().any(is_slow)) {
-            // Respond only after the batch, because waking a task is cheaper on a worker.
+        let is_slow = self.0.may_block || applied.was_slow || batch.iter().flatten().any(is_slow);
+        let (this, runner) = (self.clone(), self.0.snapshots.runner());
+        if is_slow {
+            let apply = move || this.apply_batch(&mut applied, batch, ApplyResponder::send);
+            return runner.run_unsynced(apply).await;
+        }
+        // Respond only after the batch, because waking a task is cheaper on a worker.
+        let apply = move || {
             let mut responses = Vec::new();
             let defer = |responder, response| responses.push((responder, response));
-            let result = shield(|| self.apply_batch(&mut applied, batch, defer));
-            for (responder, response) in responses {
-                responder.send(response);
-            }
-            return result;
+            Ok((this.apply_batch(&mut applied, batch, defer), responses))
+        };
+        let (result, responses) = runner.run_short(apply).await?;
+        for (responder, response) in responses {
+            responder.send(response);
         }
-        let this = self.clone();
-        let apply = move || this.apply_batch(&mut applied, batch, ApplyResponder::send);
-        self.0.snapshots.runner().run_unsynced(apply).await
+        result
     }
 
     fn apply_batch(

@@ -222,7 +222,7 @@ async fn snapshot_needs_room_for_its_own_size_and_not_for_the_previous_size() {
     let directory = Arc::new(SnapshotDirectory::new(
         disk,
         watch,
-        Runner::BlockingPool,
+        Runner::BlockingPool(Arc::default()),
         None,
     ));
     let mut machine = Machine::<Types, _>::new(GROUP, Text::default(), directory.group(GROUP));

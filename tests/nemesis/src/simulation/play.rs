@@ -468,6 +468,7 @@ fn tick(injector: &mut Injector, observer: &mut Observer) {
     let mut problems = injector.repair();
     problems.extend(injector.watch_tolerance());
     problems.extend(injector.watch_protocol());
+    problems.extend(injector.watch_cancellations());
     if injector.cluster.plan().features.has_releases {
         problems.extend(injector.watch_releases());
     }

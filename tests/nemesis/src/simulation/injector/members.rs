@@ -27,6 +27,7 @@ impl Injector {
         // A removed node no longer knows the cluster.
         let asked = asked.filter(|asked| *asked != id && self.members.contains(asked));
         let Some(by) = asked.min() else { return };
+        *self.change_requests.entry(id).or_default() += 1;
         self.call(by, move |manager| async move {
             let _outcome = if member {
                 manager

@@ -72,6 +72,8 @@ pub(super) struct Injector {
     awaits_only_leaders: bool,
     /// The nodes whose operations the operator has tried to cancel.
     given_up: BTreeSet<u64>,
+    /// How often the operator has asked to add or remove each node.
+    change_requests: BTreeMap<u64, usize>,
     tolerance: Tolerance,
     /// Whether a new cluster has replaced the first one.
     is_rebuilt: bool,
@@ -93,6 +95,7 @@ impl Injector {
             has_balanced: false,
             awaits_only_leaders: false,
             given_up: BTreeSet::new(),
+            change_requests: BTreeMap::new(),
             tolerance: Tolerance::default(),
             is_rebuilt: false,
             forced_until: Instant::now(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quicraft_manager::NodeStanding;
-use quicraft_manager::operations::{Intent, Operation};
+use quicraft_manager::operations::{Intent, Operation, Outcome};
 use tokio::time::Instant;
 
 use super::Injector;
@@ -65,6 +65,32 @@ impl Injector {
                 self.members.remove(&id);
             }
         }
+    }
+
+    /// Checks that no cancelled removal has begun again, unless the operator has repeated the request.
+    pub(in crate::simulation) fn watch_cancellations(&self) -> Option<String> {
+        let mut cases = self.given_up.iter().flat_map(|&id| {
+            let states = self.cluster.nodes().map(|node| node.cluster_state());
+            states.map(move |state| (id, state))
+        });
+        cases.find_map(|(node, state)| {
+            let is_removal = |it: &&Operation| it.intent == Intent::Remove { node };
+            let ended = state
+                .operations
+                .ended
+                .iter()
+                .filter(|it| is_removal(&&it.0));
+            let was_cancelled = ended.clone().any(|it| it.1 == Outcome::Cancelled);
+            let removals =
+                ended.count() + state.operations.running.iter().filter(is_removal).count();
+            let requests = self.change_requests.get(&node).copied().unwrap_or(0);
+            (was_cancelled && removals > requests).then(|| {
+                format!(
+                    "the removal of node {node} was cancelled, but has begun {removals} times for \
+                     {requests} requests"
+                )
+            })
+        })
     }
 
     /// Ends the drains, and returns whether the cluster has finished all other operations. The

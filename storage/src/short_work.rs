@@ -1,0 +1,130 @@
+//! Runs the short work of many groups on one blocking thread.
+//!
+//! Application code must not run on an async worker, because any call may turn out to be slow. But
+//! most calls take microseconds, and waking a thread for each of them costs a tenth of the throughput
+//! of 16 busy groups. The calls that arrive together therefore share a thread. If that thread does not
+//! finish promptly, another one takes over the calls that are left.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::{io, mem};
+
+use quicraft_transport::batch;
+use quicraft_transport::task::{detach, spawn_blocking};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::limits::SHORT_WORK_MAX;
+use crate::lock::lock;
+use crate::shield::shield;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The short work of a node's groups. Each group has at most one job here.
+#[derive(Default)]
+pub(crate) struct ShortWork(Mutex<Jobs>);
+
+#[derive(Default)]
+struct Jobs {
+    waiting: VecDeque<Job>,
+    /// Whether a task makes sure that the waiting jobs are run.
+    is_served: bool,
+}
+
+impl ShortWork {
+    /// Runs `work`, which must not panic, and continues even if the future is dropped. A runtime with a
+    /// single thread runs it directly.
+    pub(crate) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let runtime = Handle::current();
+        if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
+            return work();
+        }
+        let (done, result) = oneshot::channel();
+        self.push(&runtime, Box::new(move || drop(done.send(work()))));
+        result.await.map_err(io::Error::other)?
+    }
+
+    fn push(self: &Arc<Self>, runtime: &Handle, job: Job) {
+        let mut jobs = lock(&self.0);
+        jobs.waiting.push_back(job);
+        batch::note_work();
+        if !mem::replace(&mut jobs.is_served, true) {
+            drop(jobs);
+            detach(runtime, Arc::clone(self).serve());
+        }
+    }
+
+    /// Adds threads until one of them finds no job left.
+    async fn serve(self: Arc<Self>) {
+        batch::collect().await;
+        let drain = move || self.drain();
+        let mut is_done = timeout(SHORT_WORK_MAX, spawn_blocking(drain.clone()))
+            .await
+            .is_ok();
+        while !is_done {
+            // Unlike `spawn_blocking`, this works even if the application has used up the pool.
+            let drain = drain.clone();
+            let drained = tokio::spawn(async move { shield(drain) });
+            is_done = timeout(SHORT_WORK_MAX, drained).await.is_ok();
+        }
+    }
+
+    fn drain(&self) {
+        loop {
+            let mut jobs = lock(&self.0);
+            let Some(job) = jobs.waiting.pop_front() else {
+                jobs.is_served = false;
+                return;
+            };
+            drop(jobs);
+            job();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use futures_util::future::{join, join_all};
+    use tokio::runtime::Builder;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(20);
+
+    /// Each slow job ends only after the job behind it has run.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn slow_jobs_do_not_hold_up_the_ones_behind_them() {
+        let work = Arc::<ShortWork>::default();
+        let (releases, blocked): (Vec<_>, Vec<_>) = (0..8).map(|_| mpsc::channel::<()>()).unzip();
+        let slow = blocked.into_iter().map(|released| {
+            work.run(move || released.recv_timeout(LIMIT).map_err(io::Error::other))
+        });
+        let release = move || {
+            releases
+                .iter()
+                .try_for_each(|it| it.send(()).map_err(io::Error::other))
+        };
+        let (slow, fast) = join(join_all(slow), work.run(release)).await;
+        assert!(slow.iter().all(Result::is_ok) && fast.is_ok());
+    }
+
+    #[test]
+    fn job_runs_while_the_application_occupies_the_whole_pool() {
+        let mut runtime = Builder::new_multi_thread();
+        runtime.worker_threads(1).max_blocking_threads(1);
+        let runtime = runtime.enable_time().build().unwrap();
+        let (release, released) = mpsc::channel::<()>();
+        let occupying = runtime.spawn_blocking(move || released.recv_timeout(LIMIT));
+        let work = Arc::<ShortWork>::default();
+        let job = work.run(move || release.send(()).map_err(io::Error::other));
+        runtime.block_on(job).unwrap();
+        runtime.block_on(occupying).unwrap().unwrap();
+    }
+}
