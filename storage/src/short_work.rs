@@ -21,7 +21,7 @@ use crate::shield::shield;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The short work of a node's groups. Each group has at most one job here.
+/// The short work of a node's groups. The limit on their requests also bounds the number of jobs.
 #[derive(Default)]
 pub(crate) struct ShortWork(Mutex<Jobs>);
 
@@ -33,18 +33,18 @@ struct Jobs {
 }
 
 impl ShortWork {
-    /// Runs `work`, which must not panic, and continues even if the future is dropped. A runtime with a
-    /// single thread runs it directly.
+    /// Runs `work`, which must not panic, and continues even if the future is dropped. If the node's
+    /// `runtime` has a single thread, the work runs directly.
     pub(crate) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
+        runtime: &Handle,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let runtime = Handle::current();
         if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
             return work();
         }
         let (done, result) = oneshot::channel();
-        self.push(&runtime, Box::new(move || drop(done.send(work()))));
+        self.push(runtime, Box::new(move || drop(done.send(work()))));
         result.await.map_err(io::Error::other)?
     }
 
@@ -101,17 +101,19 @@ mod tests {
     /// Each slow job ends only after the job behind it has run.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn slow_jobs_do_not_hold_up_the_ones_behind_them() {
-        let work = Arc::<ShortWork>::default();
+        let (work, runtime) = (Arc::<ShortWork>::default(), &Handle::current());
         let (releases, blocked): (Vec<_>, Vec<_>) = (0..8).map(|_| mpsc::channel::<()>()).unzip();
         let slow = blocked.into_iter().map(|released| {
-            work.run(move || released.recv_timeout(LIMIT).map_err(io::Error::other))
+            work.run(runtime, move || {
+                released.recv_timeout(LIMIT).map_err(io::Error::other)
+            })
         });
         let release = move || {
             releases
                 .iter()
                 .try_for_each(|it| it.send(()).map_err(io::Error::other))
         };
-        let (slow, fast) = join(join_all(slow), work.run(release)).await;
+        let (slow, fast) = join(join_all(slow), work.run(runtime, release)).await;
         assert!(slow.iter().all(Result::is_ok) && fast.is_ok());
     }
 
@@ -123,7 +125,9 @@ mod tests {
         let (release, released) = mpsc::channel::<()>();
         let occupying = runtime.spawn_blocking(move || released.recv_timeout(LIMIT));
         let work = Arc::<ShortWork>::default();
-        let job = work.run(move || release.send(()).map_err(io::Error::other));
+        let job = work.run(runtime.handle(), move || {
+            release.send(()).map_err(io::Error::other)
+        });
         runtime.block_on(job).unwrap();
         runtime.block_on(occupying).unwrap().unwrap();
     }

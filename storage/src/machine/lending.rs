@@ -22,25 +22,24 @@ const GRACE_MAX: Duration = Duration::from_millis(32);
 /// A guard that the lender may still hold, and the channel whose closing ends the loan.
 type Loan<S> = (Weak<OwnedRwLockReadGuard<S>>, oneshot::Sender<()>);
 
-/// Calls `read` with the value in `lock`. The caller holds the lock only during that call.
-pub(super) async fn read<S: Send + Sync + 'static, T>(
+/// Returns a read guard for `lock`. The future holds no guard while it is pending.
+pub(super) async fn guard<S: Send + Sync + 'static>(
     lock: &Arc<RwLock<S>>,
     runtime: &Handle,
-    read: impl FnOnce(&S) -> T,
-) -> T {
+) -> Arc<OwnedRwLockReadGuard<S>> {
     let mut grace = GRACE_MIN;
     loop {
-        if let Ok(guard) = lock.try_read() {
-            return read(&guard);
+        if let Ok(guard) = Arc::clone(lock).try_read_owned() {
+            return Arc::new(guard);
         }
         let (borrower, loan) = oneshot::channel();
         detach(runtime, lend(Arc::clone(lock), borrower, grace));
         let Ok((guard, _in_use)) = loan.await else {
             // The runtime has shut down, so no writer is left that this could block.
-            return read(&*lock.read().await);
+            return Arc::new(Arc::clone(lock).read_owned().await);
         };
         if let Some(guard) = guard.upgrade() {
-            return read(&guard);
+            return guard;
         }
         grace = GRACE_MAX.min(2 * grace);
     }
@@ -70,7 +69,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reader_that_is_not_polled_delays_a_writer_only_for_its_grace() {
         let (lock, runtime) = (Arc::new(RwLock::new(0)), Handle::current());
-        let mut reader = pin!(read(&lock, &runtime, |it| *it));
+        let mut reader = pin!(guard(&lock, &runtime).map(|it| **it));
         let mut writer = lock.write().await;
         for millis in [1, 2, 4, 8, 16, 32, 32] {
             assert_eq!(reader.as_mut().now_or_never(), None);
@@ -98,6 +97,6 @@ mod tests {
                 writer = Arc::clone(&shared).write_owned().await;
             }
         });
-        assert_eq!(read(&lock, &Handle::current(), |it| *it).await, 1);
+        assert_eq!(**guard(&lock, &Handle::current()).await, 1);
     }
 }

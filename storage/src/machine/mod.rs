@@ -22,7 +22,7 @@ use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
 use tokio::runtime::Handle;
 use tokio::sync::{RwLock, SetOnce};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 pub use self::digest::{Digest, Digests, TakenDigest};
 use self::durable::Durability;
@@ -163,12 +163,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         &self,
         read: impl FnOnce(&S, u64) -> T,
     ) -> Result<T, StorageError> {
-        let read = |applied: &Applied<C, S>| {
-            self.check()?;
-            let index = applied.position.last_log_id.index();
-            Ok(read(&applied.state, index.unwrap_or(0)))
-        };
-        lending::read(&self.0.applied, &self.0.runtime, read).await
+        let applied = lending::guard(&self.0.applied, &self.0.runtime).await;
+        self.check()?;
+        let index = applied.position.last_log_id.index();
+        Ok(read(&applied.state, index.unwrap_or(0)))
     }
 
     /// Reads like [`Machine::read`], for a function that may occasionally be slow. On a
@@ -183,6 +181,33 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// This method is cancel safe.
     pub async fn read_shielded<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, StorageError> {
         self.read(|state| shield(|| read(state))).await
+    }
+
+    /// Reads like [`Machine::read_shielded`], but on a thread that concurrent reads share, which costs
+    /// much less. Returns `None` if `read` has not begun by `deadline`, or has panicked.
+    ///
+    /// # Errors
+    ///
+    /// See [`Machine::read`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, but `read` may still run after the future is dropped.
+    #[doc(hidden)]
+    pub async fn read_on_thread<T: Send + 'static>(
+        &self,
+        deadline: Option<Instant>,
+        read: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Option<Result<T, StorageError>> {
+        let lending = lending::guard(&self.0.applied, &self.0.runtime);
+        let applied = match deadline {
+            Some(deadline) => timeout_at(deadline, lending).await.ok()?,
+            None => lending.await,
+        };
+        let checked = self.check();
+        let read = move || Ok(checked.map(|()| read(&applied.state)));
+        let runner = self.0.snapshots.runner();
+        runner.run_short(&self.0.runtime, read).await.ok()
     }
 
     /// Returns the group's `SnapshotIo`.
@@ -338,7 +363,7 @@ where
             let defer = |responder, response| responses.push((responder, response));
             Ok((this.apply_batch(&mut applied, batch, defer), responses))
         };
-        let (result, responses) = runner.run_short(apply).await?;
+        let (result, responses) = runner.run_short(&self.0.runtime, apply).await?;
         for (responder, response) in responses {
             responder.send(response);
         }
