@@ -11,7 +11,7 @@ use crate::error::ClusterError;
 use crate::meta::{MetaCommand, MetaState, NewGroup};
 use crate::operations::OperationCommand;
 use crate::plan::voters::{Inputs, place};
-use crate::{GroupName, ShardFamily};
+use crate::{GroupName, RequestError, ShardFamily};
 
 /// Creates a group, and waits until it is bootstrapped.
 pub(crate) fn create(
@@ -87,10 +87,8 @@ pub(crate) fn create_family<'a>(
             let table = cluster.monitor.refresh(nodes, halfway_to(deadline)).await;
             let groups = place(Inputs::new(&state, &table), &missing);
             let mut groups = groups.map_err(|nodes| ClusterError::NoMajority { nodes })?;
-            if state.records_operations() {
-                let create = MetaCommand::Operation(OperationCommand::Create(groups));
-                cluster.record(create, deadline).await?;
-            } else {
+            let create = OperationCommand::Create(groups.clone());
+            if !state.records_operations() || !record_if_fits(cluster, create, deadline).await? {
                 // The last group comes first, because its number tells other nodes how many there
                 // are.
                 let last = Vec::from_iter(groups.pop());
@@ -102,6 +100,21 @@ pub(crate) fn create_family<'a>(
         }
         await_bootstrap(cluster, &names, started, deadline).await
     })
+}
+
+/// Records a command for many groups. Returns `false` if it does not fit into one log entry.
+async fn record_if_fits(
+    cluster: &Cluster,
+    command: OperationCommand,
+    deadline: Instant,
+) -> Result<bool, ClusterError> {
+    match cluster
+        .record(MetaCommand::Operation(command), deadline)
+        .await
+    {
+        Err(ClusterError::Meta(RequestError::TooLarge { .. })) => Ok(false),
+        recorded => recorded.map(|_| true),
+    }
 }
 
 /// Records that the groups that `is_chosen` selects are deleted, and waits until this node has applied
@@ -118,10 +131,9 @@ pub(crate) fn delete<'a>(
         let chosen = state.groups.iter().filter(|it| is_chosen(it.0));
         let mut groups = Vec::from_iter(chosen.map(|(name, record)| (name.clone(), record.id)));
         let count = groups.len();
-        if state.records_operations() && count > 1 {
-            let retire = MetaCommand::Operation(OperationCommand::Retire(groups));
-            cluster.record(retire, deadline).await?;
-        } else {
+        let retire = OperationCommand::Retire(groups.clone());
+        let is_set = state.records_operations() && count > 1;
+        if !is_set || !record_if_fits(cluster, retire, deadline).await? {
             // The last group goes last, because its number tells other nodes how many there are.
             let last = Vec::from_iter(groups.pop());
             for groups in [groups, last] {

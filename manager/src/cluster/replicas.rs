@@ -257,8 +257,9 @@ impl Replicas {
         });
     }
 
-    /// Returns whether the local replica has failed, and a repair is waiting for its deletion. No
-    /// leader can confirm that, so the rebuild that the operator has accepted stands in for one.
+    /// Returns whether the local replica has failed, and a repair is waiting for its deletion. The
+    /// group has no leader that could confirm the deletion, so a recorded rebuild of the replica counts
+    /// as the operator's consent.
     pub(super) fn is_given_up(&self, name: &GroupName, id: u64) -> bool {
         let (cluster, state) = (&self.cluster, self.cluster.meta.state());
         let operations = &state.operations;

@@ -277,3 +277,17 @@ async fn topology_lists_the_members_and_the_replicas_of_each_shard() {
     assert_eq!(Vec::from_iter(topology.shards.values()), [&[1, 2]; 2]);
     cluster.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn set_of_shards_that_does_not_fit_into_one_entry_is_created_and_retired() {
+    let small = |node| counters(node).configure_transport(|it| it.entry_bytes_max = 2_000);
+    let (mut cluster, name) = (TestCluster::start(1, small).await.unwrap(), "x".repeat(40));
+    let declared = name.clone();
+    cluster.reconfigure(move |node| small(node).shards::<Counters>(&declared, 50));
+    cluster.restart(1).await.unwrap();
+    cluster.node(1).create_shards(&name).await.unwrap();
+    cluster.reconfigure(small);
+    cluster.restart(1).await.unwrap();
+    assert_eq!(cluster.node(1).retire_shards(&name).await.unwrap(), 50);
+    cluster.shutdown().await.unwrap();
+}

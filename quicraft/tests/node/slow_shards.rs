@@ -7,7 +7,8 @@ use futures_util::future::join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, Queryable, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 use crate::{PATIENCE, eventually, transfer};
@@ -15,7 +16,7 @@ use crate::{PATIENCE, eventually, transfer};
 /// The commands that are being held up, as a bit for each test.
 static HELD: (Mutex<u8>, Condvar) = (Mutex::new(0), Condvar::new());
 
-/// The number of queries that have begun.
+/// The number of queries that have begun, apart from those that are never held up.
 static QUERIES: LazyLock<watch::Sender<u32>> = LazyLock::new(watch::Sender::default);
 
 /// Holds up the commands with its bit until it is dropped.
@@ -62,7 +63,7 @@ impl Queryable for Slow {
     type Output = u64;
 
     fn query(&self, &bit: &u8) -> u64 {
-        QUERIES.send_modify(|begun| *begun += 1);
+        QUERIES.send_modify(|begun| *begun += u32::from(bit != 0));
         wait_while_held(bit);
         self.0
     }
@@ -75,8 +76,14 @@ fn shard(node: &Node, number: u32) -> Shard<Slow> {
 
 /// Starts three nodes, of which the first leads every shard for as long as the test takes.
 async fn cluster(shards: u32, backlog_bytes_max: u64) -> TestCluster {
+    cluster_of(3, shards, backlog_bytes_max).await
+}
+
+/// Starts `nodes` nodes. Each shard has three replicas, and is led by the first of them.
+async fn cluster_of(nodes: u64, shards: u32, backlog_bytes_max: u64) -> TestCluster {
     let configure = move |node: NodeBuilder| {
         node.shards::<Slow>("slow", shards)
+            .replicas("slow", 3)
             .queries::<Slow>()
             .configure_manager(move |it| {
                 (it.balances_leaders, it.health_grace) = (false, PATIENCE);
@@ -86,10 +93,10 @@ async fn cluster(shards: u32, backlog_bytes_max: u64) -> TestCluster {
                 it.compare_interval = None;
             })
     };
-    let cluster = TestCluster::start(3, configure).await.unwrap();
+    let cluster = TestCluster::start(nodes, configure).await.unwrap();
     for number in 0..shards {
         let shard = shard(cluster.node(2), number);
-        transfer(cluster.node(1), shard.name(), 1).await;
+        transfer(cluster.node(1), shard.name(), shard.replicas()[0]).await;
         shard.propose((0, String::new())).await.unwrap();
     }
     cluster
@@ -156,24 +163,54 @@ async fn slow_queries_on_a_replica_delay_no_other_shard() {
     cluster.shutdown().await.unwrap();
 }
 
+/// Only the leader's replica is stuck, because a reader holds its state.
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_without_a_replica_leave_a_stuck_leader_that_was_replaced() {
+    let cluster = cluster_of(4, 1, 1 << 20).await;
+    let replicas = shard(cluster.node(1), 0).replicas();
+    let outsider = cluster
+        .nodes()
+        .find(|it| !replicas.contains(&it.id()))
+        .unwrap();
+    let (leader, outside) = (cluster.node(replicas[0]), shard(outsider, 0));
+    assert_eq!(outside.propose((0, String::new())).await.unwrap(), 2);
+    let (hold, before) = (Hold::new(32), last_index(leader, 0));
+    hold_state(leader, 32).await;
+    let replace = async {
+        eventually(|| last_index(leader, 0) > before).await;
+        transfer(leader, outside.name(), replicas[1]).await;
+    };
+    let (written, read, ()) = tokio::join!(
+        outside.propose((0, String::new())),
+        outside.query(0),
+        replace
+    );
+    assert!(written.unwrap() == 3 && read.unwrap() >= 2);
+    drop(hold);
+    cluster.shutdown().await.unwrap();
+}
+
+/// Keeps a node's replica of the first shard from applying anything while `bit` is held.
+async fn hold_state(node: &Node, bit: u8) {
+    let ((begin, has_begun), shard) = (oneshot::channel(), shard(node, 0));
+    let read = move |_: &Slow| block_in_place(|| (begin.send(()), wait_while_held(bit)));
+    tokio::spawn(async move { shard.read(read).await });
+    has_begun.await.unwrap();
+}
+
 /// A reader keeps one replica from applying anything.
 #[tokio::test(flavor = "multi_thread")]
 async fn first_write_of_a_node_does_not_wait_for_its_replica() {
     let cluster = cluster(1, 1 << 20).await;
     let (behind, hold) = (shard(cluster.node(3), 0), Hold::new(16));
-    let (begin, has_begun) = tokio::sync::oneshot::channel();
-    let reader = behind.clone();
-    let read =
-        move |_: &Slow| tokio::task::block_in_place(|| (begin.send(()), wait_while_held(16)));
-    let reader = tokio::spawn(async move { reader.read(read).await });
-    has_begun.await.unwrap();
+    hold_state(cluster.node(3), 16).await;
     let command = || (0, String::new());
     assert_eq!(
         shard(cluster.node(2), 0).propose(command()).await.unwrap(),
         2
     );
+    let behind = behind.with_timeout(PATIENCE / 3);
     assert_eq!(behind.propose(command()).await.unwrap(), 3);
-    assert!(!reader.is_finished());
     drop(hold);
     cluster.shutdown().await.unwrap();
 }
