@@ -27,8 +27,10 @@ pub(super) struct Tolerance {
 #[derive(Debug, Default)]
 struct History {
     applied_index: Option<u64>,
-    factor: Option<usize>,
-    /// The latest memberships under that factor with their log indexes, oldest first. A joint
+    /// The replication factor, and whether voters are spread across zones. Each decides how many
+    /// voters the group should have.
+    settings: (Option<usize>, bool),
+    /// The latest memberships under those settings with their log indexes, oldest first. A joint
     /// membership needs only the majorities of its neighbours, so it is left out.
     voters: Vec<(Option<u64>, Voters)>,
 }
@@ -98,8 +100,9 @@ impl Injector {
                 &sample.status.name,
                 self.tolerance.groups.entry(id).or_default(),
             );
-            let factor = state.replication_factor(name);
-            if std::mem::replace(&mut history.factor, factor) != factor {
+            let spreads = state.zones.as_ref().is_some_and(|it| it.policy.spread);
+            let settings = (state.replication_factor(name), spreads);
+            if std::mem::replace(&mut history.settings, settings) != settings {
                 history.voters.clear();
             }
             let is_newer = sample.status.applied_index >= history.applied_index;
