@@ -28,9 +28,13 @@ pub const APPLY_ENTRIES_MAX: usize = 256;
 /// machine applies its entries on a thread of its own until it is fast again.
 pub const APPLY_INLINE_MAX: Duration = Duration::from_millis(10);
 
-/// How long the short work of all groups may occupy one thread before another joins in: 2 ms. The first
-/// slow batch of a state machine can delay the other groups by this much.
+/// How long the short work of all groups may occupy one thread before another joins in: 2 ms. Each slow
+/// batch or query that is ahead of a job can delay it by this much.
 pub(crate) const SHORT_WORK_MAX: Duration = Duration::from_millis(2);
+
+/// The number of reads of one state that run concurrently: 32. Each slow read occupies a thread of
+/// tokio's blocking pool, which one group must not use up.
+pub(crate) const READERS_MAX: u32 = 32;
 
 /// The interval of the watchdog with which 0.1.4 noticed a slow state machine.
 #[deprecated(

@@ -6,7 +6,6 @@ use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use quicraft_transport::GroupId;
-use tokio::runtime::Handle;
 
 use crate::short_work::ShortWork;
 
@@ -60,11 +59,10 @@ impl Runner {
     /// Runs `work` like [`Runner::run_unsynced`], if it is expected to take only microseconds.
     pub(crate) async fn run_short<T: Send + 'static>(
         &self,
-        runtime: &Handle,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         match self {
-            Self::BlockingPool(short) => short.run(runtime, || catch_panic(work)).await,
+            Self::BlockingPool(short) => short.run(|| catch_panic(work)).await,
             Self::Simulated(_) => catch_panic(work),
         }
     }

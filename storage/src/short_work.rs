@@ -21,7 +21,7 @@ use crate::shield::shield;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The short work of a node's groups. The limit on their requests also bounds the number of jobs.
+/// The short work of a node's groups. Each has at most one batch and a limited number of reads here.
 #[derive(Default)]
 pub(crate) struct ShortWork(Mutex<Jobs>);
 
@@ -33,18 +33,18 @@ struct Jobs {
 }
 
 impl ShortWork {
-    /// Runs `work`, which must not panic, and continues even if the future is dropped. If the node's
-    /// `runtime` has a single thread, the work runs directly.
+    /// Runs `work`, which must not panic, and continues even if the future is dropped. A runtime with a
+    /// single thread runs it directly.
     pub(crate) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
-        runtime: &Handle,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        let runtime = Handle::current();
         if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
             return work();
         }
         let (done, result) = oneshot::channel();
-        self.push(runtime, Box::new(move || drop(done.send(work()))));
+        self.push(&runtime, Box::new(move || drop(done.send(work()))));
         result.await.map_err(io::Error::other)?
     }
 
@@ -54,22 +54,7 @@ impl ShortWork {
         batch::note_work();
         if !mem::replace(&mut jobs.is_served, true) {
             drop(jobs);
-            detach(runtime, Arc::clone(self).serve());
-        }
-    }
-
-    /// Adds threads until one of them finds no job left.
-    async fn serve(self: Arc<Self>) {
-        batch::collect().await;
-        let drain = move || self.drain();
-        let mut is_done = timeout(SHORT_WORK_MAX, spawn_blocking(drain.clone()))
-            .await
-            .is_ok();
-        while !is_done {
-            // Unlike `spawn_blocking`, this works even if the application has used up the pool.
-            let drain = drain.clone();
-            let drained = tokio::spawn(async move { shield(drain) });
-            is_done = timeout(SHORT_WORK_MAX, drained).await.is_ok();
+            detach(runtime, Server(Some(Arc::clone(self))).run());
         }
     }
 
@@ -83,6 +68,38 @@ impl ShortWork {
             drop(jobs);
             job();
         }
+    }
+}
+
+/// The task that makes sure that the waiting jobs are run.
+struct Server(Option<Arc<ShortWork>>);
+
+impl Server {
+    /// Adds threads until one of them finds no job left.
+    async fn run(mut self) {
+        batch::collect().await;
+        let work = self.0.clone();
+        let drain = move || work.iter().for_each(|it| it.drain());
+        let drained = spawn_blocking(drain.clone());
+        let mut is_done = matches!(timeout(SHORT_WORK_MAX, drained).await, Ok(Ok(())));
+        while !is_done {
+            // Unlike `spawn_blocking`, this works even if the application has used up the pool.
+            let drain = drain.clone();
+            let drained = tokio::spawn(async move { shield(drain) });
+            match timeout(SHORT_WORK_MAX, drained).await {
+                Ok(Err(_)) => return,
+                result => is_done = result.is_ok(),
+            }
+        }
+        self.0 = None;
+    }
+}
+
+impl Drop for Server {
+    /// Drops the jobs and the locks that they hold, if the runtime has shut down.
+    fn drop(&mut self) {
+        let jobs = self.0.take().map(|work| mem::take(&mut *lock(&work.0)));
+        drop(jobs);
     }
 }
 
@@ -101,19 +118,17 @@ mod tests {
     /// Each slow job ends only after the job behind it has run.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn slow_jobs_do_not_hold_up_the_ones_behind_them() {
-        let (work, runtime) = (Arc::<ShortWork>::default(), &Handle::current());
+        let work = Arc::<ShortWork>::default();
         let (releases, blocked): (Vec<_>, Vec<_>) = (0..8).map(|_| mpsc::channel::<()>()).unzip();
         let slow = blocked.into_iter().map(|released| {
-            work.run(runtime, move || {
-                released.recv_timeout(LIMIT).map_err(io::Error::other)
-            })
+            work.run(move || released.recv_timeout(LIMIT).map_err(io::Error::other))
         });
         let release = move || {
             releases
                 .iter()
                 .try_for_each(|it| it.send(()).map_err(io::Error::other))
         };
-        let (slow, fast) = join(join_all(slow), work.run(runtime, release)).await;
+        let (slow, fast) = join(join_all(slow), work.run(release)).await;
         assert!(slow.iter().all(Result::is_ok) && fast.is_ok());
     }
 
@@ -125,9 +140,7 @@ mod tests {
         let (release, released) = mpsc::channel::<()>();
         let occupying = runtime.spawn_blocking(move || released.recv_timeout(LIMIT));
         let work = Arc::<ShortWork>::default();
-        let job = work.run(runtime.handle(), move || {
-            release.send(()).map_err(io::Error::other)
-        });
+        let job = work.run(move || release.send(()).map_err(io::Error::other));
         runtime.block_on(job).unwrap();
         runtime.block_on(occupying).unwrap().unwrap();
     }

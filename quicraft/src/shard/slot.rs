@@ -1,6 +1,6 @@
 //! This node's view of one shard: the local replica if there is one, and the client session.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quicraft_manager::{Group, GroupName};
@@ -63,8 +63,6 @@ pub(crate) struct Slot {
     /// The highest log index of a command that this node has acknowledged.
     pub(crate) acknowledged: AtomicU64,
     pub(super) first_checks: Semaphore,
-    /// Whether a query on this node has had an output that was not worth encoding.
-    pub(super) has_large_outputs: AtomicBool,
     pub(super) subscriber: Arc<Subscriber>,
     local: watch::Sender<Local>,
     session: Mutex<Arc<Session>>,
@@ -76,7 +74,6 @@ impl Slot {
             name,
             acknowledged: AtomicU64::new(0),
             first_checks: Semaphore::new(FIRST_CHECKS_MAX),
-            has_large_outputs: AtomicBool::new(false),
             subscriber: Arc::default(),
             local: watch::Sender::new(Local::Absent),
             session: Mutex::default(),

@@ -22,12 +22,12 @@ use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
 use tokio::runtime::Handle;
 use tokio::sync::{RwLock, SetOnce};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 pub use self::digest::{Digest, Digests, TakenDigest};
 use self::durable::Durability;
 pub use self::state::{Checkpoint, Durable, State};
-use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX};
+use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX, READERS_MAX};
 use crate::lock::lock;
 use crate::runner::catch_panic;
 use crate::shield::shield;
@@ -97,11 +97,14 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             group,
             runtime: Handle::current(),
             may_block: state.may_block() || state.durable().is_some(),
-            applied: Arc::new(RwLock::new(Applied {
-                state,
-                position,
-                was_slow: false,
-            })),
+            applied: Arc::new(RwLock::with_max_readers(
+                Applied {
+                    state,
+                    position,
+                    was_slow: false,
+                },
+                READERS_MAX,
+            )),
             failure: SetOnce::new(),
             digests: Digests::new(snapshots.suspicion().clone()),
             snapshots,
@@ -133,7 +136,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     }
 
     /// Calls `read` with the state that this node has applied so far. Commands wait until it
-    /// returns, but not for a future that is no longer polled.
+    /// returns, but not for a future that is no longer polled. Up to 32 reads run concurrently.
     ///
     /// The state may be behind the leader's. For a linearizable read, first wait for openraft or
     /// the manager to confirm that it is up to date.
@@ -184,7 +187,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     }
 
     /// Reads like [`Machine::read_shielded`], but on a thread that concurrent reads share, which costs
-    /// much less. Returns `None` if `read` has not begun by `deadline`, or has panicked.
+    /// much less. Returns `None` if `read` has panicked.
     ///
     /// # Errors
     ///
@@ -192,22 +195,17 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe, but `read` may still run after the future is dropped.
+    /// This method is cancel safe, but `read` may still run after the future is dropped. Until then,
+    /// the future must be polled, because it may hold the state's lock.
     #[doc(hidden)]
     pub async fn read_on_thread<T: Send + 'static>(
         &self,
-        deadline: Option<Instant>,
         read: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Option<Result<T, StorageError>> {
-        let lending = lending::guard(&self.0.applied, &self.0.runtime);
-        let applied = match deadline {
-            Some(deadline) => timeout_at(deadline, lending).await.ok()?,
-            None => lending.await,
-        };
+        let applied = Arc::clone(&self.0.applied).read_owned().await;
         let checked = self.check();
         let read = move || Ok(checked.map(|()| read(&applied.state)));
-        let runner = self.0.snapshots.runner();
-        runner.run_short(&self.0.runtime, read).await.ok()
+        self.0.snapshots.runner().run_short(read).await.ok()
     }
 
     /// Returns the group's `SnapshotIo`.
@@ -363,7 +361,7 @@ where
             let defer = |responder, response| responses.push((responder, response));
             Ok((this.apply_batch(&mut applied, batch, defer), responses))
         };
-        let (result, responses) = runner.run_short(&self.0.runtime, apply).await?;
+        let (result, responses) = runner.run_short(apply).await?;
         for (responder, response) in responses {
             responder.send(response);
         }

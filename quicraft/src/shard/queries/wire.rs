@@ -2,6 +2,9 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
+/// The reason in the refusal of a query that may not wait, because too many others do.
+pub(crate) const TOO_MANY_WAITERS: &str = "too many callers are waiting for the shard";
+
 /// Takes the place of the release in the requests that protocol version 7 has added.
 const EXTENDED: u64 = u64::MAX;
 
