@@ -23,6 +23,10 @@ use crate::lock::lock;
 /// The number of requests for which an empty queue keeps its memory.
 const KEPT_REQUESTS: usize = 256;
 
+/// The time that a proposal must have left to be sent to a leader whose state machine is behind. In an
+/// overload, that leader keeps its backlog short enough for such a proposal.
+pub(crate) const BEHIND_RESERVE: Duration = Duration::from_secs(1);
+
 /// `RaftManagerConfig::requests_max` bounds the number of requests in a queue.
 #[derive(Default)]
 pub(super) struct GroupQueue {
@@ -55,8 +59,9 @@ struct State {
 
 /// The latest reason why the requests of a queue had to wait.
 enum Delay {
-    /// A node has not served a request. The flag tells whether that node has refused it for now.
-    Missed(String, bool),
+    /// A node has not served a request. If it has refused the request for now, the duration is the time
+    /// that a proposal should have left to try again.
+    Missed(String, Option<Duration>),
     /// The window had this number of requests in flight, and its latest success was at this time.
     Full(usize, Option<Instant>),
 }
@@ -208,7 +213,11 @@ impl GroupQueue {
             retry.record_missed(node, None);
         }
         let text = format!("{}: {error}", origin.node_at(node));
-        let is_refusal = matches!(error, MemberError::NotNow(_));
+        let reserve = match &error {
+            error if error.is_behind() => Some(BEHIND_RESERVE.min(pending.timeout() / 2)),
+            MemberError::NotNow(_) => Some(origin.config.retry_min),
+            _ => None,
+        };
         if !may_repeat {
             return pending.finish(Err(origin.error(node, error)));
         } else if is_unknown {
@@ -217,12 +226,12 @@ impl GroupQueue {
         if !is_repeated {
             // An attempt that the deadline has cut short must not hide the reason for the retries.
             let text = match &state.delay {
-                Some(Delay::Missed(refusal, true)) => format!("{refusal}; then {text}"),
+                Some(Delay::Missed(refusal, Some(_))) => format!("{refusal}; then {text}"),
                 _ => text,
             };
-            return pending.expire(Some(&Delay::Missed(text, is_refusal)));
+            return pending.expire(Some(&Delay::Missed(text, reserve)));
         }
-        state.delay = Some(Delay::Missed(text, is_refusal));
+        state.delay = Some(Delay::Missed(text, reserve));
         self.wake_by(&mut state, pending.question.deadline);
         let position = state
             .waiting
@@ -366,7 +375,7 @@ impl Pending {
     fn reserve(&self, delay: Option<&Delay>, window: &Window) -> Duration {
         let reserve = match self.bytes().and(delay) {
             Some(Delay::Full(..)) => window.limit.reserve(),
-            Some(Delay::Missed(_, true)) => self.client.origin.config.retry_min,
+            Some(&Delay::Missed(_, Some(reserve))) => reserve,
             _ => return Duration::ZERO,
         };
         // A wrong estimate must not refuse a proposal that has hardly waited.

@@ -41,7 +41,18 @@ pub(crate) enum MemberError {
     Failed(String),
 }
 
+/// Protocol rule M2: the reason with which a leader refuses a proposal while its state machine is slow.
+const BEHIND: &str = "its state machine is behind with earlier commands";
+
 impl MemberError {
+    pub(crate) fn behind() -> Self {
+        Self::NotNow(BEHIND.to_owned())
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        matches!(self, Self::NotNow(text) if text == BEHIND)
+    }
+
     /// Returns whether the request was not executed, and another attempt may succeed.
     pub(super) const fn is_temporary(&self) -> bool {
         matches!(

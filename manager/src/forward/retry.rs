@@ -102,7 +102,11 @@ impl Retry {
     pub(super) fn record_missed(&mut self, node: u64, why: Option<&MemberError>) {
         if self.target.is_none_or(|target| target == node) {
             self.target = None;
-            why.inspect(|why| self.route.missed(node, why));
+            if let Some(why) = why {
+                self.route.missed(node, why);
+                // The route decides whether the request may try another node without a pause.
+                self.credit = self.credit.max(1);
+            }
         }
     }
 }
@@ -185,6 +189,16 @@ mod tests {
         assert_eq!(retry.wait(Some(3)), (0, 3));
         retry.refuse(3);
         assert_eq!(retry.wait(Some(3)), (20, 3));
+    }
+
+    #[test]
+    fn head_follows_a_redirect_after_a_pause() {
+        let mut retry = Clocked::new();
+        retry.refuse(2);
+        assert_eq!((retry.wait(None), retry.send()), ((20, 2), 1));
+        let redirect = MemberError::NotLeader(Some(3));
+        retry.0.record_missed(2, Some(&redirect));
+        assert_eq!((retry.wait(None), retry.send()), ((0, 3), 1));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! the node where it originates, and can be refused there with the certainty that it had no effect.
 //!
 //! Only proposals count in bytes, and only until they no longer need the network. A group may always
-//! use an equal share of the bytes, and never takes the last free calls, so its requests do not wait
+//! use an equal share of the bytes, and gets only one of the last free calls, so its requests do not wait
 //! for those of an overloaded or stuck group. This module performs no I/O.
 
 use std::collections::HashMap;
@@ -23,6 +23,9 @@ pub(super) const PEER_CALLS_MAX: usize = CALLS_IN_FLIGHT_MAX - 16;
 /// A group may have this many times as many calls in flight as are still free. A single group
 /// therefore gets three quarters, which is also the limit of the Call lane.
 const CALLS_PER_FREE_CALL: usize = 3;
+
+/// The number of calls that are reserved for groups that have none in flight.
+const FIRST_CALLS: usize = 48;
 
 /// The limit that keeps a request from being sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +89,8 @@ impl Window {
 
     /// Counts a request as in flight, if there is room for it. Only a proposal has `bytes`.
     pub(super) fn admit(&mut self, group: GroupId, bytes: Option<usize>) -> Result<(), Full> {
-        if self.calls.of(group) / CALLS_PER_FREE_CALL >= self.calls_max - self.calls.total {
+        let (own, free) = (self.calls.of(group), self.calls_max - self.calls.total);
+        if own / CALLS_PER_FREE_CALL >= free || own > 0 && free <= FIRST_CALLS {
             return Err(Full::Calls);
         }
         if let Some(bytes) = bytes {
@@ -147,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn each_stuck_group_leaves_a_quarter_of_the_free_calls() {
+    fn stuck_groups_leave_calls_for_the_others() {
         let mut window = Window::new(PEER_CALLS_MAX);
         let fill = |group| {
             (0..)
@@ -155,9 +159,12 @@ mod tests {
                 .count()
         };
         let calls = GROUPS.map(fill);
-        assert_eq!(calls, [756, 189, 48]);
+        assert_eq!(calls, [756, 189, 15]);
         assert!(calls[0] <= GROUP_CALLS_MAX);
         assert_eq!(window.admit(GROUPS[0], None), Err(Full::Calls));
+        let (other, again) = (GroupId::new(4), Err(Full::Calls));
+        assert_eq!([(); 2].map(|()| window.admit(other, None)), [Ok(()), again]);
+        window.release_call(other);
         for (group, calls) in GROUPS.into_iter().zip(calls) {
             (0..calls).for_each(|_| window.release_call(group));
         }

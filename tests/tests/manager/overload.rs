@@ -165,6 +165,43 @@ async fn burst_for_a_slow_state_machine_is_refused_definitely_and_with_few_retri
     );
 }
 
+/// The clients on the leader are never refused on their own, and always have their whole timeout left.
+/// The follower's queue is so long that its oldest proposal has hardly any.
+#[tokio::test(start_paused = true)]
+async fn slow_state_machine_serves_every_node_and_stays_busy() {
+    let cluster = cluster(1, |_| {}).await;
+    let [leader, follower, other] = cluster.roles().await;
+    cluster.replica(leader).machine.set_stall(20 * MS);
+    let (start, mut clients) = (Instant::now(), JoinSet::new());
+    for (node, count) in [(leader, 80), (follower, 400), (other, 2)] {
+        for number in 0..count {
+            let replica = cluster.replica(node);
+            clients.spawn(async move {
+                sleep(2 * SECOND * number / count).await;
+                let mut served = 0;
+                while start.elapsed() < 20 * SECOND {
+                    let written = replica
+                        .submit("x", RequestOptions::until(after(TIMEOUT)))
+                        .await;
+                    let is_counted = (10 * SECOND..20 * SECOND).contains(&start.elapsed());
+                    served += u32::from(written.is_ok() && is_counted);
+                }
+                (node, served)
+            });
+        }
+    }
+    let mut served = BTreeMap::<u64, u32>::new();
+    for (node, count) in clients.join_all().await {
+        *served.entry(node).or_default() += count;
+    }
+    assert!(
+        served.values().sum::<u32>() > 400
+            && served[&leader].min(served[&follower]) > 50
+            && served[&other] > 2,
+        "{served:?}, led by {leader}"
+    );
+}
+
 /// A forwarded write takes 0.8 s on this path, although nothing is queueing.
 #[tokio::test(start_paused = true)]
 async fn long_path_is_not_mistaken_for_an_overload() {

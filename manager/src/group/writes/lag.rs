@@ -3,21 +3,27 @@
 //! A proposal that enters the log and misses its deadline has an unknown outcome. A leader with a
 //! slow state machine therefore keeps the proposals out of its log that it could not apply in time.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use crate::forward::BEHIND_RESERVE;
 use crate::group::LocalRaft;
+use crate::lock::lock;
 
 /// The interval at which proposals without an outcome are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time per entry, in microseconds, up to which a state machine counts as fast again.
 const FAST_MICROS: u64 = 100;
+
+/// How long a refused proposal holds newer ones to its limit. Its sender normally retries sooner.
+const REFUSAL_MEMORY: Duration = Duration::from_millis(500);
 
 /// Waits until the proposals that were just submitted have no longer needed the network for a whole
 /// [`CHECK_INTERVAL`], because they are committed or because this leader cannot commit.
@@ -61,33 +67,58 @@ impl Applied {
     }
 }
 
-/// The time in microseconds that a slow state machine needs for each entry, or 0 for a fast one.
+/// The speed of a slow state machine, which decides the proposals that it admits.
 #[derive(Debug, Default)]
-pub(super) struct EntryTime(AtomicU64);
+pub(super) struct EntryTime {
+    /// The time in microseconds that each entry takes, or 0 for a fast state machine.
+    micros: AtomicU64,
+    /// The shortest time left of the proposals that were recently refused, and when that expires.
+    refused: Mutex<Option<(Duration, Instant)>>,
+}
 
 impl EntryTime {
     /// Records that the state machine `took` this long for `entries` entries, while proposals were
     /// parked.
     pub(super) fn record_parked(&self, took: Duration, entries: u64) {
-        self.0.store(micros_each(took, entries), Ordering::Relaxed);
+        self.micros
+            .store(micros_each(took, entries), Ordering::Relaxed);
     }
 
     /// Works like `record_parked`, for proposals that were not parked. Their time may have been spent
     /// in the network, so it can only show that the state machine has become faster.
     pub(super) fn record_prompt(&self, took: Duration, entries: u64) {
-        let known = self.0.load(Ordering::Relaxed);
+        let known = self.micros.load(Ordering::Relaxed);
         if known != 0 {
             let micros = known.min(micros_each(took, entries));
             let micros = if micros > FAST_MICROS { micros } else { 0 };
-            self.0.store(micros, Ordering::Relaxed);
+            self.micros.store(micros, Ordering::Relaxed);
         }
     }
 
     /// Returns whether the `entries` ahead of a proposal would use up more than half of the time that
     /// it has `left`.
-    pub(super) fn is_too_long(&self, entries: impl FnOnce() -> u64, left: Duration) -> bool {
-        let micros = self.0.load(Ordering::Relaxed);
-        micros != 0 && Duration::from_micros(micros.saturating_mul(entries())) > left / 2
+    ///
+    /// A proposal that was refused returns with even less time. Newer ones are therefore held to its
+    /// limit for a while, or they would keep the backlog too long for every node that has a queue.
+    pub(super) fn is_too_long(
+        &self,
+        entries: impl FnOnce() -> u64,
+        left: Duration,
+        now: Instant,
+    ) -> bool {
+        let micros = self.micros.load(Ordering::Relaxed);
+        if micros == 0 {
+            return false;
+        }
+        let needed = Duration::from_micros(micros.saturating_mul(entries())).saturating_mul(2);
+        let mut refused = lock(&self.refused);
+        refused.take_if(|it| it.1 <= now);
+        if needed > left {
+            let left = left.max(BEHIND_RESERVE);
+            refused.take_if(|it| it.0 >= left);
+            refused.get_or_insert((left, now + REFUSAL_MEMORY));
+        }
+        needed > left || refused.is_some_and(|it| needed > it.0)
     }
 }
 
@@ -102,7 +133,8 @@ mod tests {
     #[test]
     fn slow_state_machine_admits_what_it_applies_in_half_the_time_left() {
         let (time, left) = (EntryTime::default(), Duration::from_secs(10));
-        let admits = |entries| !time.is_too_long(|| entries, left);
+        let now = Instant::now();
+        let admits = |entries| !time.is_too_long(|| entries, left, now);
         assert!(admits(u64::MAX));
         time.record_parked(Duration::from_secs(1), 10);
         assert_eq!([50, 51].map(admits), [true, false]);
@@ -116,5 +148,20 @@ mod tests {
         // An idle state machine always gets another chance.
         time.record_parked(100 * left, 1);
         assert_eq!([0, 1].map(admits), [true, false]);
+    }
+
+    #[test]
+    fn newer_proposals_do_not_overtake_one_that_was_refused() {
+        let (time, start) = (EntryTime::default(), Instant::now());
+        time.record_parked(Duration::from_secs(1), 100);
+        let admits = |entries, left, after| {
+            !time.is_too_long(|| entries, Duration::from_millis(left), start + after)
+        };
+        for (refused, most) in [(4_000, 200), (10, 50)] {
+            assert!(!admits(300, refused, Duration::ZERO));
+            let admitted = [most, most + 1].map(|it| admits(it, 10_000, Duration::ZERO));
+            assert_eq!(admitted, [true, false]);
+        }
+        assert!(admits(500, 10_000, REFUSAL_MEMORY));
     }
 }

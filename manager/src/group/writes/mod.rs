@@ -86,7 +86,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         deadline: Instant,
         on_parked: impl FnOnce(),
     ) -> Result<Written<C>, MemberError> {
-        let left = deadline.saturating_duration_since(Instant::now());
+        let now = Instant::now();
+        let left = deadline.saturating_duration_since(now);
         if left.is_zero() {
             return Err(MemberError::NotNow("the deadline has passed".to_owned()));
         }
@@ -98,8 +99,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             return Err(MemberError::NotNow(text.to_owned()));
         }
         let ahead = || self.applied.remaining(&self.raft) + lock(&self.queue).len() as u64;
-        if self.entry_time.is_too_long(ahead, left) && self.leads() {
-            return Err(behind());
+        if self.entry_time.is_too_long(ahead, left, now) && self.leads() {
+            return Err(MemberError::behind());
         }
         if let Some(Stamping { stamper, clock }) = &self.stamping
             && stamper.wants_time(&command)
@@ -192,7 +193,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             return Err(MemberError::NotLeader(None));
         }
         if self.raft.has_full_backlog() && self.leads() {
-            return Err(behind());
+            return Err(MemberError::behind());
         }
         let (started, entries) = (Instant::now(), self.applied.remaining(&self.raft) + 1);
         let mut written = pin!(timeout_at(deadline, self.raft.client_write(command)));
@@ -295,10 +296,6 @@ where
     }
 }
 
-fn behind() -> MemberError {
-    MemberError::NotNow("its state machine is behind with earlier commands".to_owned())
-}
-
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
     fn submit(self: Arc<Self>, batches: &mut Batches) -> usize {
         let mut prompt = 0;
@@ -315,7 +312,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
                 continue;
             }
             if self.raft.has_full_backlog() {
-                callers.fail(&behind());
+                callers.fail(&MemberError::behind());
                 continue;
             }
             if lock(&self.patience).begin_batch() {
