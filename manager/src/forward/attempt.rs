@@ -1,7 +1,6 @@
 //! Sends a request to one node, which may be this one, and interprets that node's response.
 
 use std::panic::AssertUnwindSafe;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use quicraft_transport::{CallError, NodeId, Refusal, RefusalCode};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::pending::{Body, OnParked, Pending, Question, Response};
+use super::pending::{Body, OnParked, Pending, Proposing, Question, Response};
 use super::wire::parked_ticket;
 use super::{Answer, GroupClient, MemberError, method};
 
@@ -54,10 +53,9 @@ impl Pending {
         let before = peer.and_then(links_without_one);
         // If there has been no link since the attempt began, the request cannot have been sent.
         let is_unsent = || before.is_some() && before == peer.and_then(links_without_one);
-        // The application's code must not end the task that sends the requests of all groups. The
-        // future is pinned here, because `select!` would otherwise copy it twice.
-        let answered = AssertUnwindSafe(client.ask_node(question, peer, on_parked));
-        let answered = pin!(answered.catch_unwind());
+        // The application's code must not end the task that sends the requests of all groups.
+        let answered = async { client.ask_node(question, peer, on_parked).await };
+        let answered = AssertUnwindSafe(answered).catch_unwind();
         let replaced = async {
             let now = client.another_leads(node, leader).await;
             if let Some(peer) = peer.filter(|_| !question.repeatable) {
@@ -89,8 +87,22 @@ impl Pending {
 }
 
 impl GroupClient {
-    /// Sends the request to `peer`, or to this node if `peer` is `None`.
-    async fn ask_node(
+    /// Starts to send the request to `peer`, or to this node if `peer` is `None`. The future is boxed,
+    /// so that a local proposal does not pay for the size of a call.
+    fn ask_node<'a>(
+        &'a self,
+        question: &'a Question,
+        peer: Option<&'a Peer>,
+        on_parked: OnParked<'a>,
+    ) -> Proposing<'a> {
+        let here = match (&question.body, peer) {
+            (Body::Command(command, _), None) => command.propose_here(question.deadline, on_parked),
+            _ => None,
+        };
+        here.unwrap_or_else(|| Box::pin(self.ask_encoded(question, peer, on_parked)))
+    }
+
+    async fn ask_encoded(
         &self,
         question: &Question,
         peer: Option<&Peer>,
@@ -100,15 +112,7 @@ impl GroupClient {
         let encoder = peer.map_or(const { ValueForm::Named.encoder() }, ValueEncoder::for_peer);
         let body = match &question.body {
             Body::Encoded(body) => body.clone(),
-            Body::Command(command, _) => {
-                let here = peer
-                    .is_none()
-                    .then(|| command.propose_here(deadline, on_parked));
-                if let Some(proposing) = here.flatten() {
-                    return proposing.await;
-                }
-                command.encode(self.origin.handle.config(), encoder)?
-            }
+            Body::Command(command, _) => command.encode(self.origin.handle.config(), encoder)?,
         };
         let method = method::in_form(question.method, encoder.form());
         let mut reply = self.call(peer, method, body, deadline).await?;

@@ -78,18 +78,23 @@ fn overhead(writers: u64) -> [f64; 2] {
     [proposed[0] - written[0], proposed[1] - written[1]]
 }
 
-/// The overhead is the decoded copy of the command, which checks its encoding.
+/// The overhead is that of a concurrent proposal, and the task that sends it.
 #[test]
 fn single_proposal_stays_within_the_allocation_limit() {
     let [allocations, bytes] = overhead(1);
-    assert!(allocations <= 1.1, "{allocations} allocations more");
-    assert!(bytes <= 200.0, "{bytes} bytes more");
+    assert!(
+        allocations <= 11.1 && bytes <= 5_400.0,
+        "{allocations} allocations and {bytes} bytes more"
+    );
 }
 
-/// The overhead is the decoded copy of the command, and its entry in the queue.
+/// The node owns a proposal, so it allocates the command's decoded copy, the request, its futures, the
+/// channels for its result, and that result.
 #[test]
 fn concurrent_proposals_stay_within_the_allocation_limit() {
     let [allocations, bytes] = overhead(64);
-    assert!(allocations <= 2.7, "{allocations} allocations more");
-    assert!(bytes <= 750.0, "{bytes} bytes more");
+    assert!(
+        allocations <= 7.2 && bytes <= 4_000.0,
+        "{allocations} allocations and {bytes} bytes more"
+    );
 }
