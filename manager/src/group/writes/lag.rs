@@ -25,6 +25,10 @@ const FAST_MICROS: u64 = 100;
 /// How long a refused proposal holds newer ones to its limit. Its sender normally retries sooner.
 const REFUSAL_MEMORY: Duration = Duration::from_millis(500);
 
+/// The number of entries up to which a refusal holds back no other proposal. If each entry takes a large
+/// part of a second, for example on a slow disk, hardly any would be admitted otherwise.
+const SHORT_BACKLOG: u64 = 16;
+
 /// Waits until the proposals that were just submitted have no longer needed the network for a whole
 /// [`CHECK_INTERVAL`], because they are committed or because this leader cannot commit.
 pub(super) async fn until_parked<C, SM>(raft: &LocalRaft<C, SM>)
@@ -110,7 +114,8 @@ impl EntryTime {
         if micros == 0 {
             return false;
         }
-        let needed = Duration::from_micros(micros.saturating_mul(entries())).saturating_mul(2);
+        let entries = entries();
+        let needed = Duration::from_micros(micros.saturating_mul(entries)).saturating_mul(2);
         let mut refused = lock(&self.refused);
         refused.take_if(|it| it.1 <= now);
         if needed > left {
@@ -118,7 +123,7 @@ impl EntryTime {
             refused.take_if(|it| it.0 >= left);
             refused.get_or_insert((left, now + REFUSAL_MEMORY));
         }
-        needed > left || refused.is_some_and(|it| needed > it.0)
+        needed > left || entries > SHORT_BACKLOG && refused.is_some_and(|it| needed > it.0)
     }
 }
 
@@ -163,5 +168,9 @@ mod tests {
             assert_eq!(admitted, [true, false]);
         }
         assert!(admits(500, 10_000, REFUSAL_MEMORY));
+        time.record_parked(Duration::from_secs(1), 10);
+        assert!(!admits(1, 10, REFUSAL_MEMORY));
+        let admitted = [16, 17].map(|it| admits(it, 10_000, REFUSAL_MEMORY));
+        assert_eq!(admitted, [true, false]);
     }
 }
