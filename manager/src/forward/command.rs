@@ -93,7 +93,7 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
         let encoder = ValueEncoder::for_cluster(handle);
         let mut bytes = BUFFER.take();
         bytes.reserve(*BUFFER_BYTES.start());
-        let command = encode(handle.config(), encoder, &command, &mut bytes)?;
+        let command = encode(handle.config(), encoder, &command, &mut bytes)?.unwrap_or(command);
         let (size, mut encoded) = (bytes.len(), None);
         if will_be_sent {
             encoded = Some((encoder, bytes.freeze()));
@@ -126,15 +126,16 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
     }
 }
 
-/// Encodes `command` into the empty buffer `into`, checks its size, and returns its decoded copy.
+/// Encodes `command` into the empty buffer `into`, checks its size, and returns its decoded copy if
+/// that can differ.
 fn encode<T: Serialize + DeserializeOwned>(
     config: &TransportConfig,
     encoder: ValueEncoder,
     command: &T,
     into: &mut BytesMut,
-) -> Result<T, MemberError> {
+) -> Result<Option<T>, MemberError> {
     let limit = command_bytes_max(config, encoder.form());
-    let encoded = encoder.limiting_depth().encode(command, limit, into);
+    let encoded = encoder.limiting_depth().write(command, limit, into);
     let (_, decoded) = encoded.map_err(|error| match error {
         CodecError::TooLong { size, .. } => MemberError::TooLarge { size, limit },
         error => MemberError::Unsendable(error.in_full()),

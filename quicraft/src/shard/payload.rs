@@ -7,6 +7,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use bytes::Bytes;
+use quicraft_transport::openraft_010::Verbatim;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -28,6 +29,11 @@ impl Payload {
     /// Copies `parts` into one byte string.
     pub(crate) fn concat(parts: &[&[u8]]) -> Self {
         Self::inline(parts).unwrap_or_else(|| Self::Shared(parts.concat().into()))
+    }
+
+    /// Returns bytes that a decoder has read, which may share the memory of its input.
+    pub(crate) fn decoded(bytes: &[u8]) -> Self {
+        Self::inline(&[bytes]).unwrap_or_else(|| Self::Shared(Verbatim(bytes).to_bytes()))
     }
 
     /// Copies `parts` into one byte string, unless that needs an allocation.
@@ -62,7 +68,7 @@ impl fmt::Debug for Payload {
 
 impl Serialize for Payload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(self)
+        Verbatim(self).serialize(serializer)
     }
 }
 

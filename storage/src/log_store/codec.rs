@@ -40,20 +40,23 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     decode_value(ValueForm::Named, bytes)
 }
 
-/// Encodes a log entry.
-pub(super) fn encode_entry<C: RaftTypeConfig>(entry: &C::Entry) -> Result<Bytes, CodecError> {
-    let mut bytes = BytesMut::with_capacity(256);
+/// Encodes a log entry, with the help of a `buffer` that the entries of an append share.
+pub(super) fn encode_entry<C: RaftTypeConfig>(
+    entry: &C::Entry,
+    buffer: &mut BytesMut,
+) -> Result<Bytes, CodecError> {
+    buffer.clear();
     match parts::<C>(entry) {
-        Some((log_id, command)) if put_log_id::<C>(log_id, &mut bytes) => {
-            ENCODER.encode(command, ENTRY_BYTES_MAX, &mut bytes)?;
+        Some((log_id, command)) if put_log_id::<C>(log_id, buffer) => {
+            ENCODER.write(command, ENTRY_BYTES_MAX, buffer)?;
         }
         _ => {
-            bytes.clear();
-            ENCODER.encode(entry, ENTRY_BYTES_MAX, &mut bytes)?;
+            buffer.clear();
+            ENCODER.encode(entry, ENTRY_BYTES_MAX, buffer)?;
         }
     }
     // Copy to an exact allocation, because the entry stays in the cache.
-    Ok(Bytes::copy_from_slice(&bytes))
+    Ok(Bytes::copy_from_slice(buffer))
 }
 
 /// Writes the tag and log ID that start an entry in the compact layout. Returns `false` if the log

@@ -12,6 +12,7 @@ use openraft::entry::RaftEntry as _;
 use openraft::storage::RaftLogReader;
 use openraft::type_config::alias::{EntryOf, VoteOf};
 use openraft::{OptionalSend, RaftTypeConfig};
+use quicraft_transport::openraft_010::sharing;
 use serde::de::DeserializeOwned;
 
 use super::codec::{decode, decode_entry};
@@ -99,7 +100,7 @@ impl<C: RaftTypeConfig> GroupLogReader<C> {
         let group = self.group.id;
         let entries = found.into_iter().map(|one| {
             let bytes = one.load(group).inspect_err(|error| self.report(error))?;
-            let entry = decode_entry::<C>(&bytes);
+            let entry = sharing(&bytes, decode_entry::<C>);
             entry.map_err(LogStoreError::unreadable(group, "log entry"))
         });
         entries.collect()

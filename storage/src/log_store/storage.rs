@@ -10,7 +10,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
@@ -71,7 +71,12 @@ impl<C: RaftTypeConfig> GroupLog<C> {
 
     /// Encodes `entry` as a record. Returns an error unless the entry directly follows the record
     /// `last`, or directly follows the end of the log if `last` is `None`.
-    fn entry(&self, entry: &EntryOf<C>, last: Option<&Record>) -> Result<Record, LogStoreError> {
+    fn entry(
+        &self,
+        entry: &EntryOf<C>,
+        last: Option<&Record>,
+        buffer: &mut BytesMut,
+    ) -> Result<Record, LogStoreError> {
         let (group, index) = (self.lent.0.id, entry.index());
         let next = match last {
             Some(last) => Some(last.index + 1),
@@ -81,7 +86,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
             return Err(LogStoreError::OutOfOrder { group, index, next });
         }
         let unwritable = LogStoreError::unwritable(group, "log entry");
-        let body = encode_entry::<C>(entry).map_err(unwritable)?;
+        let body = encode_entry::<C>(entry, buffer).map_err(unwritable)?;
         let bytes = body.len();
         if bytes > ENTRY_BYTES_MAX {
             return Err(LogStoreError::EntryTooLarge {
@@ -146,8 +151,9 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     {
         let group = &self.lent.0;
         let (mut part, mut bytes) = (Vec::new(), 0);
+        let mut buffer = BytesMut::with_capacity(256);
         for entry in entries {
-            let entry = self.entry(&entry, part.last())?;
+            let entry = self.entry(&entry, part.last(), &mut buffer)?;
             // Queue a long append in parts, so that each part fits in the queue.
             if !part.is_empty() && bytes + entry.body.len() > APPEND_BYTES {
                 let (part, no_callback) = (std::mem::take(&mut part), Done::tell(drop));

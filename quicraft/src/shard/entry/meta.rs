@@ -63,7 +63,7 @@ impl<'de> Visitor<'de> for CommandVisitor {
     }
 
     fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Command, E> {
-        Ok(Command::Shard(Payload::concat(&[bytes])))
+        Ok(Command::Shard(Payload::decoded(bytes)))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Command, A::Error> {

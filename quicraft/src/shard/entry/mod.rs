@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::pace::Reading;
-use super::payload::{INLINE_BYTES, Payload};
+use super::payload::Payload;
 
 /// The version of a [`Command`] that has no optional fields. Every release can read it.
 const PLAIN: u8 = 2;
@@ -41,6 +41,9 @@ const HAS_CLUSTER: u8 = 8;
 /// The size of the longest header with its optional fields. A typical header has 45 bytes.
 const HEADER_BYTES_MAX: usize =
     (1 + 8 + 3 * 9) + 1 + 9 + (16 + 2 * 9) + 2 * 9 + (2 * 9 + 1 + 8) + 9;
+
+/// The capacity of [`BUFFER`]. A longer value keeps the memory into which it was encoded.
+const BUFFER_BYTES: usize = 4 << 10;
 
 thread_local! {
     /// A reusable buffer for encoding short values.
@@ -374,14 +377,15 @@ fn encode<T: Serialize + DeserializeOwned>(
     bytes_max: usize,
 ) -> Result<Payload, CodecError> {
     let mut bytes = BUFFER.take();
-    bytes.reserve(2 * INLINE_BYTES);
+    bytes.reserve(BUFFER_BYTES);
     encoder.encode(value, bytes_max, &mut bytes)?;
-    let Some(inline) = Payload::inline(&[&bytes]) else {
+    if bytes.capacity() > BUFFER_BYTES {
         return Ok(Payload::Shared(bytes.freeze()));
-    };
+    }
+    let payload = Payload::concat(&[&bytes]);
     bytes.clear();
     BUFFER.set(bytes);
-    Ok(inline)
+    Ok(payload)
 }
 
 /// Decodes a command or a response.

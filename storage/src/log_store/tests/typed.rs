@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 
+use bytes::BytesMut;
 use futures_util::FutureExt as _;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
@@ -66,7 +67,10 @@ fn with_text(index: u64, text: String) -> EntryOf<Named> {
 fn size_without_text() -> usize {
     let bytes = 1 << 16;
     let entry = with_text(1, "x".repeat(bytes));
-    encode_entry::<Named>(&entry).unwrap().len() - bytes
+    encode_entry::<Named>(&entry, &mut BytesMut::new())
+        .unwrap()
+        .len()
+        - bytes
 }
 
 async fn indexes(log: &mut GroupLog<Named>) -> Vec<u64> {
@@ -267,7 +271,7 @@ fn entry_encoding_is_stable() {
              426c616e6b",
         ),
     ] {
-        let bytes = encode_entry::<Named>(&entry).unwrap();
+        let bytes = encode_entry::<Named>(&entry, &mut BytesMut::new()).unwrap();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, expected);
         assert_eq!(decode_entry::<Named>(&bytes).unwrap(), entry);

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::{RaftService, stopped};
 use crate::limits::SESSION_REQUESTS_MAX;
 use crate::openraft_010::compat::outcome_of;
+use crate::openraft_010::sharing;
 use crate::openraft_010::wire::{AppendReply, decode_append, end_of};
 use crate::raft_common::dispatcher::internal;
 use crate::raft_common::line::form_of;
@@ -64,7 +65,7 @@ where
         let decoding = Arc::clone(&service);
         // Accepting a frame after one that was refused would leave a gap in the log.
         let decoded = requests.scan(false, move |refused, body| {
-            let request = (!*refused).then(|| decoding.decode(&context, &body));
+            let request = (!*refused).then(|| sharing(&body, |it| decoding.decode(&context, it)));
             *refused = !matches!(request, Some(Ok(_)));
             ready(request)
         });

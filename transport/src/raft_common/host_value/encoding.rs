@@ -88,7 +88,11 @@ impl Encoding {
 
     /// Appends the encoding of `value` to `into`. On failure, `into` may contain a partly encoded
     /// value.
-    fn encode<T: Serialize>(self, value: &T, into: &mut BytesMut) -> Result<(), CodecError> {
+    pub(super) fn encode<T: Serialize>(
+        self,
+        value: &T,
+        into: &mut BytesMut,
+    ) -> Result<(), CodecError> {
         match self {
             Self::MessagePack => named::encode(value, BytesMode::Normal, into),
             Self::PackedMessagePack => named::encode(value, BytesMode::ForceIterables, into),

@@ -70,7 +70,7 @@ impl FrameLimits {
     ) -> Result<usize, CodecError> {
         // Beyond this size, field names are not worth the extra time.
         let named_bytes = self.entry_bytes.min(ENTRY_BYTES_MAX);
-        Ok(self.encoder.encode(value, named_bytes, body)?.0)
+        Ok(self.encoder.write(value, named_bytes, body)?.0)
     }
 }
 
