@@ -481,6 +481,32 @@ fn row_of_outcome() -> Row {
     ("OUTCOME", 0x10c, ticket, (done(7_u64), "00 07"))
 }
 
+fn row_of_batch() -> Row {
+    use crate::forward::batch::{Commands, put_response};
+
+    let command = (Duration::from_millis(258), value(&"a".to_owned()).into());
+    let batch = Commands {
+        reply_bytes_max: 1 << 16,
+        commands: vec![command; 2],
+    };
+    let mut reply = BytesMut::new();
+    put_response(&mut reply, Ok(&crate::forward::parked(9)));
+    let refusal = quicraft_transport::Refusal::new(quicraft_transport::RefusalCode::TooLarge, "b");
+    put_response(&mut reply, Err(&refusal));
+    (
+        "PROPOSE_MANY",
+        0x10d,
+        (
+            batch.encode().to_vec(),
+            "00000100 02010000 03000000 00a161 02010000 03000000 00a161",
+        ),
+        (
+            reply.to_vec(),
+            "ffffffff 09000000 050900000000000000 04000000 01000000 62",
+        ),
+    )
+}
+
 /// Protocol rule M18: version 8 appends a value to two messages of a repair.
 #[test]
 fn additions_to_the_messages_of_a_repair() {
@@ -572,7 +598,7 @@ fn every_method_of_a_group_has_golden_bytes() {
     let rows = [
         rows_of_groups(),
         rows_of_comparisons(),
-        vec![row_of_outcome()],
+        vec![row_of_outcome(), row_of_batch()],
     ]
     .concat();
     check(&rows, include_str!("forward/wire.rs"));

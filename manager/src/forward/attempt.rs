@@ -1,20 +1,19 @@
-//! Sends a request to one node, which may be this one, and interprets that node's response.
+//! Waits for one node's response to a batch of requests, for as long as that is worthwhile.
 
-use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, CatchUnwind, OptionFuture, ready};
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use quicraft_transport::link::{CallLane, Peer, Request};
-use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
-use quicraft_transport::{CallError, NodeId, Refusal, RefusalCode};
+use quicraft_transport::{CallError, NodeId};
 use tokio::time::{Instant, sleep, sleep_until};
-use tokio_util::task::AbortOnDropHandle;
 
-use super::pending::{Body, OnParked, Pending, Proposing, Question, Response};
-use super::wire::parked_ticket;
-use super::{Answer, GroupClient, MemberError, method};
+use super::pending::{Ended, Pending, Proposing, Reply, Replying};
+use super::{GroupClient, MemberError, Outcome, method};
 
 /// How long to wait for a former leader to respond to a liveness probe. Three round-trip times are
 /// added to this value.
@@ -25,142 +24,191 @@ const SIGN_OF_LIFE: Duration = Duration::from_millis(50);
 /// has to wait for disk writes.
 pub(crate) const LAST_WORD: Duration = Duration::from_secs(1);
 
-impl Pending {
-    /// Sends the request to `node` once. `leader` is the node that was believed to be the leader when
-    /// `node` was chosen.
+/// Where and when a batch was sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sent {
+    pub(super) node: u64,
+    /// The node that was believed to be the leader when `node` was chosen.
+    pub(super) leader: Option<u64>,
+    /// The queue's round of retries.
+    pub(super) round: u64,
+    pub(super) at: Instant,
+    /// Whether `node` has parked the proposal, which is then alone in its batch.
+    pub(super) is_parked: bool,
+}
+
+/// Requests of one group that are sent together, and that
+/// [may share a call](super::pending::Question::may_join).
+pub(super) struct Attempt {
+    pub(super) sent: Sent,
+    pub(super) requests: Vec<Pending>,
+    /// The result of a parked proposal, which is not sent again, and the end of the wait for it.
+    parked: Option<(Proposing, Replaced)>,
+}
+
+/// Returns the node that has replaced the leader, once the response of that leader is no longer awaited.
+type Replaced = BoxFuture<'static, u64>;
+
+/// The parked proposals of a batch, and their results.
+pub(super) type Parked = Vec<(Pending, Proposing)>;
+
+impl Attempt {
+    pub(super) const fn new(sent: Sent, requests: Vec<Pending>) -> Self {
+        let parked = None;
+        Self {
+            sent,
+            requests,
+            parked,
+        }
+    }
+
+    /// Creates an attempt for each `parked` proposal. They continue their batch's wait for `replaced`.
+    fn of_parked(sent: Sent, parked: Parked, replaced: Replaced) -> Vec<Self> {
+        if parked.is_empty() {
+            return Vec::new();
+        }
+        let (is_parked, replaced) = (true, replaced.shared());
+        let attempt = |(request, result)| Self {
+            sent: Sent { is_parked, ..sent },
+            requests: vec![request],
+            parked: Some((result, replaced.clone().boxed())),
+        };
+        parked.into_iter().map(attempt).collect()
+    }
+
+    /// Sends the requests once, and passes all of them to `report` together with their outcomes. `report`
+    /// returns the parked ones, and this method returns the attempts that wait for those.
     ///
     /// The attempt is abandoned if another node becomes the leader. The old leader may be dead, and
-    /// the transport declares the link lost only about a second after the election. If the request
-    /// is safe to send twice, the attempt is abandoned without any further wait.
-    pub(super) async fn attempt(
-        &mut self,
-        node: u64,
-        leader: Option<u64>,
-        on_parked: OnParked<'_>,
-    ) -> Result<Response, MemberError> {
-        let (client, question) = (&self.client, &self.question);
-        let (handle, is_proposal) = (&client.origin.handle, question.method == method::PROPOSE);
-        let id = NodeId::new(node);
-        let id = id.map_err(|_| MemberError::Unreachable("0 is not a valid node ID".to_owned()))?;
+    /// the transport declares the link lost only about a second after the election. If the requests
+    /// are safe to send twice, the attempt is abandoned without any further wait.
+    pub(super) async fn run(self, mut report: impl FnMut(Ended) -> Parked) -> Vec<Self> {
+        let (sent, requests) = (self.sent, self.requests);
+        let Some(first) = requests.first() else {
+            return Vec::new();
+        };
+        let (client, method) = (first.client.clone(), first.question.method);
+        let (handle, repeatable) = (&client.origin.handle, first.question.repeatable);
+        let Ok(id) = NodeId::new(sent.node) else {
+            let error = MemberError::Unreachable("0 is not a valid node ID".to_owned());
+            report(failed(requests, &error));
+            return Vec::new();
+        };
         let peer = (id != handle.node_id()).then(|| handle.peer(id));
         let peer = peer.as_ref();
         // A request that may itself change the leader keeps waiting for the node that it was sent
         // to. The local Raft responds anyway as soon as it learns of a new leader.
-        let may_leave = matches!(
-            question.method,
-            method::PROPOSE | method::READ_POINT | method::QUERY
-        ) && (peer.is_some() || question.repeatable);
-        let before = peer.and_then(links_without_one);
+        let may_leave = matches!(method, method::PROPOSE | method::READ_POINT | method::QUERY)
+            && (peer.is_some() || repeatable);
+        let called = peer.filter(|_| !sent.is_parked);
+        let before = called.and_then(links_without_one);
         // If there has been no link since the attempt began, the request cannot have been sent.
         let is_unsent = || before.is_some() && before == peer.and_then(links_without_one);
-        // The application's code must not end the task that sends the requests of all groups.
-        let answered = async { client.ask_node(question, peer, on_parked).await };
-        let answered = AssertUnwindSafe(answered).catch_unwind();
-        let replaced = async {
-            let now = client.another_leads(node, leader).await;
-            if let Some(peer) = peer.filter(|_| !question.repeatable) {
-                Box::pin(client.last_word(peer)).await;
-            }
-            now
-        };
         // A proposal that was sent stays in the window, because it still loads the network.
-        let cancelled = self.caller.closed().map(|()| !is_proposal || is_unsent());
-        tokio::select! {
-            biased;
-            true = cancelled, if !is_proposal || before.is_some() => Err(MemberError::late()),
-            answer = answered => {
-                answer.unwrap_or_else(|_| Err(MemberError::Unanswerable("it panicked".to_owned())))
+        let may_cancel = || method != method::PROPOSE || is_unsent();
+        let deadlines = requests.iter().map(|it| it.question.deadline);
+        let latest = deadlines.fold(first.question.deadline, Instant::max);
+        let (mut reply, mut replaced) = match self.parked {
+            Some((result, replaced)) => (shielded(|| alone(result)), replaced),
+            None => {
+                let awaited = peer.filter(|_| !repeatable).cloned();
+                let replaced = client.clone().replaced(sent, awaited).boxed();
+                (shielded(|| client.send(peer, &requests, latest)), replaced)
             }
-            // A call to a peer and a local proposal enforce the deadline themselves.
-            () = sleep_until(question.deadline), if peer.is_none() && !is_proposal => {
-                Err(MemberError::late())
-            }
-            now = replaced, if may_leave => {
-                let text = format!("no answer before node {now} led");
-                match is_unsent() {
-                    true => Err(MemberError::Unreachable(text)),
-                    false => Err(MemberError::Unknown(text)),
+        };
+        let mut requests = Vec::from_iter(requests.into_iter().map(Some));
+        let result = loop {
+            // A new call enforces the latest deadline, and knows whether it has sent anything by then.
+            let deadlines = requests.iter().flatten().map(|it| it.question.deadline);
+            let due = deadlines
+                .filter(|&it| called.is_none() || it < latest)
+                .min();
+            let cancelled = all_closed(&mut requests).map(|()| may_cancel());
+            let now = tokio::select! {
+                biased;
+                true = cancelled, if may_cancel() => break Err(MemberError::late()),
+                result = &mut reply => break result.unwrap_or_else(|_| panicked()),
+                Some(()) = OptionFuture::from(due.map(sleep_until)) => Instant::now(),
+                now = &mut replaced, if may_leave => {
+                    let text = format!("no answer before node {now} led");
+                    break match is_unsent() {
+                        true => Err(MemberError::Unreachable(text)),
+                        false => Err(MemberError::Unknown(text)),
+                    };
                 }
+            };
+            let is_late = |it: &mut Pending| it.question.deadline <= now;
+            let late = requests.iter_mut().filter_map(|it| it.take_if(is_late));
+            report(failed(late, &MemberError::late()));
+            if requests.iter().all(Option::is_none) {
+                return Vec::new();
             }
-        }
+        };
+        Self::of_parked(sent, report(ended(requests, result)), replaced)
     }
 }
 
+/// Pairs the remaining `requests` of a batch with their outcomes.
+fn ended(requests: Vec<Option<Pending>>, result: Reply) -> Ended {
+    match result {
+        Ok(outcomes) => {
+            let mut ended = Vec::with_capacity(outcomes.len());
+            let pairs = requests.into_iter().zip(outcomes);
+            ended.extend(pairs.filter_map(|(request, outcome)| Some((request?, outcome))));
+            ended
+        }
+        Err(error) => failed(requests.into_iter().flatten(), &error),
+    }
+}
+
+fn failed(requests: impl IntoIterator<Item = Pending>, error: &MemberError) -> Ended {
+    let fail = |request| (request, Outcome::Ready(Err(error.clone())));
+    requests.into_iter().map(fail).collect()
+}
+
+/// Returns the reply to a batch that has only the proposal with this `result`.
+fn alone(result: Proposing) -> Replying {
+    result.map_ok(|it| vec![Outcome::Ready(Ok(it))]).boxed()
+}
+
+/// Calls `send`, and catches a panic in it or in its future. The application's code must not
+/// end the task that sends the requests of all groups.
+fn shielded(send: impl FnOnce() -> Replying) -> CatchUnwind<AssertUnwindSafe<Replying>> {
+    let reply = catch_unwind(AssertUnwindSafe(send));
+    AssertUnwindSafe(reply.unwrap_or_else(|_| ready(panicked()).boxed())).catch_unwind()
+}
+
+fn panicked() -> Reply {
+    Err(MemberError::Unanswerable("it panicked".to_owned()))
+}
+
+/// Waits until no caller waits for any of the `requests`.
+fn all_closed(requests: &mut [Option<Pending>]) -> impl Future<Output = ()> {
+    poll_fn(move |context| {
+        let mut callers = requests.iter_mut().flatten().map(|it| &mut it.caller);
+        match callers.all(|it| it.poll_closed(context).is_ready()) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    })
+}
+
 impl GroupClient {
-    /// Starts to send the request to `peer`, or to this node if `peer` is `None`. The future is boxed,
-    /// so that a local proposal does not pay for the size of a call.
-    fn ask_node<'a>(
-        &'a self,
-        question: &'a Question,
-        peer: Option<&'a Peer>,
-        on_parked: OnParked<'a>,
-    ) -> Proposing<'a> {
-        let here = match (&question.body, peer) {
-            (Body::Command(command, _), None) => command.propose_here(question.deadline, on_parked),
-            _ => None,
-        };
-        here.unwrap_or_else(|| Box::pin(self.ask_encoded(question, peer, on_parked)))
-    }
-
-    async fn ask_encoded(
-        &self,
-        question: &Question,
-        peer: Option<&Peer>,
-        on_parked: OnParked<'_>,
-    ) -> Result<Response, MemberError> {
-        let deadline = question.deadline;
-        let encoder = peer.map_or(const { ValueForm::Named.encoder() }, ValueEncoder::for_peer);
-        let body = match &question.body {
-            Body::Encoded(body) => body.clone(),
-            Body::Command(command, _) => command.encode(self.origin.handle.config(), encoder)?,
-        };
-        let method = method::in_form(question.method, encoder.form());
-        let mut reply = self.call(peer, method, body, deadline).await?;
-        if let Some(ticket) = parked_ticket(&reply).filter(|_| method == method::PROPOSE_NAMED) {
-            on_parked();
-            let outcome = self.call(peer, method::OUTCOME, ticket, deadline).await;
-            // The proposal is in the log, so no error may claim that it had no effect.
-            reply = outcome.map_err(|error| match error {
-                MemberError::Unanswerable(_) => error,
-                error => MemberError::Unknown(error.to_string()),
-            })?;
-        }
-        let answer = Answer::split(&reply).map_err(|error| match question.method {
-            // A retry would apply the command again, only to get the same response.
-            method::PROPOSE => MemberError::Unanswerable(error.in_full()),
-            _ => MemberError::Unknown(error.in_full()),
-        });
-        match answer? {
-            // The group continues without the failed member, so another member may serve the
-            // request.
-            Answer::Failed(why) if question.repeatable && !(peer.is_none() && self.is_hosted) => {
-                Err(MemberError::Unknown(why))
+    /// Waits until the leader is a node other than the one to which a batch was `sent`, and returns that
+    /// node. If the response of a `peer` is still needed, that peer first gets some time to send it.
+    async fn replaced(self, sent: Sent, peer: Option<Peer>) -> u64 {
+        let mut leader = sent.leader;
+        let now = loop {
+            self.guide.another_than(leader).await;
+            leader = self.guide.leader();
+            if let Some(now) = leader.filter(|&now| now != sent.node) {
+                break now;
             }
-            answer => Result::from(answer).map(|it| Response::Encoded(it, method::form(method))),
-        }
-    }
-
-    async fn call(
-        &self,
-        peer: Option<&Peer>,
-        method: u16,
-        body: Bytes,
-        deadline: Instant,
-    ) -> Result<Bytes, MemberError> {
-        if let Some(peer) = peer {
-            let request = Request::new(self.origin.id, method, body);
-            let reply = peer.call(CallLane::Call, request, deadline);
-            return reply.await.map_err(not_answered);
-        }
-        let reply = Arc::clone(&self.guide).serve(method, body, deadline);
-        // A query may be slow, so it gets a task of its own, as it does when a peer sends it.
-        let reply = if method == method::QUERY {
-            let reply = AbortOnDropHandle::new(self.origin.handle.runtime().spawn(reply)).await;
-            reply.unwrap_or_else(|it| Err(Refusal::new(RefusalCode::Internal, it.to_string())))
-        } else {
-            reply.await
         };
-        reply.map_err(|refusal| refused(refusal.code, refusal.text))
+        if let Some(peer) = peer {
+            Box::pin(self.last_word(&peer)).await;
+        }
+        now
     }
 
     /// Waits so that a former leader has time to respond to a pending request. The wait is short,
@@ -179,18 +227,6 @@ impl GroupClient {
             sleep(SIGN_OF_LIFE).await;
         }
     }
-
-    /// Waits until the known leader changes from `leader` to a node other than `asked`, and returns
-    /// that node.
-    async fn another_leads(&self, asked: u64, mut leader: Option<u64>) -> u64 {
-        loop {
-            self.guide.another_than(leader).await;
-            leader = self.guide.leader();
-            if let Some(now) = leader.filter(|&now| now != asked) {
-                return now;
-            }
-        }
-    }
 }
 
 /// Returns `None` if this node has a link to `peer` now. Otherwise returns the number of links to
@@ -198,41 +234,4 @@ impl GroupClient {
 fn links_without_one(peer: &Peer) -> Option<u64> {
     let status = (!peer.is_linked()).then(|| peer.status())?;
     (status.links == 0).then_some(status.links_total)
-}
-
-/// Converts a transport error to a `MemberError` that says whether the request may have been
-/// executed.
-fn not_answered(error: CallError) -> MemberError {
-    let text = error.to_string();
-    match error {
-        CallError::Unreachable { .. } => MemberError::Unreachable(text),
-        CallError::TooLarge { size, limit, .. } => MemberError::TooLarge { size, limit },
-        CallError::Refused { refusal, .. } => refused(refusal.code, text),
-        // The request was sent, or this is a newer error variant that does not reveal the outcome.
-        _ => MemberError::Unknown(text),
-    }
-}
-
-/// Converts a peer's refusal to a `MemberError` that says whether the request may have been
-/// executed.
-const fn refused(code: RefusalCode, text: String) -> MemberError {
-    match code {
-        RefusalCode::UnknownGroup => MemberError::NotHosted(text),
-        // The request was refused before it reached the group.
-        RefusalCode::Busy
-        | RefusalCode::UnknownMethod
-        | RefusalCode::Undecodable
-        | RefusalCode::ShuttingDown
-        | RefusalCode::Corrupt
-        | RefusalCode::OriginMismatch
-        | RefusalCode::NotResumable
-        | RefusalCode::OtherOpenraft => MemberError::NotNow(text),
-        // A request over this node's limits is never sent, so either the response could not be sent
-        // or the peer has lower limits. A retry would fail too, so even a repeatable request ends
-        // here.
-        RefusalCode::TooLarge => MemberError::Unanswerable(text),
-        // The group may have seen the request. An unknown code from a later version does not reveal
-        // the outcome either.
-        _ => MemberError::Unknown(text),
-    }
 }

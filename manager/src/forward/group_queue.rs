@@ -1,7 +1,7 @@
 //! The requests of one group that wait to be sent, in the order in which they were made.
 //!
 //! The queue is listed with the node that it believes to be the leader, and that node's sending task
-//! takes requests from its head. A request that has to be repeated returns to its old position. Only
+//! takes batches from its head. A request that has to be repeated returns to its old position. Only
 //! while requests are held up does the queue have a task of its own, which follows the leader, ends
 //! pauses and enforces the deadlines.
 
@@ -9,15 +9,17 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quicraft_transport::chance;
 use quicraft_transport::task::detach;
+use quicraft_transport::{batch, chance};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use super::pending::{Pending, Response};
+use super::attempt::{Attempt, Parked, Sent};
+use super::batch::{ITEM_BYTES, REQUESTS_MAX};
+use super::pending::{Ended, Pending};
 use super::retry::Retry;
 use super::window::{Full, Window};
-use super::{GroupClient, MemberError, method};
+use super::{GroupClient, MemberError, Outcome, method};
 use crate::lock::lock;
 
 /// The number of requests for which an empty queue keeps its memory.
@@ -66,17 +68,9 @@ enum Delay {
     Full(usize, Option<Instant>),
 }
 
-/// A request that has left its queue.
-pub(super) struct Sent {
-    pub(super) pending: Pending,
-    /// See [`Pending::attempt`].
-    pub(super) leader: Option<u64>,
-    round: u64,
-}
-
 /// The result of a queue's turn.
 pub(super) enum Turn {
-    Sent(Sent),
+    Sent(Attempt),
     /// The queue has a request for which the window has no room.
     Full,
     /// The queue is no longer listed with this node.
@@ -98,6 +92,7 @@ impl GroupQueue {
         let (number, deadline) = (state.last_number, pending.question.deadline);
         pending.number = number;
         state.waiting.push_back(pending);
+        batch::note_work();
         self.wake_by(&mut state, deadline);
         if state.listed.is_none() {
             self.dispatch(state);
@@ -118,34 +113,31 @@ impl GroupQueue {
         }
     }
 
-    /// Removes the next request for the node that has this `listing`, and counts it in its `window`.
+    /// Removes the next batch for the node that has this `listing`, and counts it in its `window`.
     pub(super) fn take(self: &Arc<Self>, listing: u64, window: &mut Window, now: Instant) -> Turn {
         let mut state = lock(&self.state);
-        if state.listed.is_none() || state.listing != listing {
+        let Some(node) = state.listed.filter(|_| state.listing == listing) else {
             return Turn::Over;
+        };
+        let (requests, full) = state.take_batch(node, window, now);
+        if !requests.is_empty() {
+            state.in_flight += requests.len();
+            let sent = Sent {
+                node,
+                leader: state.leader,
+                round: state.round,
+                at: now,
+                is_parked: false,
+            };
+            return Turn::Sent(Attempt::new(sent, requests));
         }
-        while state.retry.as_ref().is_none_or(Retry::has_credit)
-            && let Some(head) = state.waiting.pop_front()
-        {
-            if now + head.reserve(state.delay.as_ref(), window) >= head.question.deadline {
-                head.expire(state.delay.as_ref());
-            } else if let Err(full) = window.admit(head.client.id(), head.bytes()) {
-                state.waiting.push_front(head);
-                state.delay = Some(Delay::Full(window.calls(), window.limit.applied_at));
-                if full == Full::Bytes {
-                    state.held_back = state.last_number;
-                }
-                self.watch(state);
-                return Turn::Full;
-            } else {
-                state.retry.iter_mut().for_each(Retry::record_sent);
-                state.in_flight += 1;
-                return Turn::Sent(Sent {
-                    pending: head,
-                    leader: state.leader,
-                    round: state.round,
-                });
+        if let Some(full) = full {
+            state.delay = Some(Delay::Full(window.calls(), window.limit.applied_at));
+            if full == Full::Bytes {
+                state.held_back = state.last_number;
             }
+            self.watch(state);
+            return Turn::Full;
         }
         state.listed = None;
         state.waiting.shrink_to(KEPT_REQUESTS);
@@ -155,54 +147,59 @@ impl GroupQueue {
         Turn::Over
     }
 
-    /// Returns whether the limit on bytes has held back the request with this number, or a later one.
-    pub(super) fn was_held_back(&self, number: u64) -> bool {
-        lock(&self.state).held_back >= number
+    /// Returns the number of the newest request that the limit on bytes has held back.
+    pub(super) fn held_back(&self) -> u64 {
+        lock(&self.state).held_back
     }
 
-    /// Records that the leader has parked a proposal.
-    pub(super) fn record_parked(self: &Arc<Self>) {
-        self.record_accepted(lock(&self.state));
+    /// Completes the requests that have `ended` at the time `now`, or queues them again. Returns those
+    /// that are parked.
+    pub(super) fn settle(self: &Arc<Self>, sent: Sent, ended: Ended, now: Instant) -> Parked {
+        let served = ended.iter().filter(|it| it.1.is_served()).count();
+        let parked = ended.iter().filter(|it| it.1.is_parked()).count();
+        if let Some((pending, _)) = ended.first().filter(|_| served > 0) {
+            pending.client.guide.note(sent.node, true);
+        }
+        let mut state = lock(&self.state);
+        state.in_flight -= served;
+        match served + parked {
+            accepted if accepted > 0 && !sent.is_parked => self.record_accepted(state, accepted),
+            _ => drop(state),
+        }
+        let mut waiting = Vec::with_capacity(parked);
+        for (pending, outcome) in ended {
+            match outcome {
+                Outcome::Ready(Ok(response)) => pending.finish(Ok((sent.node, response, now))),
+                Outcome::Ready(Err(error)) => self.record_missed(sent, pending, error, now),
+                Outcome::Parked(result) => waiting.push((pending, result)),
+            }
+        }
+        waiting
     }
 
-    /// Completes a request for which `node` had this `result`, or queues it again.
-    pub(super) fn settle(
+    /// Fails a request that has ended with `error`, or queues it again.
+    fn record_missed(
         self: &Arc<Self>,
-        Sent {
-            mut pending,
-            leader,
-            round,
-        }: Sent,
-        node: u64,
-        result: Result<Response, MemberError>,
-        was_parked: bool,
+        sent: Sent,
+        mut pending: Pending,
+        error: MemberError,
+        now: Instant,
     ) {
-        let is_cancelled = result.is_err() && pending.caller.is_closed();
-        let is_late = result.is_err() && Instant::now() >= pending.question.deadline;
+        let (Sent { node, leader, .. }, is_late) = (sent, now >= pending.question.deadline);
         if is_late {
             pending.client.guide.note_timeout(node);
         }
-        if is_late || !is_cancelled {
-            pending.client.guide.note(node, result.is_ok());
+        if is_late || !pending.caller.is_closed() {
+            pending.client.guide.note(node, false);
         }
         let mut state = lock(&self.state);
         state.in_flight -= 1;
-        let error = match result {
-            Ok(response) => {
-                match was_parked {
-                    true => drop(state),
-                    false => self.record_accepted(state),
-                }
-                return pending.finish(Ok((node, response)));
-            }
-            Err(error) => error,
-        };
         let origin = Arc::clone(&pending.client.origin);
         let is_unknown = matches!(error, MemberError::Unknown(_));
         let may_repeat = error.is_temporary() || is_unknown && pending.question.repeatable;
         // The caller is checked again under the lock, because it withdraws only a waiting request.
         let is_repeated = may_repeat && !is_late && !pending.caller.is_closed();
-        if is_repeated && round == state.round {
+        if is_repeated && sent.round == state.round {
             state.round += 1;
             let retry = Retry::new(origin.backoff(), leader);
             state
@@ -247,11 +244,11 @@ impl GroupQueue {
         state.waiting.clear();
     }
 
-    fn record_accepted(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+    fn record_accepted(self: &Arc<Self>, mut state: MutexGuard<'_, State>, requests: usize) {
         if state.waiting.is_empty() {
             (state.retry, state.delay) = (None, None);
         } else if let Some(retry) = &mut state.retry {
-            retry.record_accepted();
+            retry.record_accepted(requests);
             self.dispatch(state);
         }
     }
@@ -332,6 +329,44 @@ impl GroupQueue {
         while let Some(wake_at) = wake_at()
             && timeout_at(wake_at, self.changed.notified()).await.is_ok()
         {}
+    }
+}
+
+impl State {
+    /// Removes the requests at the head that fit into one call to `node`, and into its `window`. Also
+    /// returns the limit of the window that has ended the batch, if any.
+    fn take_batch(
+        &mut self,
+        node: u64,
+        window: &mut Window,
+        now: Instant,
+    ) -> (Vec<Pending>, Option<Full>) {
+        let (mut batch, mut bytes, mut bytes_max) = (Vec::<Pending>::new(), 0, None);
+        while batch.len() < REQUESTS_MAX
+            && self.retry.as_ref().is_none_or(Retry::has_credit)
+            && let Some(head) = self.waiting.pop_front()
+        {
+            if now + head.reserve(self.delay.as_ref(), window) >= head.question.deadline {
+                head.expire(self.delay.as_ref());
+                continue;
+            }
+            bytes += ITEM_BYTES + head.bytes().unwrap_or(0);
+            let fits = batch.first().is_none_or(|first| {
+                head.question.may_join(&first.question)
+                    && bytes <= *bytes_max.get_or_insert_with(|| head.client.batch_bytes_max(node))
+            });
+            let admitted = fits.then(|| window.admit(head.client.id(), head.bytes()));
+            if admitted != Some(Ok(())) {
+                self.waiting.push_front(head);
+                return (batch, admitted.and_then(Result::err));
+            }
+            self.retry.iter_mut().for_each(Retry::record_sent);
+            if batch.is_empty() {
+                batch.reserve_exact(REQUESTS_MAX.min(1 + self.waiting.len()));
+            }
+            batch.push(head);
+        }
+        (batch, None)
     }
 }
 

@@ -6,19 +6,21 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use quicraft_transport::batch;
 use quicraft_transport::task::detach;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::task::coop::{consume_budget, unconstrained};
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
-use super::group_queue::{GroupQueue, Sent, Turn};
+use super::attempt::{Attempt, Sent};
+use super::group_queue::{GroupQueue, Turn};
 use super::limit::Sample;
+use super::pending::Ended;
 use super::window::{PEER_CALLS_MAX, Window};
 use crate::lock::lock;
 
@@ -75,13 +77,13 @@ impl LeaderQueues {
 }
 
 impl LeaderQueue {
-    /// Takes requests from the groups in turn, until none is left that fits into the window.
-    fn fill(&mut self, mut send: impl FnMut(Arc<GroupQueue>, Sent)) {
+    /// Takes batches from the groups in turn, until none is left that fits into the window.
+    fn fill(&mut self, mut send: impl FnMut(Arc<GroupQueue>, Attempt)) {
         let (mut held_back, now) = (Vec::new(), Instant::now());
         while let Some((group, listing)) = self.turns.pop_front() {
             match group.take(listing, &mut self.window, now) {
-                Turn::Sent(sent) => {
-                    send(Arc::clone(&group), sent);
+                Turn::Sent(attempt) => {
+                    send(Arc::clone(&group), attempt);
                     self.turns.push_back((group, listing));
                 }
                 Turn::Full => held_back.push((group, listing)),
@@ -97,29 +99,39 @@ impl LeaderQueue {
 struct Sender {
     leaders: Arc<LeaderQueues>,
     node: u64,
-    /// Signals that a group has been listed, or that a proposal has been parked.
+    /// Signals that a group has been listed, or that part of a batch has left the window.
     changed: Arc<Notify>,
 }
 
 impl Sender {
     async fn run(&self) {
         let mut in_flight = FuturesUnordered::new();
-        while self.fill(|group, sent| in_flight.push(self.send(group, sent))) {
+        loop {
+            // Otherwise this task would run after each caller, and send its request alone.
+            batch::collect().await;
+            if !self.fill(|group, attempt| in_flight.push(self.send(group, attempt))) {
+                return;
+            }
             // tokio would interrupt a burst of responses after 128, and all others would then be
             // polled in vain. The burst is bounded, because no request is added in the meantime.
-            tokio::select! {
+            let mut ended = tokio::select! {
                 biased;
-                _ = unconstrained(in_flight.next()) => {
-                    while unconstrained(in_flight.next()).now_or_never() == Some(Some(())) {}
-                }
-                () = self.changed.notified() => {}
+                ended = unconstrained(in_flight.next()) => ended,
+                () = self.changed.notified() => None,
+            };
+            while let Some((group, parked)) = ended {
+                in_flight.extend(
+                    parked
+                        .into_iter()
+                        .map(|it| self.send(Arc::clone(&group), it)),
+                );
+                ended = unconstrained(in_flight.next()).now_or_never().flatten();
             }
-            consume_budget().await;
         }
     }
 
     /// Passes all requests that fit to `send`. Returns `false` if the task has nothing left to do.
-    fn fill(&self, send: impl FnMut(Arc<GroupQueue>, Sent)) -> bool {
+    fn fill(&self, send: impl FnMut(Arc<GroupQueue>, Attempt)) -> bool {
         let mut queues = lock(&self.leaders.queues);
         let Some(queue) = queues.get_mut(&self.node) else {
             return false;
@@ -136,45 +148,49 @@ impl Sender {
         false
     }
 
-    fn release(&self, release: impl FnOnce(&mut Window)) {
-        if let Some(queue) = lock(&self.leaders.queues).get_mut(&self.node) {
-            release(&mut queue.window);
-        }
+    /// Makes one attempt, and returns its requests to their `group`'s queue. Returns the attempts that
+    /// wait for the parked proposals.
+    async fn send(
+        &self,
+        group: Arc<GroupQueue>,
+        attempt: Attempt,
+    ) -> (Arc<GroupQueue>, Vec<Attempt>) {
+        let (sent, count) = (attempt.sent, attempt.requests.len());
+        let settle = |ended: Ended| {
+            if ended.len() < count {
+                self.changed.notify_one();
+            }
+            let now = Instant::now();
+            self.release(sent, &ended, group.held_back(), now);
+            group.settle(sent, ended, now)
+        };
+        let parked = attempt.run(settle).await;
+        (group, parked)
     }
 
-    /// Makes one attempt, and returns the request to its group's `queue`.
-    async fn send(&self, queue: Arc<GroupQueue>, mut sent: Sent) {
-        let pending = &mut sent.pending;
-        let (group, bytes, number) = (pending.client.id(), pending.bytes(), pending.number);
-        let (timeout, sent_at) = (pending.timeout(), Instant::now());
-        let release_bytes = |window: &mut Window, is_applied| {
-            let Some(bytes) = bytes else { return };
-            let (now, is_limited) = (Instant::now(), queue.was_held_back(number));
-            let sample = Sample {
-                bytes,
-                took: now - sent_at,
-                timeout,
-                is_applied,
-                is_limited,
-            };
-            window.release_bytes(group, sample, now);
+    /// Frees the part of the window that the `ended` requests no longer need. The limit on bytes has
+    /// held back those up to the number `held_back`.
+    fn release(&self, sent: Sent, ended: &Ended, held_back: u64, now: Instant) {
+        let mut queues = lock(&self.leaders.queues);
+        let Some(LeaderQueue { window, .. }) = queues.get_mut(&self.node) else {
+            return;
         };
-        let is_parked = AtomicBool::new(false);
-        let on_parked = || {
-            is_parked.store(true, Ordering::Relaxed);
-            self.release(|window| release_bytes(window, false));
-            self.changed.notify_one();
-            queue.record_parked();
-        };
-        let result = pending.attempt(self.node, sent.leader, &on_parked).await;
-        let was_parked = is_parked.load(Ordering::Relaxed);
-        self.release(|window| {
-            window.release_call(group);
-            if !was_parked {
-                release_bytes(window, result.is_ok());
+        for (pending, outcome) in ended {
+            let group = pending.client.id();
+            if !outcome.is_parked() {
+                window.release_call(group);
             }
-        });
-        queue.settle(sent, self.node, result, was_parked);
+            if let Some(bytes) = pending.bytes().filter(|_| !sent.is_parked) {
+                let sample = Sample {
+                    bytes,
+                    took: now - sent.at,
+                    timeout: pending.timeout(),
+                    is_applied: outcome.is_served(),
+                    is_limited: pending.number <= held_back,
+                };
+                window.release_bytes(group, sample, now);
+            }
+        }
     }
 }
 

@@ -9,6 +9,8 @@
 //! fails with `Unknown`, unless the caller marked it as idempotent.
 
 mod attempt;
+pub(crate) mod batch;
+mod call;
 mod client;
 mod command;
 mod group_queue;
@@ -18,6 +20,7 @@ mod limit;
 mod member_error;
 mod meter;
 mod origin;
+mod outcome;
 mod pending;
 mod remote_group;
 mod request;
@@ -37,6 +40,7 @@ pub(crate) use guide::{Guide, Members, TimedOut};
 pub(crate) use leader_queue::LeaderQueues;
 pub(crate) use member_error::MemberError;
 pub(crate) use origin::{Concerns, Origin, link_problem, reaches};
-pub(crate) use pending::{OnParked, Proposing, Response};
-pub(crate) use request::{Held, ProposeHere, Written};
+pub(crate) use outcome::Outcome;
+pub(crate) use pending::{Replying, Response};
+pub(crate) use request::{Held, ProposeHere, Submission, Written};
 pub(crate) use wire::{Answer, encoded, method, parked, policy_body};

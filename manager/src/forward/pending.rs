@@ -10,7 +10,7 @@ use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::{GroupClient, MemberError, method};
+use super::{GroupClient, MemberError, Outcome, method};
 use crate::RequestError;
 
 /// A request for a group's leader.
@@ -41,6 +41,18 @@ impl Question {
             is_measured,
         }
     }
+
+    /// Returns whether the request may share a call with the `first` one of a batch. Reads then share
+    /// one read point too, which is safe because all of them began before it was requested.
+    pub(super) fn may_join(&self, first: &Self) -> bool {
+        match (&self.body, &first.body) {
+            (Body::Command(..), Body::Command(..)) => self.repeatable == first.repeatable,
+            (Body::Encoded(own), Body::Encoded(other)) => {
+                [self.method, first.method] == [method::READ_POINT; 2] && own == other
+            }
+            _ => false,
+        }
+    }
 }
 
 pub(super) enum Body {
@@ -50,21 +62,26 @@ pub(super) enum Body {
 }
 
 /// A command of any type.
-pub(super) trait Command: Send + Sync {
+pub(super) trait Command: Any + Send + Sync {
     /// Encodes the command with an `encoder` whose output the leader can decode.
     fn encode(&self, config: &TransportConfig, encoder: ValueEncoder)
     -> Result<Bytes, MemberError>;
 
-    /// Passes the command to the local Raft without encoding it, if the caller's handle has one.
-    fn propose_here<'a>(&self, deadline: Instant, on_parked: OnParked<'a>)
-    -> Option<Proposing<'a>>;
+    /// Passes the commands of `requests` to the local Raft without encoding them. Returns `None` unless
+    /// they have the type of this command, and the handle of its caller has a local Raft.
+    fn propose_here(&self, requests: &[Pending]) -> Option<Replying>;
 }
 
-/// Is called when a command is in the leader's log but no longer needs the network, because it waits
-/// for a slow state machine or for a lost majority.
-pub(crate) type OnParked<'a> = &'a (dyn Fn() + Sync);
+/// The outcome of each request of a batch, or an error that applies to all of them.
+pub(crate) type Reply = Result<Vec<Outcome<Response>>, MemberError>;
 
-pub(crate) type Proposing<'a> = BoxFuture<'a, Result<Response, MemberError>>;
+pub(crate) type Replying = BoxFuture<'static, Reply>;
+
+/// Returns the result of a parked proposal.
+pub(super) type Proposing = BoxFuture<'static, Result<Response, MemberError>>;
+
+/// Requests whose attempt has ended.
+pub(super) type Ended = Vec<(Pending, Outcome<Response>)>;
 
 /// The result of a request. The caller decodes it, because that may take long.
 pub(crate) enum Response {
@@ -108,21 +125,21 @@ impl Pending {
         self.question.deadline - self.started
     }
 
-    /// Sends the caller the response of a node, or an error.
-    pub(super) fn finish(self, result: Result<(u64, Response), RequestError>) {
+    /// Sends the caller an error, or the response of a node and the time at which that arrived.
+    pub(super) fn finish(self, result: Result<(u64, Response, Instant), RequestError>) {
         let (method, was_repeated) = (self.question.method, self.lost.is_some());
         let result = result.map_err(|error| reported(method, error, self.lost.map(|it| *it)));
         let is_measured = match &result {
-            Ok((_, Response::Encoded(bytes, _))) => (self.question.is_measured)(bytes),
+            Ok((_, Response::Encoded(bytes, _), _)) => (self.question.is_measured)(bytes),
             _ => true,
         };
         if is_measured && !self.caller.is_closed() {
-            let outcome = result.as_ref().map(|_| self.started.elapsed());
+            let outcome = result.as_ref().map(|it| it.2 - self.started);
             self.client.origin.meter.record(method, outcome);
         }
         // The caller may make its next request immediately.
         drop((self.permit, self.question));
-        drop(self.caller.send(result.map(|(node, response)| Served {
+        drop(self.caller.send(result.map(|(node, response, _)| Served {
             node,
             response,
             was_repeated,

@@ -91,10 +91,10 @@ impl Retry {
         self.credit -= 1;
     }
 
-    /// Records that the leader has served or parked a request.
-    pub(super) fn record_accepted(&mut self) {
+    /// Records that the leader has served or parked this number of `requests`.
+    pub(super) fn record_accepted(&mut self, requests: usize) {
         self.route = Route::new(self.route.first_backoff());
-        (self.credit, self.pauses) = (self.credit.saturating_add(GROWTH), 0);
+        (self.credit, self.pauses) = (self.credit.saturating_add(GROWTH * requests), 0);
     }
 
     /// Records that `node` did not serve a request. Only a request that is repeated has a reason `why`,
@@ -157,7 +157,7 @@ mod tests {
         let mut retry = Clocked::new();
         retry.refuse(2);
         assert_eq!((retry.wait(Some(2)), retry.send()), ((20, 2), 1));
-        retry.0.record_accepted();
+        retry.0.record_accepted(1);
         assert_eq!((retry.wait(Some(2)), retry.send()), ((0, 2), GROWTH));
     }
 

@@ -7,9 +7,10 @@
 //!
 //! Only proposals count in bytes, and only until they no longer need the network. A group may always
 //! use an equal share of the bytes, and gets only one of the last free calls, so its requests do not wait
-//! for those of an overloaded or stuck group. This module performs no I/O.
+//! for those of an overloaded or stuck group. Each request of a batch counts as a call, because it needs
+//! one of its own if it is parked. This module performs no I/O.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use quicraft_transport::GroupId;
 use quicraft_transport::limits::CALLS_IN_FLIGHT_MAX;
@@ -50,7 +51,7 @@ pub(super) struct Window {
 #[derive(Debug, Default)]
 struct Counts {
     total: usize,
-    groups: HashMap<GroupId, usize>,
+    groups: BTreeMap<GroupId, usize>,
 }
 
 impl Counts {

@@ -9,35 +9,23 @@ use futures_util::future::BoxFuture;
 use openraft::storage::RaftStateMachine;
 use openraft::{RaftTypeConfig, ReadPolicy};
 use quicraft_transport::frame::PROTOCOL_VERSION;
-use quicraft_transport::openraft_010::{
-    Codec as _, CodecError, RaftCodec, ValueEncoder, ValueForm, decode_value,
-};
+use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec};
 use quicraft_transport::{Refusal, RefusalCode};
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::task::TaskTracker;
+use tokio::time::Instant;
 
 use super::change::MembershipChanger;
+use super::forwarded::Forwarded;
 use super::leader::LeaderState;
-use super::parked::Parked;
 use super::reads::Reader;
 use super::transfer::Transfer;
 use super::writes::{Cycles, Writer};
 use super::{LocalRaft, Queries, errors, leases};
 use crate::change::GroupRefusal;
 use crate::clock::Stamping;
-use crate::forward::{
-    Answer, Checked, Guide, LAST_WORD, MemberError, Written, answer_bytes_max, encoded, fits_log,
-    method, parked,
-};
+use crate::forward::batch::Commands;
+use crate::forward::{Answer, Guide, MemberError, encoded, method};
 use crate::{ClusterNode, Comparison};
-
-/// The first protocol version in which a caller can collect the outcome of a parked proposal.
-const PARKING_SINCE: u16 = 7;
-
-/// A forwarded proposal that has been started.
-type Proposal<C> = BoxFuture<'static, Result<Written<C>, MemberError>>;
 
 /// Decodes each request, passes it to the type that is responsible, and encodes the response.
 pub(super) struct RequestHandler<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -46,9 +34,7 @@ pub(super) struct RequestHandler<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) reader: Reader<C, SM>,
     membership: MembershipChanger<C, SM>,
     queries: Option<Queries>,
-    /// Tracks proposals forwarded by peers that have not received a response yet.
-    forwarded: TaskTracker,
-    parked: Parked<Proposal<C>>,
+    pub(super) forwarded: Forwarded<C, SM>,
 }
 
 impl<C, SM> RequestHandler<C, SM>
@@ -65,31 +51,18 @@ where
         queries: Option<Queries>,
         cycles: Arc<Cycles>,
     ) -> Arc<Self> {
+        let writer = Arc::new(Writer::new(Arc::clone(raft), cycles, stamping));
         Arc::new(Self {
             raft: Arc::clone(raft),
-            writer: Arc::new(Writer::new(Arc::clone(raft), cycles, stamping)),
+            forwarded: Forwarded::new(raft, &writer),
+            writer,
             reader: Reader::new(Arc::clone(raft)),
             membership: MembershipChanger {
                 raft: Arc::clone(raft),
                 keep_nodes,
             },
             queries,
-            forwarded: TaskTracker::new(),
-            parked: Parked::new(raft.origin.config.requests_max),
         })
-    }
-
-    /// Waits until every proposal that a peer forwarded to this node has a response, because no
-    /// other node can report the outcome of those proposals.
-    ///
-    /// Returns immediately unless another node is the leader. While this node leads, new proposals
-    /// would keep arriving.
-    pub(super) async fn settle_forwarded(&self, deadline: Instant) {
-        let leader = self.raft.named_leader();
-        if leader.is_some_and(|leader| leader != self.raft.origin.me()) {
-            self.forwarded.close();
-            drop(timeout_at(deadline, self.forwarded.wait()).await);
-        }
     }
 
     /// Handles an encoded request for the group's leader and returns the encoded response.
@@ -104,11 +77,16 @@ where
     ) -> Result<Bytes, Refusal> {
         let response = match method {
             method::PROPOSE | method::PROPOSE_NAMED => {
-                return self
-                    .propose(method::form(method), version, body, deadline)
-                    .await;
+                let form = method::form(method);
+                return self.forwarded.propose(form, version, body, deadline).await;
             }
-            method::OUTCOME => return self.outcome(version, &body).boxed().await,
+            method::PROPOSE_MANY => {
+                let batch = Commands::decode(body);
+                let batch =
+                    batch.map_err(|it| Refusal::new(RefusalCode::Undecodable, it.to_string()))?;
+                return self.forwarded.propose_many(version, batch, deadline).await;
+            }
+            method::OUTCOME => return self.forwarded.outcome(&body).boxed().await,
             method::READ_POINT => {
                 self.raft.timers.record_request();
                 Answer::from(self.reader.read_point(policy_of(&body)?).await).encode()
@@ -164,73 +142,6 @@ where
         response.map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
     }
 
-    /// Proposes an encoded command, and returns its outcome or the ticket with which it is parked.
-    async fn propose(
-        &self,
-        form: ValueForm,
-        version: u16,
-        body: Bytes,
-        deadline: Instant,
-    ) -> Result<Bytes, Refusal> {
-        // The sender checked the size too, but against its own limits.
-        fits_log(self.raft.origin.handle.config(), form, &body)
-            .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
-        let command = decode_value(form, &body).map_err(undecodable)?;
-        let (command, size) = (self.check_for_older_nodes(command)?, body.len());
-        drop(body);
-        let (writer, token) = (Arc::clone(&self.writer), self.forwarded.token());
-        let (park, is_parked) = oneshot::channel::<()>();
-        let mut proposal: Proposal<C> = Box::pin(async move {
-            let _token = token;
-            writer
-                .submit_one(command, size, deadline, || drop(park))
-                .await
-        });
-        let written = tokio::select! {
-            biased;
-            written = &mut proposal => written,
-            _ = is_parked, if form == ValueForm::Named && version >= PARKING_SINCE => {
-                match self.parked.insert(proposal, deadline) {
-                    Ok(ticket) => return Ok(parked(ticket)),
-                    Err(proposal) => proposal.await,
-                }
-            }
-        };
-        self.encode(written, ValueEncoder::new(form, version))
-    }
-
-    /// Waits for the outcome of the proposal that is parked with `ticket`.
-    async fn outcome(&self, version: u16, ticket: &[u8]) -> Result<Bytes, Refusal> {
-        let ticket = ticket.try_into().map(u64::from_le_bytes);
-        // The state machine may be stuck, and a caller without a replica sees no election. A caller
-        // with a replica gives up sooner.
-        let replaced = self.raft.until_replaced().then(|_| sleep(2 * LAST_WORD));
-        let written = match ticket.ok().and_then(|it| self.parked.take(it)) {
-            Some(proposal) => tokio::select! {
-                biased;
-                written = proposal => written,
-                () = replaced => Err(MemberError::Unknown(
-                    "it has lost its leadership, and has not applied the command yet".to_owned(),
-                )),
-            },
-            None => Err(MemberError::Unknown(
-                "it has forgotten the proposal".to_owned(),
-            )),
-        };
-        self.encode(written, ValueEncoder::new(ValueForm::Named, version))
-    }
-
-    /// Encodes the outcome of a proposal.
-    fn encode(
-        &self,
-        written: Result<Written<C>, MemberError>,
-        encoder: ValueEncoder,
-    ) -> Result<Bytes, Refusal> {
-        let bytes_max = answer_bytes_max(self.raft.origin.handle.config());
-        let response = Answer::from(written).encode_in(encoder, bytes_max);
-        response.map_err(unsendable_response)
-    }
-
     async fn compare(&self, deadline: Instant) -> Result<Comparison, MemberError> {
         let raft = &*self.raft;
         let progress = || LeaderState::of(raft).map(|state| state.progress());
@@ -248,20 +159,6 @@ where
         let progress = LeaderState::of(&self.raft)?.progress();
         let members = progress.lag.into_keys().collect();
         self.raft.participant.trust(&members, node, deadline).await
-    }
-
-    /// Checks that nodes on an older protocol version can decode a forwarded command. The sender
-    /// made the same check, but it may never have connected to those nodes, and so may not know
-    /// their version.
-    fn check_for_older_nodes(&self, command: C::D) -> Result<C::D, Refusal> {
-        let handle = &self.raft.origin.handle;
-        if ValueEncoder::for_cluster(handle) == ValueForm::Named.encoder() {
-            return Ok(command);
-        }
-        let checked = Checked::new(handle, command, false);
-        let checked =
-            checked.map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()));
-        Ok(checked?.command)
     }
 }
 
@@ -291,18 +188,7 @@ fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
     RaftCodec::decode(body).map_err(undecodable)
 }
 
-/// Returns the refusal to send when a command was applied but its response cannot be encoded.
-///
-/// The caller must not retry, because a retry would apply the command again and fail in the same
-/// way. The refusal uses the code `TooLarge`, the only code for which callers of every release
-/// report an unknown outcome and do not retry.
-fn unsendable_response(error: CodecError) -> Refusal {
-    let cause = error.in_full();
-    let text = format!("the command was applied, but its response cannot be sent: {cause}");
-    Refusal::new(RefusalCode::TooLarge, text)
-}
-
-fn undecodable(error: CodecError) -> Refusal {
+pub(super) fn undecodable(error: CodecError) -> Refusal {
     Refusal::new(RefusalCode::Undecodable, error.in_full())
 }
 

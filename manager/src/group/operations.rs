@@ -249,7 +249,7 @@ where
 
     fn settle(&self, deadline: Instant) -> BoxFuture<'_, usize> {
         Box::pin(async move {
-            self.inner.handler.settle_forwarded(deadline).await;
+            self.inner.handler.forwarded.settle(deadline).await;
             self.inner.client.origin.settle(deadline).await
         })
     }

@@ -4,30 +4,45 @@
 //! machine therefore ends its call with a ticket, and the caller waits in a second, small call.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::mem;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use quicraft_transport::chance;
-use tokio::time::Instant;
+use quicraft_transport::task::detach;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
 
 use crate::lock::lock;
+
+/// The interval at which the proposals that nobody has asked for in time are dropped.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The parked proposals of one group.
 pub(super) struct Parked<T> {
     /// The offset of all tickets, so that a ticket from before a restart matches no proposal.
     offset: u64,
-    last_number: AtomicU64,
-    /// The proposals and their deadlines, by number.
-    proposals: Mutex<BTreeMap<u64, (T, Instant)>>,
+    state: Arc<Mutex<State<T>>>,
     capacity: usize,
 }
 
-impl<T> Parked<T> {
+struct State<T> {
+    last_number: u64,
+    /// The proposals and their deadlines, by number.
+    proposals: BTreeMap<u64, (T, Instant)>,
+    /// Whether a task runs [`sweep`].
+    is_swept: bool,
+}
+
+impl<T: Send + 'static> Parked<T> {
     pub(super) fn new(capacity: usize) -> Self {
         Self {
             offset: chance::random(),
-            last_number: AtomicU64::new(0),
-            proposals: Mutex::default(),
+            state: Arc::new(Mutex::new(State {
+                last_number: 0,
+                proposals: BTreeMap::new(),
+                is_swept: false,
+            })),
             capacity,
         }
     }
@@ -35,29 +50,44 @@ impl<T> Parked<T> {
     /// Keeps `proposal` at least until `deadline`, and returns its ticket. Returns the proposal itself
     /// if there is no room.
     pub(super) fn insert(&self, proposal: T, deadline: Instant) -> Result<u64, T> {
-        let (mut proposals, now) = (lock(&self.proposals), Instant::now());
-        while let Some(oldest) = proposals.first_entry().filter(|it| it.get().1 <= now) {
-            oldest.remove();
-        }
-        if proposals.len() >= self.capacity {
+        let mut state = lock(&self.state);
+        if state.proposals.len() >= self.capacity {
             return Err(proposal);
         }
-        let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
-        proposals.insert(number, (proposal, deadline));
+        state.last_number += 1;
+        let number = state.last_number;
+        state.proposals.insert(number, (proposal, deadline));
+        if !mem::replace(&mut state.is_swept, true) {
+            detach(&Handle::current(), sweep(Arc::downgrade(&self.state)));
+        }
         Ok(number.wrapping_add(self.offset))
     }
 
     /// Removes and returns the proposal with this ticket.
     pub(super) fn take(&self, ticket: u64) -> Option<T> {
         let number = ticket.wrapping_sub(self.offset);
-        lock(&self.proposals).remove(&number).map(|it| it.0)
+        lock(&self.state).proposals.remove(&number).map(|it| it.0)
+    }
+}
+
+/// Drops the proposals whose deadlines have passed, until there are no proposals left.
+async fn sweep<T>(state: Weak<Mutex<State<T>>>) {
+    loop {
+        sleep(SWEEP_INTERVAL).await;
+        let Some(state) = state.upgrade() else {
+            return;
+        };
+        let (mut state, now) = (lock(&state), Instant::now());
+        state.proposals.retain(|_, it| it.1 > now);
+        state.is_swept = !state.proposals.is_empty();
+        if !state.is_swept {
+            return;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -66,8 +96,8 @@ mod tests {
         let [a, b] = ['a', 'b'].map(|it| parked.insert(it, deadline).unwrap());
         assert_eq!(parked.insert('c', deadline), Err('c'));
         assert_eq!([b, b].map(|it| parked.take(it)), [Some('b'), None]);
-        tokio::time::sleep_until(deadline).await;
-        parked.insert('d', deadline).unwrap();
-        assert_eq!(parked.take(a), None);
+        let d = parked.insert('d', deadline + 2 * SWEEP_INTERVAL).unwrap();
+        tokio::time::sleep_until(deadline + SWEEP_INTERVAL).await;
+        assert_eq!([a, d].map(|it| parked.take(it)), [None, Some('d')]);
     }
 }

@@ -25,6 +25,7 @@ use tokio::sync::Semaphore;
 use super::LocalRaft;
 use super::handler::{RequestHandler, policy_of};
 use crate::ClusterNode;
+use crate::forward::batch::Commands;
 use crate::forward::method;
 
 /// The service through which peers reach one group on this node.
@@ -79,7 +80,11 @@ where
         if context.method == method::READ_POINT {
             (self.expedite_commits)(commit_delay_for_read(&body));
         }
-        let admitted = Arc::clone(&self.requests).try_acquire_owned();
+        let requests = match context.method {
+            method::PROPOSE_MANY => Commands::count(&body),
+            _ => 1,
+        };
+        let admitted = Arc::clone(&self.requests).try_acquire_many_owned(requests);
         let handler = Arc::clone(&self.handler);
         async move {
             let text = "too many forwarded requests for the group";

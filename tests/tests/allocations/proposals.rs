@@ -78,23 +78,23 @@ fn overhead(writers: u64) -> [f64; 2] {
     [proposed[0] - written[0], proposed[1] - written[1]]
 }
 
-/// The overhead is that of a concurrent proposal, and the task that sends it.
+/// A single proposal pays the whole fixed cost of a batch, which includes two tasks.
 #[test]
 fn single_proposal_stays_within_the_allocation_limit() {
     let [allocations, bytes] = overhead(1);
     assert!(
-        allocations <= 11.1 && bytes <= 5_400.0,
+        allocations <= 31.1 && bytes <= 10_500.0,
         "{allocations} allocations and {bytes} bytes more"
     );
 }
 
-/// The node owns a proposal, so it allocates the command's decoded copy, the request, its futures, the
-/// channels for its result, and that result.
+/// The node owns a proposal, so it allocates the command's decoded copy, the request, the channel for its
+/// result, and that result.
 #[test]
 fn concurrent_proposals_stay_within_the_allocation_limit() {
     let [allocations, bytes] = overhead(64);
     assert!(
-        allocations <= 7.2 && bytes <= 4_000.0,
+        allocations <= 4.7 && bytes <= 1_500.0,
         "{allocations} allocations and {bytes} bytes more"
     );
 }

@@ -4,8 +4,9 @@
 use std::future::poll_fn;
 use std::pin::pin;
 
-use quicraft_transport::Lane;
+use quicraft_transport::link::CallLane;
 use quicraft_transport::openraft_010::limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
+use quicraft_transport::{CallError, Lane, RefusalCode};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -32,6 +33,78 @@ async fn no_proposal_waits_a_round_trip_for_others() {
     cluster.switch.set_default(Conditions::delayed(50 * MS));
     assert_below(burst(&cluster, leader, "local").await, 150 * MS);
     assert_below(burst(&cluster, follower, "forwarded").await, 250 * MS);
+}
+
+/// Returns the number of calls that `from` has made to `to` on the Call lane.
+fn calls(cluster: &ManagedCluster, from: u64, to: u64) -> u64 {
+    let mut lanes = cluster.node(from).link(to).lanes.into_iter();
+    lanes.find(|it| it.lane == Lane::Call).unwrap().calls
+}
+
+/// Protocol rule M2: a batch has up to 64 commands.
+#[tokio::test(start_paused = true)]
+async fn forwarded_proposals_share_calls_unless_the_link_has_an_older_protocol() {
+    for (version, expected) in [(8, 4..=6), (7, 200..=202)] {
+        let mut spec = ManagedSpec::without_groups(3, ROUND_TRIP);
+        spec.versions.insert(2, Versions::new(3, version).unwrap());
+        let cluster = ManagedCluster::with_group_in(spec, &[1, 2, 3]).await;
+        cluster.write(2, "first").await;
+        let before = calls(&cluster, 2, 1);
+        burst(&cluster, 2, "forwarded").await;
+        let made = calls(&cluster, 2, 1) - before;
+        assert!(expected.contains(&made), "version {version}: {made} calls");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_share_a_call_only_if_they_were_queued_before_it_was_sent() {
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.write(follower, "first").await;
+    let before = calls(&cluster, follower, leader);
+    let reads = || join_all((0..20).map(|_| cluster.read(follower)));
+    let (early, late) = join!(reads(), async {
+        sleep(ROUND_TRIP / 2).await;
+        reads().await
+    });
+    assert!(early.iter().chain(&late).all(Result::is_ok));
+    assert_eq!(calls(&cluster, follower, leader) - before, 2);
+}
+
+/// Protocol rule M1: a command that the leader cannot decode or accept affects no other in its batch.
+#[tokio::test(start_paused = true)]
+async fn invalid_command_in_a_batch_is_refused_alone() {
+    const PROPOSE_MANY: u16 = 0x10d;
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    let mut body = u32::MAX.to_le_bytes().to_vec();
+    for (millis, command) in [
+        (1_000_u32, b"\0\xc1\0\0"),
+        (0, b"\0\xc4\x01a"),
+        (1_000, b"\0\xc4\x01b"),
+    ] {
+        body.extend(
+            [&millis.to_le_bytes(), &4_u32.to_le_bytes(), command]
+                .map(|it| *it)
+                .concat(),
+        );
+    }
+    let (sender, group) = (cluster.node(follower), GroupId::new(1));
+    let send = |body: &[u8]| {
+        sender.call(
+            leader,
+            CallLane::Call,
+            group,
+            PROPOSE_MANY,
+            body.to_vec(),
+            LIMIT,
+        )
+    };
+    let truncated = send(&body[..body.len() - 1]).await;
+    assert_matches!(truncated, Err(CallError::Refused { refusal, .. }) if refusal.code == RefusalCode::Undecodable);
+    let reply = send(&body).await.unwrap();
+    assert_eq!(reply[..2], RefusalCode::Undecodable.to_wire().to_le_bytes());
+    assert_eq!(cluster.applied(leader), ["b"]);
 }
 
 /// Each append takes 5 ms on the leader, so one append per proposal would take a second.
@@ -242,15 +315,33 @@ async fn follower_learns_of_commits_immediately_while_it_holds_the_guard() {
 /// A proposal times out at its own deadline, whether it is still queued or already in a batch.
 #[tokio::test(start_paused = true)]
 async fn each_proposal_of_a_batch_has_its_own_deadline() {
-    let (_cluster, leader) = with_disks(Duration::ZERO, SECOND).await;
-    let limits = [300, 400, 5, 50, 51, 700, 5_000].map(|millis| millis * MS);
-    let propose = |limit| timed(leader.submit("x", RequestOptions::until(after(limit))));
-    let mut results = join_all(limits.map(propose)).await;
-    results.pop().unwrap().0.unwrap();
-    for ((result, took), limit) in results.into_iter().zip(limits) {
-        assert_matches!(result, Err(RequestError::Unknown { .. }));
-        assert_eq!(took, limit);
+    let (cluster, _) = with_disks(Duration::ZERO, SECOND).await;
+    let [leader, follower, _] = cluster.roles().await;
+    for replica in [leader, follower].map(|node| cluster.replica(node)) {
+        let limits = [300, 400, 5, 50, 51, 700, 5_000].map(|millis| millis * MS);
+        let propose = |limit| timed(replica.submit("x", RequestOptions::until(after(limit))));
+        let mut results = join_all(limits.map(propose)).await;
+        results.pop().unwrap().0.unwrap();
+        for ((result, took), limit) in results.into_iter().zip(limits) {
+            assert_matches!(result, Err(RequestError::Unknown { .. }));
+            assert_eq!(took, limit);
+        }
     }
+}
+
+/// The first proposal expires before it is parked, so nobody asks for its outcome.
+#[tokio::test(start_paused = true)]
+async fn parked_proposals_of_a_batch_keep_their_own_deadlines() {
+    let cluster = three_voters().await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.write(follower, "first").await;
+    cluster.replica(leader).machine.set_stall(2 * SECOND);
+    let replica = cluster.replica(follower);
+    let propose = |limit| timed(replica.submit("x", RequestOptions::until(after(limit))));
+    let (early, parked, patient) = join!(propose(100 * MS), propose(SECOND), propose(20 * SECOND));
+    assert_eq!((early.1, parked.1), (100 * MS, SECOND));
+    assert!(early.0.unwrap_err().is_unknown() && parked.0.unwrap_err().is_unknown());
+    patient.0.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

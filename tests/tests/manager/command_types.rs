@@ -173,6 +173,30 @@ async fn response_that_cannot_be_encoded_causes_no_retry() {
     assert_eq!(nodes.applied(1)[1..], ["Respond(Unencodable)"]);
 }
 
+/// Protocol rule M2: the large responses of the batch exceed a frame together.
+#[tokio::test(start_paused = true)]
+async fn each_command_of_a_batch_gets_its_own_response_whatever_the_others_are() {
+    let (nodes, groups) = TypedCluster::with_group(|_| {}).await;
+    let large = quicraft_transport::TransportConfig::default().frame_bytes_max / 2;
+    let lengths = [1, large, 0, large + 1, 2];
+    let proposed = lengths.map(|length| {
+        let kind = match length {
+            0 => ResponseKind::Unencodable,
+            _ => ResponseKind::Text(length),
+        };
+        groups[1].propose(Command::Respond(kind), once())
+    });
+    for (length, proposed) in lengths.into_iter().zip(join_all(proposed).await) {
+        match length {
+            0 => assert_says(proposed.unwrap_err(), "was applied, but"),
+            _ => assert!(
+                proposed.unwrap().response == Response::Value(Some("x".repeat(length).into()))
+            ),
+        }
+    }
+    assert_eq!(nodes.applied(1).len(), 1 + lengths.len());
+}
+
 /// Protocol rule R19: protocol version 4 has no encoding that distinguishes this response from
 /// `None`.
 #[tokio::test(start_paused = true)]

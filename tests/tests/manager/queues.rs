@@ -86,9 +86,7 @@ async fn only_the_head_of_a_refused_queue_retries() {
     for proposed in join_all(proposals).await {
         assert_matches!(proposed, Err(it) if it.is_retryable());
     }
-    assert!(
-        (500..600).contains(&(calls() - before)),
-        "{}",
-        calls() - before
-    );
+    // The first attempts take eight batches.
+    let made = calls() - before;
+    assert!((8..108).contains(&made), "{made}");
 }

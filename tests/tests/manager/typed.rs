@@ -83,6 +83,8 @@ pub(crate) enum ResponseKind {
     Done,
     Null,
     Unencodable,
+    /// A text of this length.
+    Text(usize),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -144,6 +146,9 @@ impl<C: RaftTypeConfig> State for Recorder<C> {
             Some(Command::Respond(ResponseKind::Unencodable)) => Response::Unencodable,
             Some(Command::Respond(ResponseKind::Null)) => {
                 Response::Value(Some(serde_json::Value::Null))
+            }
+            Some(Command::Respond(ResponseKind::Text(length))) => {
+                Response::Value(Some("x".repeat(*length).into()))
             }
             _ => Response::Done,
         })

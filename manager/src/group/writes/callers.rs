@@ -1,174 +1,131 @@
-//! Tracks the callers whose commands are in one batch. Each caller receives the response to its
-//! command, or a timeout error at its own deadline.
+//! Tracks the callers whose commands were passed to the Raft together. Each caller has submitted one or
+//! more of those commands, and receives their outcomes together.
 
 use std::collections::VecDeque;
-use std::mem;
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
 
-use crate::forward::MemberError;
+use crate::forward::{MemberError, Outcome};
 
-/// A message to the caller of a command.
-pub(super) enum Response<R> {
-    Outcome(Result<R, MemberError>),
-    /// The command is parked, and its outcome follows on this channel.
-    Parked(oneshot::Receiver<Self>),
+/// Returns the error for a command whose channel was dropped.
+pub(super) fn abandoned() -> MemberError {
+    MemberError::Unknown("its runtime has shut down".to_owned())
 }
 
-/// Waits for the outcome of a command, and calls `on_parked` if it is parked first. Returns `None` if
-/// its batch was dropped.
-pub(super) async fn outcome<R>(
-    mut response: oneshot::Receiver<Response<R>>,
-    on_parked: impl FnOnce(),
-) -> Option<Result<R, MemberError>> {
-    let mut on_parked = Some(on_parked);
-    loop {
-        response = match response.await.ok()? {
-            Response::Outcome(outcome) => return Some(outcome),
-            Response::Parked(next) => next,
-        };
-        on_parked.take().into_iter().for_each(|call| call());
-    }
-}
-
-/// The response channel and deadline of one command.
+/// A caller that waits for the outcomes of its commands.
 pub(super) struct Caller<R> {
-    pub(super) deadline: Instant,
-    pub(super) response: oneshot::Sender<Response<R>>,
+    outcomes: Vec<Outcome<R>>,
+    /// The number of commands that have no outcome yet.
+    missing: usize,
+    response: oneshot::Sender<Vec<Outcome<R>>>,
 }
 
 impl<R> Caller<R> {
-    fn respond(self, response: Result<R, MemberError>) {
-        // The caller may have stopped waiting.
-        drop(self.response.send(Response::Outcome(response)));
+    /// Creates a caller with this number of `commands`, which must not be 0.
+    pub(super) fn new(commands: usize) -> (Self, oneshot::Receiver<Vec<Outcome<R>>>) {
+        let (response, receiver) = oneshot::channel();
+        let caller = Self {
+            outcomes: Vec::with_capacity(commands),
+            missing: commands,
+            response,
+        };
+        (caller, receiver)
     }
 }
 
-/// The callers of a batch, in command order. A caller whose deadline has passed is replaced by
-/// `None`.
-pub(super) struct Callers<R>(VecDeque<Option<Caller<R>>>);
+/// The callers that are still waiting, in the order of their commands.
+pub(super) struct Callers<R> {
+    waiting: VecDeque<Caller<R>>,
+    /// The channel of each parked command.
+    parked: VecDeque<oneshot::Sender<Result<R, MemberError>>>,
+}
 
-impl<R> Callers<R> {
-    pub(super) fn with_capacity(callers: usize) -> Self {
-        Self(VecDeque::with_capacity(callers))
+impl<R> FromIterator<Caller<R>> for Callers<R> {
+    fn from_iter<I: IntoIterator<Item = Caller<R>>>(callers: I) -> Self {
+        Self {
+            waiting: callers.into_iter().collect(),
+            parked: VecDeque::new(),
+        }
     }
+}
 
-    pub(super) fn push(&mut self, caller: Caller<R>) {
-        self.0.push_back(Some(caller));
-    }
-
-    /// Returns the number of commands that have no response yet.
+impl<R: Send + 'static> Callers<R> {
+    /// Returns the number of commands that have no result yet.
     pub(super) fn len(&self) -> u64 {
-        self.0.len() as u64
+        (self.parked.len() + self.waiting.iter().map(|it| it.missing).sum::<usize>()) as u64
     }
 
-    /// Fails every caller with `error`.
-    pub(super) fn fail(self, error: &MemberError) {
-        for caller in self.0.into_iter().flatten() {
-            caller.respond(Err(error.clone()));
+    /// Records the result of the next command.
+    pub(super) fn respond(&mut self, result: Result<R, MemberError>) {
+        match self.parked.pop_front() {
+            // The caller may have stopped waiting.
+            Some(response) => drop(response.send(result)),
+            None => self.push(Outcome::Ready(result)),
         }
     }
 
-    /// Tells every caller that its command is parked, and gives it another channel for the response.
+    /// Fails every remaining command with `error`.
+    pub(super) fn fail(mut self, error: &MemberError) {
+        (0..self.len()).for_each(|_| self.respond(Err(error.clone())));
+    }
+
+    /// Responds to every caller now. Each remaining command gets a channel of its own for its result.
     pub(super) fn park(&mut self) {
-        for caller in self.0.iter_mut().flatten() {
-            let (sender, receiver) = oneshot::channel();
-            drop(mem::replace(&mut caller.response, sender).send(Response::Parked(receiver)));
+        while !self.waiting.is_empty() {
+            let (response, result) = oneshot::channel();
+            let result = result.map(|it| it.unwrap_or_else(|_| Err(abandoned())));
+            self.push(Outcome::Parked(result.boxed()));
+            self.parked.push_back(response);
         }
     }
 
-    /// Sends each response in `responses` to its caller. The responses arrive in command order.
-    ///
-    /// Returns when no caller is waiting, or when the stream ends or fails. No response is lost if
-    /// the future is dropped.
-    pub(super) async fn respond<E>(
-        &mut self,
-        mut responses: impl Stream<Item = Result<Result<R, MemberError>, E>> + Unpin,
-    ) {
-        while let Some(deadline) = self.0.iter().flatten().map(|it| it.deadline).min() {
-            match timeout_at(deadline, self.deliver(&mut responses)).await {
-                Ok(()) => return,
-                Err(_) => self.expire(Instant::now().max(deadline)),
-            }
-        }
-    }
-
-    /// Sends each response in `responses` to its caller, until the stream ends. No response is lost
-    /// if the future is dropped.
-    async fn deliver<E>(
-        &mut self,
-        responses: &mut (impl Stream<Item = Result<Result<R, MemberError>, E>> + Unpin),
-    ) {
-        while let Some(Ok(response)) = responses.next().await {
-            if let Some(caller) = self.0.pop_front().flatten() {
-                caller.respond(response);
-            }
-        }
-    }
-
-    fn expire(&mut self, now: Instant) {
-        for slot in &mut self.0 {
-            if let Some(caller) = slot.take_if(|caller| caller.deadline <= now) {
-                caller.respond(Err(MemberError::late()));
-            }
+    fn push(&mut self, outcome: Outcome<R>) {
+        let Some(mut caller) = self.waiting.pop_front() else {
+            return;
+        };
+        caller.outcomes.push(outcome);
+        caller.missing -= 1;
+        match caller.missing {
+            0 => drop(caller.response.send(caller.outcomes)),
+            _ => self.waiting.push_front(caller),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use futures_util::future::{join, join_all};
-    use futures_util::stream;
-    use tokio::time::sleep;
-
     use super::*;
 
-    const MS: Duration = Duration::from_millis(1);
-
-    type Outcome = Result<u8, MemberError>;
-
-    /// Returns each caller's result and the time in ms at which it arrived. `deadlines` holds each
-    /// caller's deadline in ms, and one item of `responses` is delivered every 10 ms.
-    async fn outcomes(
-        deadlines: &[u32],
-        responses: Vec<Result<Outcome, ()>>,
-    ) -> Vec<(Option<Outcome>, u128)> {
-        let (start, mut callers) = (Instant::now(), Callers::with_capacity(0));
-        let waits = join_all(deadlines.iter().map(|&after| {
-            let ((response, receiver), deadline) = (oneshot::channel(), start + after * MS);
-            callers.push(Caller { deadline, response });
-            async move { (outcome(receiver, || {}).await, start.elapsed().as_millis()) }
-        }));
-        let responses = stream::iter(responses).then(async |response| {
-            sleep(10 * MS).await;
-            response
-        });
-        let respond = async move { callers.respond(Box::pin(responses)).await };
-        join(waits, respond).await.0
+    /// Returns the result of each outcome, and whether it was parked.
+    fn results(outcomes: Vec<Outcome<u8>>) -> Vec<(Result<u8, MemberError>, bool)> {
+        let result = |outcome| match outcome {
+            Outcome::Ready(result) => (result, false),
+            Outcome::Parked(result) => (result.now_or_never().unwrap(), true),
+        };
+        outcomes.into_iter().map(result).collect()
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn each_caller_gets_its_response_or_times_out_at_its_deadline() {
-        let responses = (1..=4).map(|number| Ok(Ok(number))).collect();
-        let late = || Some(Err(MemberError::late()));
+    #[test]
+    fn each_caller_gets_its_own_results_although_an_earlier_one_has_left() {
+        let [(a, left), (b, mut second), (c, mut third)] = [1, 2, 3].map(Caller::new);
+        let mut callers = Callers::from_iter([a, b, c]);
+        drop(left);
+        (1..=2).for_each(|number| callers.respond(Ok(number)));
+        assert!(second.try_recv().is_err());
+        (3..=4).for_each(|number| callers.respond(Ok(number)));
+        let second = results(second.try_recv().unwrap());
+        assert_eq!(second, [(Ok(2), false), (Ok(3), false)]);
+
+        callers.park();
+        let third = third.try_recv().unwrap();
+        assert_eq!(callers.len(), 2);
+        callers.respond(Ok(5));
+        callers.fail(&MemberError::late());
+        let late = Err(MemberError::late());
         assert_eq!(
-            outcomes(&[10, 19, 100, 5], responses).await,
-            [
-                (Some(Ok(1)), 10),
-                (late(), 19),
-                (Some(Ok(3)), 30),
-                (late(), 5)
-            ]
+            results(third),
+            [(Ok(4), false), (Ok(5), true), (late, true)]
         );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn failed_response_stream_releases_all_callers() {
-        let outcomes = outcomes(&[100, 100, 100], vec![Ok(Ok(1)), Err(())]).await;
-        assert_eq!(outcomes, [(Some(Ok(1)), 10), (None, 20), (None, 20)]);
     }
 }

@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quicraft_transport::batch;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::lock::lock;
@@ -69,11 +69,6 @@ impl Cycle {
             false => ended,
         }
     }
-
-    /// Returns whether this cycle had several proposals, so that more are likely to follow.
-    fn is_shared(&self) -> bool {
-        self.proposals.is_none_or(|count| count > 1)
-    }
 }
 
 #[derive(Default)]
@@ -91,8 +86,6 @@ pub(crate) struct Cycles {
     state: Mutex<State>,
     /// Wakes the task that waits to start the next cycle.
     changed: Notify,
-    /// Has one permit, for the lone proposal that may be in flight.
-    lone: Semaphore,
 }
 
 impl Cycles {
@@ -101,15 +94,7 @@ impl Cycles {
             runtime,
             state: Mutex::default(),
             changed: Notify::new(),
-            lone: Semaphore::new(1),
         }
-    }
-
-    /// Returns a permit to submit a proposal directly, if the node has no others to batch it with.
-    pub(super) fn admit_lone(&self) -> Option<SemaphorePermit<'_>> {
-        let state = lock(&self.state);
-        let is_quiet = state.waiting.is_empty() && !state.last.is_some_and(|it| it.is_shared());
-        is_quiet.then(|| self.lone.try_acquire().ok())?
     }
 
     /// Adds a group to the next cycle. That cycle starts even if the current one has not ended,

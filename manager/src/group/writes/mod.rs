@@ -1,9 +1,9 @@
 //! Batches proposals for the group's Raft. The fixed cost of an append equals that of dozens of
 //! entries, so each group queues its proposals, and the node submits the queues of all groups
-//! together (see [`cycle`]). A proposal on a quiet node goes straight to the Raft.
+//! together (see [`cycle`]).
 //!
-//! A proposal touches little memory that other threads write to. A batch checks leadership once for
-//! all of its proposals, and uses one timer for all of their deadlines.
+//! A caller submits several commands together. They share their checks, their clock reading and their
+//! channel, and each caller enforces its own deadlines.
 
 mod callers;
 mod cycle;
@@ -14,9 +14,8 @@ mod queue;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::storage::RaftStateMachine;
@@ -24,25 +23,20 @@ use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{Raft, RaftTypeConfig};
 use quicraft_transport::openraft_010::compat::CallWithDefault as _;
 use quicraft_transport::{NodeId, batch};
-use tokio::sync::SemaphorePermit;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use self::callers::{Callers, outcome};
+use self::callers::{Callers, abandoned};
 use self::cycle::{Batches, Member};
 use self::lag::{Applied, EntryTime, until_parked};
-use self::patience::{PATIENCE_MAX, Patience, is_near};
-use self::queue::WriteQueue;
+use self::patience::{Patience, is_near};
+use self::queue::{Batch, WriteQueue};
 use super::{LocalRaft, errors};
 use crate::clock::{ClockReading, ClusterClock, Stamping};
-use crate::forward::{MemberError, OnParked, ProposeHere, Proposing, Response, Written};
+use crate::forward::{MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written};
 use crate::lock::lock;
 
 pub(crate) use self::cycle::Cycles;
-
-/// An upper bound on the time until a queued proposal is submitted, allowing for the pause between
-/// two cycles and for late timers.
-const SUBMITTED_WITHIN: Duration = PATIENCE_MAX.saturating_mul(2);
 
 /// Submits the proposals of the application and of peers to the local Raft.
 pub(super) struct Writer<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -78,19 +72,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         }
     }
 
-    /// Works like [`ProposeHere::propose`], for a command that the caller owns.
-    pub(super) async fn submit_one(
+    /// Works like [`ProposeHere::propose`], for commands that the caller owns.
+    pub(super) async fn write(
         self: &Arc<Self>,
-        mut command: C::D,
-        bytes: usize,
-        deadline: Instant,
-        on_parked: impl FnOnce(),
-    ) -> Result<Written<C>, MemberError> {
-        let now = Instant::now();
-        let left = deadline.saturating_duration_since(now);
-        if left.is_zero() {
-            return Err(MemberError::NotNow("the deadline has passed".to_owned()));
-        }
+        mut batch: Vec<Submission<C::D>>,
+    ) -> Result<Vec<Outcome<Written<C>>>, MemberError> {
         self.raft.timers.record_request();
         self.raft.timers.check_quorum()?;
         // The response would come from a wrong state.
@@ -98,45 +84,66 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             let text = "its replica differs from the majority, so it is stepping down";
             return Err(MemberError::NotNow(text.to_owned()));
         }
-        let ahead = || self.applied.remaining(&self.raft) + lock(&self.queue).len() as u64;
-        if self.entry_time.is_too_long(ahead, left, now) && self.leads() {
-            return Err(MemberError::behind());
+        let refusals = self.admit(&mut batch);
+        let mut outcomes = Vec::new();
+        if let Some(deadline) = batch.iter().map(|it| it.deadline).max() {
+            let bytes = batch.iter().map(|it| it.bytes).sum();
+            let commands = self.stamp(batch).await?;
+            let queued = lock(&self.queue).push(commands, bytes, deadline);
+            batch::note_work();
+            if queued.is_first {
+                self.schedule();
+            }
+            if queued.is_full {
+                self.cycles.hurry();
+            }
+            outcomes = queued.outcomes.await.map_err(|_| abandoned())?;
         }
-        if let Some(Stamping { stamper, clock }) = &self.stamping
-            && stamper.wants_time(&command)
-        {
-            let after = self.stamping_since();
-            let reading = match clock.read_if_compared(after) {
-                Some(reading) => reading,
-                // Boxed to keep the future of every later proposal small.
-                None => self.ask_time(clock, after, deadline).boxed().await?,
+        for (position, refusal) in refusals {
+            outcomes.insert(position, Outcome::Ready(Err(refusal)));
+        }
+        Ok(outcomes)
+    }
+
+    /// Removes the commands from `batch` that could not be applied in time. Returns the position of
+    /// each, and the reason.
+    fn admit(&self, batch: &mut Vec<Submission<C::D>>) -> Vec<(usize, MemberError)> {
+        let (now, mut admitted, mut refusals) = (Instant::now(), 0, Vec::new());
+        batch.retain(|submission| {
+            let left = submission.deadline.saturating_duration_since(now);
+            let queued = || (lock(&self.queue).len() + admitted) as u64;
+            let ahead = || self.applied.remaining(&self.raft) + queued();
+            let refusal = if left.is_zero() {
+                MemberError::NotNow("the deadline has passed".to_owned())
+            } else if self.entry_time.is_too_long(ahead, left, now) && self.leads() {
+                MemberError::behind()
+            } else {
+                admitted += 1;
+                return true;
             };
-            command = stamper.stamp_reading(command, reading);
+            refusals.push((admitted + refusals.len(), refusal));
+            false
+        });
+        refusals
+    }
+
+    /// Returns the commands of `batch`, after adding the cluster's time to those that need it.
+    async fn stamp(&self, batch: Vec<Submission<C::D>>) -> Result<Vec<C::D>, MemberError> {
+        let deadline = batch.iter().map(|it| it.deadline).min();
+        let (mut commands, mut known) = (Vec::with_capacity(batch.len()), None);
+        for Submission { mut command, .. } in batch {
+            if let (Some(Stamping { stamper, clock }), Some(deadline)) = (&self.stamping, deadline)
+                && stamper.wants_time(&command)
+            {
+                let reading = match known {
+                    Some(reading) => reading,
+                    None => *known.insert(self.read_time(clock, deadline).await?),
+                };
+                command = stamper.stamp_reading(command, reading);
+            }
+            commands.push(command);
         }
-        // While the group is busy, only a batch checks that this node is still the leader.
-        let is_quiet = !self.is_busy.load(Ordering::Relaxed) && lock(&self.queue).is_drained();
-        if is_quiet && let Some(permit) = self.cycles.admit_lone() {
-            return self.write_alone(command, deadline, permit, on_parked).await;
-        }
-        let queued = lock(&self.queue).push(command, bytes, deadline);
-        batch::note_work();
-        if queued.is_first {
-            self.schedule();
-        }
-        if queued.is_full {
-            self.cycles.hurry();
-        }
-        // Once the proposal is submitted, its batch enforces the deadline.
-        let response = outcome(queued.response, on_parked);
-        let response = if left > SUBMITTED_WITHIN {
-            response.await
-        } else {
-            let response = timeout_at(deadline, response).await;
-            response.map_err(|_| MemberError::late())?
-        };
-        // The response channel is dropped if the Raft has stopped.
-        let stopped = || errors::of_fatal(&self.raft.stop_reason(), MemberError::Unknown);
-        response.unwrap_or_else(|| Err(stopped()))
+        Ok(commands)
     }
 
     /// Returns whether this node is probably the leader. Under load, this only checks that the node
@@ -163,60 +170,25 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         since.get_or_insert_with(|| (term, Instant::now())).1
     }
 
-    /// Waits until this node knows the cluster's time, from a comparison `after` the given instant.
-    async fn ask_time(
+    /// Returns the cluster's time, and waits if this node does not know it in the current term yet.
+    async fn read_time(
         &self,
         clock: &ClusterClock,
-        after: Instant,
         deadline: Instant,
     ) -> Result<ClockReading, MemberError> {
+        let after = self.stamping_since();
+        if let Some(reading) = clock.read_if_compared(after) {
+            return Ok(reading);
+        }
         let (me, leader) = (self.raft.origin.me(), self.raft.live_leader());
         if leader != Some(me) {
             return Err(MemberError::NotLeader(leader));
         }
         let voters = self.raft.other_voters().chain([me]).collect();
         let text = "it is the leader, but too few nodes have reported their time to it";
-        let now = clock.establish(voters, after, deadline).await;
+        // Boxed to keep the future of every later batch small.
+        let now = clock.establish(voters, after, deadline).boxed().await;
         now.ok_or_else(|| MemberError::NotNow(text.to_owned()))
-    }
-
-    async fn write_alone(
-        &self,
-        command: C::D,
-        deadline: Instant,
-        permit: SemaphorePermit<'_>,
-        on_parked: impl FnOnce(),
-    ) -> Result<Written<C>, MemberError> {
-        // The Raft has not seen the command, so even a non-idempotent one can be sent to another
-        // node.
-        if self.raft.is_left_to_others() {
-            return Err(MemberError::NotLeader(None));
-        }
-        if self.raft.has_full_backlog() && self.leads() {
-            return Err(MemberError::behind());
-        }
-        let (started, entries) = (Instant::now(), self.applied.remaining(&self.raft) + 1);
-        let mut written = pin!(timeout_at(deadline, self.raft.client_write(command)));
-        let written = tokio::select! {
-            biased;
-            written = &mut written => {
-                self.entry_time.record_prompt(started.elapsed(), entries);
-                written
-            }
-            () = until_parked(&self.raft) => {
-                // Other groups need the permit for their own lone proposals.
-                drop(permit);
-                on_parked();
-                let written = written.await;
-                self.entry_time.record_parked(started.elapsed(), entries);
-                written
-            }
-        };
-        let written = written.map_err(|_| MemberError::late())?;
-        let written = written.map_err(|error| errors::of_write(&self.raft, error))?;
-        self.applied.record(written.log_id.index);
-        lock(&self.patience).end_lone(started.elapsed());
-        Ok((written.log_id, written.data))
     }
 
     /// Arranges for the queue to be drained.
@@ -228,11 +200,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         }
     }
 
-    /// Writes a batch and sends each caller the outcome of its command.
-    async fn write_batch(self: Arc<Self>, commands: Vec<C::D>, mut callers: Callers<Written<C>>) {
+    /// Writes a batch and sends each caller the outcomes of its commands.
+    async fn write_batch(self: Arc<Self>, batch: Batch<C::D, Written<C>>) {
+        let (mut callers, deadline) = (batch.callers, batch.deadline);
         let (started, count) = (Instant::now(), callers.len());
         let entries = self.applied.remaining(&self.raft) + count;
-        let results = Raft::client_write_many.call_with_default(&self.raft.raft, commands);
+        let results = Raft::client_write_many.call_with_default(&self.raft.raft, batch.commands);
         let results = results.try_flatten_stream();
         let responses = results.map_ok(|result| match result {
             Ok(written) => {
@@ -242,12 +215,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             Err(error) => Err(errors::of_write(&self.raft, RaftError::APIError(error))),
         });
         let mut responses = pin!(responses);
-        // An error means that the Raft has stopped. Callers detect that when their response
-        // channels are dropped.
-        tokio::select! {
+        let ended = tokio::select! {
             biased;
-            () = callers.respond(&mut responses) => {
+            ended = timeout_at(deadline, deliver(&mut responses, &mut callers)) => {
                 self.entry_time.record_prompt(started.elapsed(), entries);
+                ended
             }
             () = until_parked(&self.raft) => {
                 // Parking lets more proposals in, so they need an estimate before this batch ends.
@@ -255,11 +227,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
                     self.entry_time.record_parked(started.elapsed(), entries - callers.len());
                 }
                 callers.park();
-                callers.respond(responses).await;
+                let ended = timeout_at(deadline, deliver(&mut responses, &mut callers)).await;
                 self.entry_time.record_parked(started.elapsed(), entries);
+                ended
             }
-        }
+        };
         lock(&self.patience).end_batch(started.elapsed());
+        if callers.len() > 0 {
+            let stopped = |()| errors::of_fatal(&self.raft.stop_reason(), MemberError::Unknown);
+            callers.fail(&ended.map_or_else(|_| MemberError::late(), stopped));
+        }
     }
 
     /// Returns whether every voter has a short round-trip time to this node. Voters that are not
@@ -281,18 +258,29 @@ where
         self.leads()
     }
 
-    fn propose<'a>(
-        self: Arc<Self>,
-        command: &C::D,
-        bytes: usize,
-        deadline: Instant,
-        on_parked: OnParked<'a>,
-    ) -> Proposing<'a> {
-        let command = command.clone();
+    fn propose(self: Arc<Self>, batch: &mut dyn Iterator<Item = Submission<&C::D>>) -> Replying {
+        let batch = batch.map(|it| Submission {
+            command: it.command.clone(),
+            bytes: it.bytes,
+            deadline: it.deadline,
+        });
+        let batch = batch.collect();
+        let erase = |it: Outcome<Written<C>>| it.map(|it| Response::Written(Box::new(it)));
         Box::pin(async move {
-            let written = self.submit_one(command, bytes, deadline, on_parked).await?;
-            Ok(Response::Written(Box::new(written)))
+            let outcomes = self.write(batch).await?;
+            Ok(outcomes.into_iter().map(erase).collect())
         })
+    }
+}
+
+/// Passes `responses` to their callers, until they end or the Raft stops. No response is lost if the
+/// future is dropped.
+async fn deliver<R: Send + 'static, E>(
+    responses: &mut (impl Stream<Item = Result<Result<R, MemberError>, E>> + Unpin),
+    callers: &mut Callers<R>,
+) {
+    while let Some(Ok(response)) = responses.next().await {
+        callers.respond(response);
     }
 }
 
@@ -300,25 +288,25 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
     fn submit(self: Arc<Self>, batches: &mut Batches) -> usize {
         let mut prompt = 0;
         loop {
-            let Some((commands, callers)) = lock(&self.queue).take() else {
+            let Some(batch) = lock(&self.queue).take() else {
                 return prompt;
             };
             let leader = self.raft.live_leader();
             let leads = leader == Some(self.raft.origin.me());
-            let is_busy = leads && commands.len() > 1;
+            let is_busy = leads && batch.commands.len() > 1;
             self.is_busy.store(is_busy, Ordering::Relaxed);
             if !leads {
-                callers.fail(&MemberError::NotLeader(leader));
+                batch.callers.fail(&MemberError::NotLeader(leader));
                 continue;
             }
             if self.raft.has_full_backlog() {
-                callers.fail(&MemberError::behind());
+                batch.callers.fail(&MemberError::behind());
                 continue;
             }
             if lock(&self.patience).begin_batch() {
-                prompt += commands.len();
+                prompt += batch.commands.len();
             }
-            let mut written = Box::pin(Arc::clone(&self).write_batch(commands, callers));
+            let mut written = Box::pin(Arc::clone(&self).write_batch(batch));
             // Poll the write once here, so that batches reach the Raft in order. A cycle with many
             // groups would otherwise use up the task's budget.
             if unconstrained(written.as_mut()).now_or_never().is_none() {

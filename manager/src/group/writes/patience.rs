@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The longest time for which a group lets an earlier cycle run.
-pub(super) const PATIENCE_MAX: Duration = Duration::from_millis(25);
+const PATIENCE_MAX: Duration = Duration::from_millis(25);
 
 /// A voter counts as nearby if its minimum round-trip time is at most this value. A batch for
 /// nearby voters spends its time on CPUs and disks, so submitting the next one early would only
@@ -53,11 +53,6 @@ impl Patience {
     /// Records the end of a batch that took the time `latency`.
     pub(super) const fn end_batch(&mut self, latency: Duration) {
         self.in_flight -= 1;
-        self.latency = latency;
-    }
-
-    /// Records that a proposal outside any batch took the time `latency`.
-    pub(super) const fn end_lone(&mut self, latency: Duration) {
         self.latency = latency;
     }
 }

@@ -5,24 +5,34 @@ use std::mem;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::callers::{Caller, Callers, Response};
+use super::callers::{Caller, Callers};
+use crate::forward::Outcome;
 
-/// The maximum total size in bytes of a batch with more than one command. This limits how long
+/// The maximum total size in bytes of a batch with more than one caller. This limits how long
 /// appending a batch can delay a vote.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// A command that waits for a batch.
+/// The commands of one caller, which wait for a batch.
 pub(super) struct Queued<R> {
-    pub(super) response: oneshot::Receiver<Response<R>>,
+    pub(super) outcomes: oneshot::Receiver<Vec<Outcome<R>>>,
     /// Whether the caller must arrange for the queue to be drained.
     pub(super) is_first: bool,
     /// Whether the queue holds a full batch, so that waiting for more commands gains nothing.
     pub(super) is_full: bool,
 }
 
+/// Commands that are passed to the Raft together.
+pub(super) struct Batch<D, R> {
+    pub(super) commands: Vec<D>,
+    pub(super) callers: Callers<R>,
+    /// The time after which no caller waits any longer.
+    pub(super) deadline: Instant,
+}
+
 struct Waiting<D, R> {
-    command: D,
+    commands: Vec<D>,
     bytes: usize,
+    deadline: Instant,
     caller: Caller<R>,
 }
 
@@ -31,7 +41,8 @@ pub(super) struct WriteQueue<D, R> {
     /// The commands that are waiting for a batch. Their number is bounded, because
     /// `RaftManagerConfig::requests_max` limits the requests from both the application and peers.
     waiting: Vec<Waiting<D, R>>,
-    /// The total size of the waiting commands.
+    /// The number and the total size of the waiting commands.
+    commands: usize,
     bytes: usize,
     /// Whether a task is draining the queue, or is about to. There is only one such task at a time,
     /// which keeps the commands in order.
@@ -42,50 +53,55 @@ impl<D, R> WriteQueue<D, R> {
     pub(super) const fn new() -> Self {
         Self {
             waiting: Vec::new(),
+            commands: 0,
             bytes: 0,
             is_served: false,
         }
     }
 
-    /// Returns whether all earlier commands have been passed to the Raft.
-    pub(super) const fn is_drained(&self) -> bool {
-        !self.is_served
-    }
-
     /// Returns the number of commands that wait for a batch.
     pub(super) const fn len(&self) -> usize {
-        self.waiting.len()
+        self.commands
     }
 
-    /// Queues a command of size `bytes`.
-    pub(super) fn push(&mut self, command: D, bytes: usize, deadline: Instant) -> Queued<R> {
-        let (response, receiver) = oneshot::channel();
+    /// Queues one or more `commands` whose total size is `bytes`.
+    pub(super) fn push(&mut self, commands: Vec<D>, bytes: usize, deadline: Instant) -> Queued<R> {
+        let (caller, outcomes) = Caller::new(commands.len());
+        self.commands += commands.len();
         self.bytes += bytes;
         self.waiting.push(Waiting {
-            command,
+            commands,
             bytes,
-            caller: Caller { deadline, response },
+            deadline,
+            caller,
         });
         Queued {
-            response: receiver,
+            outcomes,
             is_first: !mem::replace(&mut self.is_served, true),
             is_full: self.bytes >= BATCH_BYTES,
         }
     }
 
-    /// Removes and returns the next batch. After this returns `None`, the next command is
+    /// Removes and returns the next batch. After this returns `None`, the next caller is
     /// [the first](Queued::is_first) again.
-    pub(super) fn take(&mut self) -> Option<(Vec<D>, Callers<R>)> {
+    pub(super) fn take(&mut self) -> Option<Batch<D, R>> {
         let count = that_fit(self.waiting.iter().map(|it| it.bytes), BATCH_BYTES);
-        let (mut commands, mut callers) =
-            (Vec::with_capacity(count), Callers::with_capacity(count));
-        for taken in self.waiting.drain(..count) {
-            self.bytes -= taken.bytes;
-            commands.push(taken.command);
-            callers.push(taken.caller);
-        }
         self.is_served = count > 0;
-        self.is_served.then_some((commands, callers))
+        let taken = &self.waiting[..count];
+        let deadline = taken.iter().map(|it| it.deadline).max()?;
+        let mut commands = Vec::with_capacity(taken.iter().map(|it| it.commands.len()).sum());
+        let callers = self.waiting.drain(..count).map(|taken| {
+            self.bytes -= taken.bytes;
+            commands.extend(taken.commands);
+            taken.caller
+        });
+        let callers = callers.collect();
+        self.commands -= commands.len();
+        Some(Batch {
+            commands,
+            callers,
+            deadline,
+        })
     }
 }
 
@@ -109,14 +125,14 @@ mod tests {
     fn push_reports_the_first_command_and_a_full_batch() {
         let mut queue = WriteQueue::<usize, ()>::new();
         let push = |queue: &mut WriteQueue<_, _>, bytes| {
-            let queued = queue.push(bytes, bytes, Instant::now());
+            let queued = queue.push(vec![bytes], bytes, Instant::now());
             (queued.is_first, queued.is_full)
         };
         let pushed = [BATCH_BYTES - 1, 1, 1].map(|bytes| push(&mut queue, bytes));
         assert_eq!(pushed, [(true, false), (false, true), (false, true)]);
-        assert_eq!(queue.take().unwrap().0, [BATCH_BYTES - 1, 1]);
+        assert_eq!(queue.take().unwrap().commands, [BATCH_BYTES - 1, 1]);
         assert_eq!(push(&mut queue, 2), (false, false));
-        assert_eq!(queue.take().unwrap().0, [1, 2]);
+        assert_eq!(queue.take().unwrap().commands, [1, 2]);
         assert!(queue.take().is_none());
         assert_eq!(push(&mut queue, 1), (true, false));
     }

@@ -1,0 +1,279 @@
+//! Serves the encoded proposals that peers forward to a group's leader.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+use openraft::RaftTypeConfig;
+use openraft::storage::RaftStateMachine;
+use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::openraft_010::{
+    CodecError, ValueEncoder, ValueForm, decode_value, sharing,
+};
+use quicraft_transport::{Refusal, RefusalCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::TaskTracker;
+
+use super::LocalRaft;
+use super::handler::undecodable;
+use super::parked::Parked;
+use super::writes::Writer;
+use crate::forward::batch::{Commands, ITEM_BYTES, put_response};
+use crate::forward::{
+    Answer, Checked, LAST_WORD, MemberError, Outcome, Submission, Written, answer_bytes_max,
+    fits_log, parked,
+};
+
+/// The first protocol version in which a caller can collect the outcome of a parked proposal.
+const PARKING_SINCE: u16 = 7;
+
+/// The size in bytes of a typical response.
+const RESPONSE_BYTES: usize = 64;
+
+/// The bytes of a reply that are kept free for each later response. A ticket or a short error fits.
+const RESERVED_BYTES: usize = ITEM_BYTES + 56;
+
+/// Returns the encoded response to a proposal.
+type Responding = BoxFuture<'static, Result<Bytes, Refusal>>;
+
+/// The forwarded proposals of one group.
+pub(super) struct Forwarded<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
+    raft: Arc<LocalRaft<C, SM>>,
+    writer: Arc<Writer<C, SM>>,
+    /// Tracks the proposals that have not received a response yet.
+    unanswered: TaskTracker,
+    parked: Parked<Responding>,
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
+    pub(super) fn new(raft: &Arc<LocalRaft<C, SM>>, writer: &Arc<Writer<C, SM>>) -> Self {
+        Self {
+            raft: Arc::clone(raft),
+            writer: Arc::clone(writer),
+            unanswered: TaskTracker::new(),
+            parked: Parked::new(raft.origin.config.requests_max),
+        }
+    }
+
+    /// Waits until every proposal that a peer forwarded to this node has a response, because no
+    /// other node can report the outcome of those proposals.
+    ///
+    /// Returns immediately unless another node is the leader. While this node leads, new proposals
+    /// would keep arriving.
+    pub(super) async fn settle(&self, deadline: Instant) {
+        let leader = self.raft.named_leader();
+        if leader.is_some_and(|leader| leader != self.raft.origin.me()) {
+            self.unanswered.close();
+            drop(timeout_at(deadline, self.unanswered.wait()).await);
+        }
+    }
+
+    /// Proposes an encoded command, and returns its outcome or the ticket with which it is parked.
+    pub(super) async fn propose(
+        &self,
+        form: ValueForm,
+        version: u16,
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, Refusal> {
+        let _token = self.unanswered.token();
+        let batch = vec![self.decode(form, &body, deadline)?];
+        drop(body);
+        let encoder = self.encoder(form, version);
+        let outcome = self.write(batch).await.next();
+        match outcome.unwrap_or_else(|| Outcome::Ready(Err(MemberError::late()))) {
+            Outcome::Ready(written) => encoder.encode(written),
+            Outcome::Parked(written) if form == ValueForm::Named && version >= PARKING_SINCE => {
+                self.park(self.respond_later(written, encoder), deadline)
+                    .await
+            }
+            Outcome::Parked(written) => encoder.encode(written.await),
+        }
+    }
+
+    /// Proposes a batch of commands, and returns what [`Self::propose`] would return for each of them.
+    pub(super) async fn propose_many(
+        &self,
+        version: u16,
+        batch: Commands,
+        deadline: Instant,
+    ) -> Result<Bytes, Refusal> {
+        let (_token, now) = (self.unanswered.token(), Instant::now());
+        let deadlines = batch
+            .commands
+            .iter()
+            .map(|it| deadline.min(now + it.0.min(WAIT_MAX)));
+        let (deadlines, count) = (Vec::from_iter(deadlines), batch.commands.len());
+        let (mut valid, mut refusals) = (Vec::with_capacity(count), Vec::new());
+        for (position, (_, body)) in batch.commands.into_iter().enumerate() {
+            match self.decode(ValueForm::Named, &body, deadlines[position]) {
+                Ok(submission) => valid.push(submission),
+                Err(refusal) => refusals.push((position, refusal)),
+            }
+        }
+        let (mut outcomes, mut refusals) = (self.write(valid).await, refusals.iter().peekable());
+        let encoder = self.encoder(ValueForm::Named, version);
+        let bytes_max = encoder.bytes_max.min(batch.reply_bytes_max);
+        let mut reply = BytesMut::with_capacity(count * (ITEM_BYTES + RESPONSE_BYTES));
+        let mut response = BytesMut::with_capacity(2 * RESPONSE_BYTES);
+        for (position, deadline) in deadlines.into_iter().enumerate() {
+            response.clear();
+            let encoded = match refusals.next_if(|it| it.0 == position) {
+                Some((_, refusal)) => Err(refusal.clone()),
+                None => match outcomes.next() {
+                    Some(Outcome::Ready(written)) => encoder.write(written, &mut response),
+                    Some(Outcome::Parked(written)) => {
+                        let parked = self.park(self.respond_later(written, encoder), deadline);
+                        parked.await.map(|it| response.extend_from_slice(&it))
+                    }
+                    None => break,
+                },
+            };
+            let (start, reserved) = (reply.len(), (count - position - 1) * RESERVED_BYTES);
+            put_response(&mut reply, encoded.as_ref().map(|()| &response[..]));
+            if reply.len() + reserved > bytes_max {
+                reply.truncate(start);
+                let encoded = encoded.map(|()| response.split().freeze());
+                put_response(&mut reply, self.defer(encoded, deadline).as_deref());
+            }
+        }
+        Ok(reply.freeze())
+    }
+
+    /// Waits for the outcome of the proposal that is parked with `ticket`.
+    pub(super) async fn outcome(&self, ticket: &[u8]) -> Result<Bytes, Refusal> {
+        let ticket = ticket.try_into().map(u64::from_le_bytes);
+        // The state machine may be stuck, and a caller without a replica sees no election. A caller
+        // with a replica gives up sooner.
+        let replaced = self.raft.until_replaced().then(|_| sleep(2 * LAST_WORD));
+        let reason = match ticket.ok().and_then(|it| self.parked.take(it)) {
+            Some(response) => tokio::select! {
+                biased;
+                response = response => return response,
+                () = replaced => "it has lost its leadership, and has not applied the command yet",
+            },
+            None => "it has forgotten the proposal",
+        };
+        let response = Answer::<()>::Unknown(reason.to_owned()).encode();
+        response.map_err(unsendable_response)
+    }
+
+    fn decode(
+        &self,
+        form: ValueForm,
+        body: &Bytes,
+        deadline: Instant,
+    ) -> Result<Submission<C::D>, Refusal> {
+        // The sender checked the size too, but against its own limits.
+        fits_log(self.raft.origin.handle.config(), form, body)
+            .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
+        let bytes = body.len();
+        let command = sharing(body, |body| decode_value(form, body)).map_err(undecodable)?;
+        Ok(Submission {
+            command: self.check_for_older_nodes(command)?,
+            bytes,
+            deadline,
+        })
+    }
+
+    /// Checks that nodes on an older protocol version can decode a forwarded command. The sender
+    /// made the same check, but it may never have connected to those nodes, and so may not know
+    /// their version.
+    fn check_for_older_nodes(&self, command: C::D) -> Result<C::D, Refusal> {
+        let handle = &self.raft.origin.handle;
+        if ValueEncoder::for_cluster(handle) == ValueForm::Named.encoder() {
+            return Ok(command);
+        }
+        let checked = Checked::new(handle, command, false);
+        let checked =
+            checked.map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()));
+        Ok(checked?.command)
+    }
+
+    /// Returns the outcome of each command of `batch`.
+    async fn write(
+        &self,
+        batch: Vec<Submission<C::D>>,
+    ) -> impl Iterator<Item = Outcome<Written<C>>> {
+        let (count, outcomes) = (batch.len(), self.writer.write(batch).await);
+        let failed =
+            |error: MemberError| (0..count).map(move |_| Outcome::Ready(Err(error.clone())));
+        let outcomes = outcomes.unwrap_or_else(|error| failed(error).collect());
+        outcomes.into_iter()
+    }
+
+    fn encoder(&self, form: ValueForm, version: u16) -> ResponseEncoder {
+        ResponseEncoder {
+            values: ValueEncoder::new(form, version),
+            bytes_max: answer_bytes_max(self.raft.origin.handle.config()),
+        }
+    }
+
+    fn respond_later(
+        &self,
+        written: BoxFuture<'static, Result<Written<C>, MemberError>>,
+        encoder: ResponseEncoder,
+    ) -> Responding {
+        let response = written.map(move |written| encoder.encode(written));
+        self.unanswered.track_future(response).boxed()
+    }
+
+    /// Returns a ticket for `response`, or waits for it if too many proposals are parked.
+    async fn park(&self, response: Responding, deadline: Instant) -> Result<Bytes, Refusal> {
+        match self.parked.insert(response, deadline) {
+            Ok(ticket) => Ok(parked(ticket)),
+            Err(response) => response.await,
+        }
+    }
+
+    /// Returns a ticket for a `response` that does not fit into the reply to its batch.
+    fn defer(&self, response: Result<Bytes, Refusal>, deadline: Instant) -> Result<Bytes, Refusal> {
+        let response = self.unanswered.track_future(ready(response));
+        let ticket = self.parked.insert(response.boxed(), deadline);
+        let text = "too many responses are waiting to be collected";
+        ticket
+            .map(parked)
+            .map_err(|_| Refusal::new(RefusalCode::Internal, text))
+    }
+}
+
+/// Encodes the outcomes of proposals for one caller.
+#[derive(Clone, Copy, Debug)]
+struct ResponseEncoder {
+    values: ValueEncoder,
+    bytes_max: usize,
+}
+
+impl ResponseEncoder {
+    fn write<T: Serialize + DeserializeOwned>(
+        self,
+        written: Result<T, MemberError>,
+        into: &mut BytesMut,
+    ) -> Result<(), Refusal> {
+        let encoded = Answer::from(written).write(self.values, self.bytes_max, into);
+        encoded.map_err(unsendable_response)
+    }
+
+    fn encode<T: Serialize + DeserializeOwned>(
+        self,
+        written: Result<T, MemberError>,
+    ) -> Result<Bytes, Refusal> {
+        let mut response = BytesMut::with_capacity(RESPONSE_BYTES);
+        self.write(written, &mut response)?;
+        Ok(response.freeze())
+    }
+}
+
+/// Returns the refusal to send when a command was applied but its response cannot be encoded.
+///
+/// The caller must not retry, because a retry would apply the command again and fail in the same
+/// way. The refusal uses the code `TooLarge`, the only code for which callers of every release
+/// report an unknown outcome and do not retry.
+fn unsendable_response(error: CodecError) -> Refusal {
+    let cause = error.in_full();
+    let text = format!("the command was applied, but its response cannot be sent: {cause}");
+    Refusal::new(RefusalCode::TooLarge, text)
+}
