@@ -7,6 +7,9 @@
 //! | `GET /notes/NAME` | Returns a note. |
 //! | `GET /notes/NAME/wait` | Returns a note as soon as it exists, or 404 after 30 s. |
 //!
+//! The response to a change has the node ID of the shard's leader in its `Shard-Leader` header, if that
+//! is known. A client that sends later changes of the note to that node saves a round trip.
+//!
 //! `docs/runbook/README.md` shows how to run a cluster of it. `cargo test --example notes` runs the
 //! test at the end of this file.
 
@@ -20,7 +23,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::routing::get;
 use clap::Parser;
 use quicraft::admin::one_line;
@@ -35,6 +38,8 @@ use tracing_subscriber::prelude::*;
 
 /// How long a request waits for a note. Proxies commonly end a silent request after a minute.
 const WAIT_MAX: Duration = Duration::from_secs(30);
+
+const LEADER: HeaderName = HeaderName::from_static("shard-leader");
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -182,12 +187,15 @@ async fn wait(
     text.unwrap_or(Ok(None)).map(found)
 }
 
+/// An empty response, with the ID of the shard's leader if that is known.
+type Changed = (Option<[(HeaderName, u64); 1]>, ());
+
 async fn put(
     State(notes): State<Shards<Notes>>,
     Path(name): Path<String>,
     headers: HeaderMap,
     text: String,
-) -> Result<(), Error> {
+) -> Result<Changed, Error> {
     propose(&notes, &headers, Change::Put { name, text }).await
 }
 
@@ -195,17 +203,22 @@ async fn delete(
     State(notes): State<Shards<Notes>>,
     Path(name): Path<String>,
     headers: HeaderMap,
-) -> Result<(), Error> {
+) -> Result<Changed, Error> {
     propose(&notes, &headers, Change::Delete { name }).await
 }
 
-async fn propose(notes: &Shards<Notes>, headers: &HeaderMap, change: Change) -> Result<(), Error> {
+async fn propose(
+    notes: &Shards<Notes>,
+    headers: &HeaderMap,
+    change: Change,
+) -> Result<Changed, Error> {
     let (Change::Put { name, .. } | Change::Delete { name }) = &change;
     let shard = notes.for_key(name);
     match headers.get("idempotency-key") {
-        Some(key) => shard.propose_once(key, change).await,
-        None => shard.propose(change).await,
+        Some(key) => shard.propose_once(key, change).await?,
+        None => shard.propose(change).await?,
     }
+    Ok((shard.leader().map(|node| [(LEADER, node)]), ()))
 }
 
 async fn run(arguments: Arguments) -> Result<(), AnyError> {
@@ -251,11 +264,13 @@ mod tests {
         let mut retried = HeaderMap::new();
         retried.insert("idempotency-key", "first".parse()?);
 
-        let (awaited, ()) = tokio::try_join!(
+        let (awaited, (header, ())) = tokio::try_join!(
             wait(on(&cluster, 4)?, name()),
             put(on(&cluster, 1)?, name(), retried.clone(), "old".into()),
         )?;
         assert_eq!(awaited.as_deref(), Ok("old"));
+        let replicas = on(&cluster, 1)?.for_key("plan").replicas();
+        assert!(header.is_some_and(|[(_, leader)]| replicas.contains(&leader)));
 
         cluster.kill(1).await?;
         put(on(&cluster, 2)?, name(), HeaderMap::new(), "new".into()).await?;
