@@ -31,20 +31,27 @@ const SHORT_BACKLOG: u64 = 16;
 
 /// Waits until the proposals that were just submitted have no longer needed the network for a whole
 /// [`CHECK_INTERVAL`], because they are committed or because this leader cannot commit.
-pub(super) async fn until_parked<C, SM>(raft: &LocalRaft<C, SM>)
+///
+/// In the first case, returns the earliest time from which they may have waited for the state machine.
+/// The time before that depends on the disks and the network, and not on the number of entries.
+pub(super) async fn until_parked<C, SM>(raft: &LocalRaft<C, SM>) -> Option<Instant>
 where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
+    let mut uncommitted_at = Instant::now();
     sleep(CHECK_INTERVAL).await;
     let last = raft.now.borrow_watched().last_log_index;
     loop {
         let is_committed = raft.now.borrow_watched().local_committed.index() >= last;
         let leads = raft.named_leader() == Some(raft.origin.me());
         let can_commit = leads && raft.timers.check_quorum().is_ok();
+        if !is_committed {
+            uncommitted_at = Instant::now();
+        }
         sleep(CHECK_INTERVAL).await;
         if is_committed || !can_commit {
-            return;
+            return is_committed.then_some(uncommitted_at);
         }
     }
 }

@@ -221,14 +221,19 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
                 self.entry_time.record_prompt(started.elapsed(), entries);
                 ended
             }
-            () = until_parked(&self.raft) => {
+            committed = until_parked(&self.raft) => {
+                let record_applied = |entries| {
+                    if let Some(committed) = committed {
+                        self.entry_time.record_parked(committed.elapsed(), entries);
+                    }
+                };
                 // Parking lets more proposals in, so they need an estimate before this batch ends.
                 if callers.len() < count {
-                    self.entry_time.record_parked(started.elapsed(), entries - callers.len());
+                    record_applied(entries - callers.len());
                 }
                 callers.park();
                 let ended = timeout_at(deadline, deliver(&mut responses, &mut callers)).await;
-                self.entry_time.record_parked(started.elapsed(), entries);
+                record_applied(entries);
                 ended
             }
         };
