@@ -81,13 +81,12 @@ impl Limit {
         self.overdue.clamp(latency, latency * 2) * 3 / 2
     }
 
-    /// Records that no proposal waits any more. The next queue may have another base latency. Once
-    /// the window `is_empty`, the other latencies say nothing about that queue either.
-    pub(super) const fn relax(&mut self, is_empty: bool) {
+    /// Records that no proposal waits any more. The next queue may have another base latency.
+    ///
+    /// The longest latency stays until a later one replaces it. In an overload, the window is often empty
+    /// for a moment, and the next queue would otherwise have no reserve if its first proposal failed.
+    pub(super) const fn relax(&mut self) {
         self.base = None;
-        if is_empty {
-            (self.longest, self.overdue) = (None, Duration::ZERO);
-        }
     }
 
     /// Adjusts the limit. `in_flight` is the number of bytes in flight, including the sample's.
@@ -154,7 +153,7 @@ mod tests {
         assert_eq!(round_trip(limit, 1, true), 2 * LIMIT_START);
         assert_eq!(round_trip(limit, 126, true), 4 * LIMIT_START);
         assert_eq!(round_trip(limit, 127, true), 4 * LIMIT_START);
-        limit.relax(false);
+        limit.relax();
         assert_eq!(round_trip(limit, 900, true), 8 * LIMIT_START);
         for expected in [4 * LIMIT_START, 2 * LIMIT_START, LIMIT_START] {
             assert_eq!(round_trip(limit, 1_001, true), expected);
@@ -189,13 +188,17 @@ mod tests {
     }
 
     #[test]
-    fn pause_of_the_process_is_forgotten_after_a_second_or_when_the_window_is_empty() {
+    fn pause_of_the_process_is_forgotten_after_a_second() {
         let latencies = [(8_000, 0), (2, 1_000), (4, 1_001)];
         assert_eq!(reserves(latencies), [12_000, 12_000, 6]);
+    }
+
+    #[test]
+    fn reserve_outlasts_a_moment_without_a_queue() {
         let mut limit = Limit::default();
-        limit.update(sample(1, 8_000, false), 1, Instant::now());
-        limit.relax(true);
-        assert_eq!(limit.reserve(), Duration::ZERO);
+        limit.update(sample(1, 2_000, false), 1, Instant::now());
+        limit.relax();
+        assert_eq!(limit.reserve(), 3_000 * MS);
     }
 
     #[test]

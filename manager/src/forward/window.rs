@@ -111,7 +111,7 @@ impl Window {
     pub(super) const fn end_turns(&mut self, holds_back: bool) {
         self.filled = self.bytes.total;
         if !holds_back && self.filled < self.limit.bytes {
-            self.limit.relax(self.filled == 0);
+            self.limit.relax();
         }
     }
 
