@@ -2,7 +2,7 @@
 //! client receives each event only once.
 //!
 //! Events that occur on every call or every second are not stored. They are only counted in the
-//! metrics at `/metrics`.
+//! metrics at `/metrics`. A failure that is being retried is stored once.
 
 mod of_groups;
 mod of_links;
@@ -58,7 +58,9 @@ impl Events {
             of_groups::describe,
             Arc::clone(&kept),
         ));
-        following.spawn(keep(links, of_links::describe, Arc::clone(&kept)));
+        let mut describer = of_links::Describer::default();
+        let describe = move |event: &_| describer.describe(event);
+        following.spawn(keep(links, describe, Arc::clone(&kept)));
         Self {
             kept,
             run: format!("{:032x}", manager.transport().boot()),
@@ -144,7 +146,7 @@ fn lock(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
 /// Stores each event for which `describe` returns a description, until the channel closes.
 async fn keep<E: Clone>(
     mut events: Receiver<E>,
-    describe: fn(&E) -> Option<Told>,
+    mut describe: impl FnMut(&E) -> Option<Told>,
     kept: Arc<Mutex<Kept>>,
 ) {
     loop {

@@ -1,16 +1,58 @@
 //! Readable descriptions of transport events.
 
+use std::collections::HashSet;
+
+use quicraft_transport::close::CloseCode;
 use quicraft_transport::{Event, SnapshotDirection};
 
+use super::EVENTS_KEPT_MAX;
 use super::told::Weight::{Alarm, Detail, News, Warning};
 use super::told::{Told, Weight};
 
 type Words = (Weight, String);
 
-pub(super) fn describe(event: &Event) -> Option<Told> {
+/// Describes transport events, and leaves out the repetitions of a failure that is being retried.
+#[derive(Default)]
+pub(super) struct Describer {
+    /// The failures that have been described since a link or the credentials last changed for the better.
+    told: HashSet<String>,
+}
+
+impl Describer {
+    pub(super) fn describe(&mut self, event: &Event) -> Option<Told> {
+        let told = describe(event)?;
+        let failure = match event {
+            Event::LinkUp { .. } | Event::CredentialsRead { problem: None } => {
+                self.told.clear();
+                return Some(told);
+            }
+            Event::LinkDown { .. }
+            | Event::GoingAway { .. }
+            | Event::SnapshotSent { .. }
+            | Event::SnapshotReceived { .. } => return Some(told),
+            // The port differs from one attempt to the next.
+            Event::CertificateRefused {
+                address, detail, ..
+            } => format!("{} {detail}", address.ip()),
+            _ => told.what.clone(),
+        };
+        if self.told.len() == EVENTS_KEPT_MAX {
+            self.told.clear();
+        }
+        self.told.insert(failure).then_some(told)
+    }
+}
+
+fn describe(event: &Event) -> Option<Told> {
     let (weight, what) = match event {
         // These occur on every call or every second, so only the metrics count them.
         Event::LaneFull { .. } | Event::SnapshotProgress { .. } => return None,
+        // Two nodes have dialled each other at the same time, which is routine.
+        Event::Refused { code, .. } | Event::RefusedByPeer { code, .. }
+            if *code == CloseCode::Superseded =>
+        {
+            return None;
+        }
         Event::LinkUp { peer, took, .. } => {
             let took = took.as_millis();
             (
@@ -150,5 +192,21 @@ mod tests {
         assert_eq!(sent.what, "sent a snapshot of 1 bytes to node 2");
         let panicked = describe(&Event::HandlerPanicked { peer, group }).unwrap();
         assert_eq!(panicked, Told::new(Alarm, "handler panicked"));
+    }
+
+    #[test]
+    fn retried_failure_is_described_again_only_after_something_has_improved() {
+        let mut describer = Describer::default();
+        let mut is_told = |event: &Event| describer.describe(event).is_some();
+        let failed = |peer| Event::DialFailed {
+            peer: NodeId::new(peer).unwrap(),
+            address: None,
+            reason: "no answer".to_owned(),
+            retry_in: std::time::Duration::ZERO,
+        };
+        let told = [2, 3, 2, 3].map(|peer| is_told(&failed(peer)));
+        assert_eq!(told, [true, true, false, false]);
+        assert!(is_told(&Event::CredentialsRead { problem: None }));
+        assert!(is_told(&failed(2)));
     }
 }
