@@ -27,6 +27,17 @@ async fn node_keeps_its_files_and_probes_when_clients_use_up_its_descriptors() {
 }
 
 #[tokio::test]
+async fn hangup_reloads_the_credentials_and_does_not_stop_the_node() {
+    let commands = "
+        reloads() { grep 'reloaded after SIGHUP' node-1/log; }
+        kill -HUP $(cat node-1/pid)
+        retry reloads
+        wait_ready 1
+    ";
+    run_on_practice_cluster(commands).await;
+}
+
+#[tokio::test]
 async fn node_that_has_lost_its_data_is_told_to_be_replaced() {
     let commands = "
         stop_node 2; start_node 2; wait_ready 2

@@ -25,6 +25,9 @@ pub(super) struct Parts {
     pub(super) transport: Option<Transport>,
     pub(super) manager: RaftManager,
     pub(super) host: Arc<Host>,
+    /// The files from which the credentials were loaded, if there are any.
+    #[cfg(feature = "admin")]
+    pub(super) credential_files: Option<quicraft_identity::CredentialFiles>,
     #[cfg(feature = "admin")]
     pub(super) tools: super::tools::Tools,
 }

@@ -75,6 +75,8 @@ struct Shared {
     lifecycle: Lifecycle,
     #[cfg(feature = "admin")]
     admin: Option<quicraft_admin::Admin>,
+    #[cfg(feature = "admin")]
+    credential_files: Option<quicraft_identity::CredentialFiles>,
 }
 
 impl Owner for Shared {
@@ -112,6 +114,8 @@ impl Node {
             host: Arc::clone(&parts.host),
             #[cfg(feature = "admin")]
             admin: parts.tools.admin.clone(),
+            #[cfg(feature = "admin")]
+            credential_files: parts.credential_files.clone(),
             lifecycle: Lifecycle::start(parts),
         }))
     }

@@ -25,6 +25,8 @@ impl Node {
     /// Then stops accepting connections, gives the requests in flight up to 2 s, and
     /// [shuts the node down](Node::shutdown).
     ///
+    /// SIGHUP makes the node load its credential files again, and log the result.
+    ///
     /// From the first poll on, those signals no longer end the process. Handlers can return an
     /// [`Error`], which becomes a response with a suitable status.
     ///
@@ -47,7 +49,7 @@ impl Node {
             let invalid = |error| Error::new(ErrorKind::Config, error);
             let ended = tokio::select! {
                 biased;
-                signal = terminated() => signal.map_err(invalid),
+                signal = self.follow_signals() => signal.map_err(invalid),
                 reason = self.stopped() => Err(reason),
                 served = &mut server => return served.map_err(invalid),
             };
@@ -56,22 +58,49 @@ impl Node {
             ended.and(self.shutdown().await)
         })
     }
-}
 
-/// Waits for a signal with which an operator or a service manager stops a process.
-async fn terminated() -> io::Result<()> {
+    /// Waits for a signal with which an operator or a service manager stops a process, and handles SIGHUP
+    /// meanwhile.
     #[cfg(unix)]
-    {
+    async fn follow_signals(&self) -> io::Result<()> {
         use tokio::signal::unix::{SignalKind, signal};
         let mut terminate = signal(SignalKind::terminate())?;
+        let mut hangup = signal(SignalKind::hangup())?;
+        let reloads = async {
+            while hangup.recv().await.is_some() {
+                self.reload_credentials().await;
+            }
+            std::future::pending().await
+        };
         tokio::select! {
             biased;
             _ = terminate.recv() => Ok(()),
             interrupted = tokio::signal::ctrl_c() => interrupted,
+            never = reloads => never,
         }
     }
+
     #[cfg(not(unix))]
-    tokio::signal::ctrl_c().await
+    async fn follow_signals(&self) -> io::Result<()> {
+        tokio::signal::ctrl_c().await
+    }
+
+    #[cfg(unix)]
+    async fn reload_credentials(&self) {
+        let (node, settings) = (self.id(), quicraft_identity::CredentialSettings::default());
+        let Some(files) = &self.0.credential_files else {
+            return tracing::info!(target: "quicraft::node", node, "SIGHUP is ignored, because the credentials are not in files");
+        };
+        match self.transport().reload_credentials(files, &settings).await {
+            Ok(()) => {
+                tracing::info!(target: "quicraft::node", node, "the credentials were reloaded after SIGHUP")
+            }
+            Err(error) => tracing::error!(
+                target: "quicraft::node", node, error = &error as &dyn std::error::Error,
+                "cannot reload the credentials after SIGHUP; the previous ones stay in use"
+            ),
+        }
+    }
 }
 
 /// Responds with the error's text. The status is 400 if the request was

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quicraft_identity::{CertificateRefusal, CrlStage, PeerRole};
+use quicraft_identity::{CertificateRefusal, CredentialPart, CrlStage, Expiry, PeerRole};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -50,7 +50,7 @@ pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
     let mut issuers = BTreeMap::new();
     let mut reported = None;
     let mut published = None::<Instant>;
-    let mut last_mark = None;
+    let (mut last_mark, mut warned) = (None, Vec::new());
     loop {
         let replaced_now = tokio::select! {
             () = replaced.notified() => true,
@@ -88,6 +88,37 @@ pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
         if replaced_now || published.is_none_or(|at| at.elapsed() >= CERTIFICATE_METRICS_INTERVAL) {
             published = Some(Instant::now());
             set_gauges(&local, &mut issuers);
+            warn_of_expiry(&local, &mut warned);
+        }
+    }
+}
+
+/// Logs a warning if this node's certificate or CA is near its end, and again each time that the time
+/// left has halved. `warned` holds the warnings that were due at the previous call.
+fn warn_of_expiry(local: &LocalNode, warned: &mut Vec<(CredentialPart, u32)>) {
+    let (node, now) = (local.node.get(), local.credentials.now().as_secs());
+    let earlier = std::mem::take(warned);
+    // A CRL has an event of its own.
+    let is_due = |it: &Expiry| it.part != CredentialPart::Crl && now >= it.warns_from;
+    for expiry in local
+        .credentials
+        .current()
+        .expiries()
+        .into_iter()
+        .filter(is_due)
+    {
+        let hours = expiry.at.saturating_sub(now).div_ceil(3_600);
+        let (part, warning) = (expiry.part.label(), (expiry.part, hours.leading_zeros()));
+        warned.push(warning);
+        if !earlier.contains(&warning) {
+            let when = match hours {
+                0 => "has expired".to_owned(),
+                _ => format!("expires within {hours} h"),
+            };
+            tracing::warn!(
+                target: "quicraft::link", node, part,
+                "this node's {part} {when}; see docs/runbook/renew.md"
+            );
         }
     }
 }
