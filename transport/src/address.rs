@@ -128,8 +128,8 @@ pub trait Resolver: Send + Sync + 'static {
     /// address families, starting with IPv6, and tries at most
     /// [`DIAL_TARGETS_MAX`](crate::limits::DIAL_TARGETS_MAX) addresses.
     ///
-    /// The transport calls this for every dial, from a separate task, with a timeout of
-    /// [`RESOLVE_LIMIT`](crate::limits::RESOLVE_LIMIT).
+    /// The transport calls this for every dial, from a separate task. If the lookup takes longer than
+    /// [`RESOLVE_LIMIT`](crate::limits::RESOLVE_LIMIT), later dials wait for it instead of starting another.
     fn resolve(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 

@@ -244,3 +244,18 @@ async fn mesh_recovers_quickly_after_all_but_one_node_lose_power() {
         assert!(begun <= 2 * pairs * 3 / 2, "{begun} for {pairs} pairs");
     }
 }
+
+/// Each lookup waits for a name server that is down, and takes longer than a dial waits for it.
+#[tokio::test(start_paused = true)]
+async fn slow_lookup_is_not_repeated_and_its_result_is_used() {
+    let mut spec = SimSpec::new(2, 0, 2 * MS);
+    spec.named = true;
+    let mut cluster = SimCluster::start(spec).await;
+    cluster.crash(1).await;
+    cluster.crash(2).await;
+    cluster.names.set_latency(5 * SECOND);
+    cluster.restart(1).await;
+    cluster.restart(2).await;
+    let ((), took) = timed(cluster.linked()).await;
+    assert!((5 * SECOND..6 * SECOND).contains(&took), "{took:?}");
+}

@@ -17,6 +17,7 @@ mod failure;
 mod io;
 mod lanes;
 mod lock;
+mod lookups;
 mod met_versions;
 mod node;
 mod peer;
@@ -33,7 +34,7 @@ pub(crate) use evict::roster::{roster_loop, shut_down};
 #[cfg(feature = "openraft-010")]
 pub(crate) use lanes::answer::unknown_group;
 pub use lanes::append::sender::{AppendStreamReceiver, AppendStreamSender};
-#[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 pub(crate) use lanes::snapshot::chunks::{Chunks, ReadChunks};
 pub(crate) use lock::lock;
 pub(crate) use node::{LocalNode, NodeSetup};

@@ -27,6 +27,7 @@ use crate::link::connection::Connection;
 use crate::link::failure::Failure;
 use crate::link::io::deadline::passed;
 use crate::link::lock::lock;
+use crate::link::lookups::Lookups;
 use crate::link::node::LocalNode;
 use crate::link::stats::{Counters, LastClose, LastRefusal, LinkState, UndecodableEntry};
 use crate::{Dial, GroupId, UnreachableReason};
@@ -66,6 +67,7 @@ pub(crate) struct PeerState {
     pub(crate) phase: watch::Sender<Phase>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) history: Mutex<History>,
+    pub(crate) lookups: Lookups,
     /// The calls that are waiting for a dial.
     pub(crate) waiting: TaskTracker,
     /// The number of existing `LinkNeed` guards, which keep the link to this peer open. For
@@ -314,6 +316,7 @@ impl PeerState {
             phase: watch::Sender::new(phase),
             counters: Arc::default(),
             history: Mutex::default(),
+            lookups: Lookups::default(),
             waiting: TaskTracker::new(),
             needs: AtomicUsize::new(0),
             timer: Notify::new(),

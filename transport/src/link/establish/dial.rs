@@ -7,10 +7,8 @@
 //! whether and when to dial again.
 
 use std::net::SocketAddr;
-use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
 
-use futures_util::FutureExt;
 use quicraft_identity::{PeerRole, RefusalNote};
 use tokio::time::{Instant, timeout};
 
@@ -20,7 +18,7 @@ use crate::admission::Learned;
 use crate::close::CloseCode;
 use crate::connection_state::{ConnectionEvent, ConnectionState, DialEnd};
 use crate::event::Event;
-use crate::limits::{DIAL_TARGETS_MAX, PROBE_LIMIT_MAX, RESOLVE_LIMIT};
+use crate::limits::{DIAL_TARGETS_MAX, PROBE_LIMIT_MAX};
 use crate::link::establish::failure::HandshakeFailure;
 use crate::link::establish::handshake::dial_side;
 use crate::link::establish::unproven::{Begun, Unproven};
@@ -195,20 +193,14 @@ fn endpoint_for(peer: &Peer, target: SocketAddr) -> Option<quinn::Endpoint> {
 /// Resolves a peer's addresses to socket addresses, in the order in which to dial them. Returns an
 /// error message if no usable address is found.
 async fn resolve(peer: &Peer, addresses: &[PeerAddress]) -> Result<Vec<SocketAddr>, String> {
-    let (peer, local) = (peer.id(), &peer.local);
+    let (peer, local, lookups) = (peer.id(), &peer.local, &peer.state.lookups);
     let mut found = Vec::new();
     let mut problem = "the roster has none".to_owned();
-    for address in addresses.iter().cloned() {
-        let text = address.to_string();
-        // The application supplies the resolver. If it panics, the dial must still report an
-        // outcome.
-        let resolving = async { local.resolver.resolve(address).await };
-        let resolving = AssertUnwindSafe(resolving).catch_unwind();
-        match timeout(RESOLVE_LIMIT, resolving).await {
-            Ok(Ok(Ok(resolved))) => found.extend(resolved),
-            Ok(Ok(Err(error))) => problem = format!("{text} does not resolve: {error}"),
-            Ok(Err(_)) => problem = format!("the resolver panicked while resolving {text}"),
-            Err(_) => problem = format!("{text} did not resolve within {RESOLVE_LIMIT:?}"),
+    lookups.retain(addresses);
+    for address in addresses {
+        match lookups.resolve(local, address).await {
+            Ok(resolved) => found.extend(resolved),
+            Err(reason) => problem = reason,
         }
     }
     let v6 = local.local_addr().is_some_and(|address| address.is_ipv6());
