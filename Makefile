@@ -180,7 +180,7 @@ clippy: ## Run clippy on all targets (part of verify).
 # The `clippy` target only covers both openraft versions together, because the tests need both.
 features: ## Check the libraries with other feature combinations (part of verify).
 	cargo clippy -p quicraft-identity -p quicraft-certs -p quicraft-transport --no-default-features --locked -- -D warnings
-	cargo clippy -p quicraft-transport --no-default-features --features openraft-09,openraft09/generic-snapshot-data,openraft09/storage-v2 --locked -- -D warnings
+	cargo clippy -p quicraft-transport --no-default-features --features openraft-09-network,openraft09/generic-snapshot-data,openraft09/storage-v2 --locked -- -D warnings
 	@# Check the libraries as an application builds them, without the features that tests enable.
 	cargo check -p quicraft --locked
 	@if cargo tree -p quicraft-manager -e normal --locked | grep -q 'rcgen v'; then \

@@ -298,6 +298,10 @@ pub enum InvalidConfig {
     /// that probes use. Usually another manager on the same transport has not been shut down.
     #[error("timing is adaptive, but group {} is already in use on this transport", PROBES.get())]
     ProbesTaken,
+    /// The transport has [`admit_lost_disks`](quicraft_transport::TransportConfig::admit_lost_disks) set,
+    /// so a node that was restored from a backup would never learn that it must catch up before it votes.
+    #[error("admit_lost_disks is set on the transport, but the manager must detect outdated nodes")]
+    AdmitsLostDisks,
 }
 
 impl RaftManagerConfig {

@@ -60,6 +60,17 @@ pub struct TransportConfig {
     /// a new key, the node is refused until the application inserts it into the roster with the new
     /// pin.
     pub pin_first_key: bool,
+    /// Whether to admit a peer whose data directory was erased or replaced with an older copy (default
+    /// `false`). Such a peer is otherwise refused with `STALE_INCARNATION`. Set it on all nodes.
+    ///
+    /// The transport then no longer protects Raft from a node that has forgotten its votes and the
+    /// entries that it acknowledged. If that node is still a voter, it can help to elect a second
+    /// leader, or a leader that lacks acknowledged writes. Enable the setting only if your application
+    /// removes such a node from the membership before it returns, or handles lost disks itself.
+    ///
+    /// Certificates and the roster still apply, and a second process with the ID of a running node is
+    /// still refused. The manager relies on the refusal, and does not start with this setting.
+    pub admit_lost_disks: bool,
     /// How long a link may receive no packets before it is considered lost (default 3 s). Must be
     /// at least three times `keep_alive` and at most one hour. If the two nodes are configured with
     /// different values, the shorter timeout applies. QUIC extends it to three probe timeouts
@@ -161,17 +172,26 @@ pub struct TransportConfig {
     /// The congestion controller (default [`Congestion::Adaptive`]).
     pub congestion: Congestion,
     /// The maximum size in bytes of a frame body on the Append and Call lanes (default 8 MiB, from
-    /// 64 KiB to 8 MiB). If the peer's limit is smaller, that limit applies. Larger bodies fail
-    /// with [`CallError::TooLarge`](crate::CallError::TooLarge).
+    /// 64 KiB to 8 MiB). If the peer's limit is smaller, that limit applies. A larger call fails
+    /// with [`CallError::TooLarge`](crate::CallError::TooLarge), and a larger append request is sent
+    /// in several frames.
     pub frame_bytes_max: usize,
-    /// The maximum size in bytes of an encoded log entry that may be proposed (default 4 MiB). Must
-    /// not exceed 4 MiB or half of `frame_bytes_max`. A larger entry that is already in a log is
-    /// still sent if it fits in a frame.
+    /// The maximum size in bytes of an encoded log entry that may be proposed through the manager
+    /// or a `Node` (default 4 MiB). Must not exceed 4 MiB or half of `frame_bytes_max`.
     pub entry_bytes_max: usize,
+    /// The maximum size in bytes of an encoded log entry that is replicated (default 64 MiB, at most
+    /// 500 MiB). If the peer's limit is smaller, that limit applies. An entry that fits in a frame is
+    /// always replicated, and a peer on a protocol version below 8 accepts no larger one.
+    ///
+    /// This is also the total size of the entries larger than a frame that one link has in flight in
+    /// each direction. An entry above the limit stops its group, so call
+    /// `TransportHandle::check_command` before openraft's `client_write`.
+    pub replicated_entry_bytes_max: usize,
     /// How long an append stream with a request in flight may make no progress before it is aborted
     /// (default 5 s, at most one day). Progress means that a response arrives or the peer consumes
     /// more bytes. The default is far above any heartbeat interval, because a slow path or disk
-    /// does not mean that the peer is dead.
+    /// does not mean that the peer is dead. Once a request has arrived, the peer gets this much more
+    /// time for each 8 MiB of it.
     pub append_stall_limit: Duration,
     /// The time window within which the heartbeats of all groups to one peer are collected into a
     /// batch (default 2 ms, at most 10 ms).
@@ -258,6 +278,7 @@ impl Default for TransportConfig {
             idle_link_timeout: Some(Duration::from_secs(300)),
             migration: false,
             pin_first_key: false,
+            admit_lost_disks: false,
             idle_timeout: Duration::from_secs(3),
             keep_alive: Duration::from_millis(500),
             handshakes_soft_max: HANDSHAKES_SOFT_MAX,
@@ -273,6 +294,7 @@ impl Default for TransportConfig {
             congestion: Congestion::Adaptive,
             frame_bytes_max: limits::FRAME_BODY_BYTES_MAX,
             entry_bytes_max: limits::ENTRY_BYTES_MAX,
+            replicated_entry_bytes_max: limits::REPLICATED_ENTRY_BYTES_MAX,
             append_stall_limit: Duration::from_secs(5),
             heartbeat_window: Duration::from_millis(2),
             snapshot_stall_limit: Duration::from_secs(10),
@@ -331,6 +353,12 @@ impl TransportConfig {
             reserved,
             per_source: fit(per_source, HANDSHAKES_PER_SOURCE_MAX, strangers),
         }
+    }
+
+    /// Returns the largest append request that this node accepts, in bytes.
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        let largest = self.replicated_entry_bytes_max + limits::REQUEST_OVERHEAD_BYTES;
+        largest.max(self.frame_bytes_max)
     }
 
     /// Creates the tracker for connections that have completed TLS but not yet sent their `Hello`.
@@ -427,6 +455,11 @@ impl TransportConfig {
             1..=limits::ENTRY_BYTES_MAX.min(frame / 2),
             "from 1 to half of frame_bytes_max",
         )?;
+        Setting(
+            "replicated_entry_bytes_max",
+            self.replicated_entry_bytes_max,
+        )
+        .within(0..=REPLICATED_ENTRY_CEILING, "at most 500 MiB")?;
         Setting("dials_max", self.dials_max).within(1..=usize::MAX, "at least 1")?;
         Setting("snapshots_sent_max", self.snapshots_sent_max)
             .within(1..=usize::MAX, "at least 1")?;
@@ -447,6 +480,9 @@ const HANDSHAKES_CEILING: usize = 4_096;
 
 /// The largest timeout that may be configured for one step of a handshake.
 const UNPROVEN_TIME_CEILING: Duration = Duration::from_secs(30);
+
+/// The largest entry that may be configured. On 32-bit platforms, a semaphore counts hardly more bytes.
+const REPLICATED_ENTRY_CEILING: usize = 500 << 20;
 
 /// A setting's name and value.
 struct Setting<T>(&'static str, T);
@@ -478,7 +514,7 @@ mod tests {
     fn defaults_are_valid_and_errors_name_the_invalid_setting() {
         const NS: Duration = Duration::from_nanos(1);
         assert_eq!(TransportConfig::default().validate(), Ok(()));
-        let table: [(&str, Change); 11] = [
+        let table: [(&str, Change); 12] = [
             ("dial_backoff_min", |c| c.dial_backoff_min = Duration::ZERO),
             ("dial_backoff_max", |c| {
                 c.dial_backoff_max = Duration::from_millis(1)
@@ -489,6 +525,9 @@ mod tests {
                 c.entry_bytes_max = c.frame_bytes_max / 2 + 1
             }),
             ("entry_bytes_max", |c| c.entry_bytes_max = 0),
+            ("replicated_entry_bytes_max", |c| {
+                c.replicated_entry_bytes_max = REPLICATED_ENTRY_CEILING + 1
+            }),
             ("datagram_bytes_max", |c| c.datagram_bytes_max = 8_953),
             ("heartbeat_window", |c| {
                 c.heartbeat_window = HEARTBEAT_WINDOW_MAX + NS

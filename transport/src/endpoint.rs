@@ -393,13 +393,13 @@ impl TransportHandle {
     }
 
     /// Spawns a task that ends when the transport stops.
-    #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+    #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(self.local.spawn(task));
     }
 
     /// Waits for a permit to send a snapshot.
-    #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+    #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
     pub(crate) async fn snapshot_slot(&self) -> Option<tokio::sync::OwnedSemaphorePermit> {
         let slots = Arc::clone(&self.local.snapshot_slots);
         slots.acquire_owned().await.ok()

@@ -190,7 +190,8 @@ pub enum Event {
         /// This node's ID according to its certificate.
         node: NodeId,
     },
-    /// A log entry is too large to be sent to the peer in one frame. The group cannot replicate
+    /// A log entry exceeds the
+    /// [limit](crate::TransportConfig::replicated_entry_bytes_max) of this node or the peer. The group cannot replicate
     /// this entry or any later entry to that peer.
     EntryTooLarge {
         /// The peer.
@@ -638,7 +639,8 @@ impl fmt::Display for EventText<'_> {
             Event::EntryTooLarge { peer, group, index, size, limit } => write!(
                 f,
                 "cannot replicate entry {index} of group {group} to node {peer}: it has {size} \
-                 bytes, and the limit is {limit}"
+                 bytes, and the limit is {limit}; raise replicated_entry_bytes_max on both nodes, \
+                 which needs Quicraft 0.1.5 or later"
             ),
             Event::EntryUndecodable { peer, group, index, sent: true, reason } => write!(
                 f,

@@ -31,7 +31,8 @@ pub struct AlreadyRegistered {
 /// A guard that keeps a service registered.
 ///
 /// Dropping it unregisters the service, and later calls to the group are refused with
-/// `UnknownGroup`. Running calls continue, and open append streams continue to accept requests.
+/// `UnknownGroup`. The append streams and snapshot transfers that it is receiving end
+/// immediately. Calls that are already running are still answered.
 #[derive(Debug)]
 #[must_use = "dropping the registration unregisters the service"]
 pub struct Registration {
@@ -383,7 +384,7 @@ impl TransportHandle {
     }
 
     /// Raises an event on behalf of a layer above the link.
-    #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+    #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
     pub(crate) fn raise(&self, event: Event) {
         if let Event::EntryUndecodable {
             peer,

@@ -100,7 +100,8 @@ impl Incarnation {
     /// the directory or replace it with an older copy. Peers remember the last incarnation that
     /// they saw, and refuse the node with `STALE_INCARNATION` if its directory has no record of
     /// that incarnation. The refusals continue until the peers are told to
-    /// [forget](crate::TransportHandle::forget_peer) the node.
+    /// [forget](crate::TransportHandle::forget_peer) the node. An application that handles lost disks
+    /// itself can set [`admit_lost_disks`](crate::TransportConfig::admit_lost_disks).
     ///
     /// # Errors
     ///

@@ -99,7 +99,8 @@
 //! | Feature | Default | Description |
 //! | --- | --- | --- |
 //! | `openraft-010` | on | The network for openraft 0.10, in [`openraft_010`]. All types in the application's type config must support serde. |
-//! | `openraft-09` | | The network for openraft 0.9, in `openraft_09`. Can be combined with `openraft-010`. |
+//! | `openraft-09-network` | | The network for openraft 0.9, in `openraft_09`. Can be combined with `openraft-010`. |
+//! | `openraft-09` | | Enables `openraft-09-network` and `issuing`. |
 //! | `issuing` | on, also enabled by `openraft-09` | Makes [`certs`] a re-export of `quicraft-certs`, which can issue certificates. Disabling it removes the `rcgen` dependency. |
 //! | `aws-lc-rs` | | Uses aws-lc-rs instead of ring, with the post-quantum key exchange X25519MLKEM768. |
 //! | `dangerous-key-log` | | Writes all TLS session keys to the file named by `SSLKEYLOGFILE`. For debugging only. |
@@ -108,7 +109,7 @@
 //! An application that uses only openraft 0.9 should leave 0.10 out of the dependency tree:
 //!
 //! ```toml
-//! quicraft-transport = { version = "0.1", default-features = false, features = ["openraft-09"] }
+//! quicraft-transport = { version = "0.1", default-features = false, features = ["openraft-09-network"] }
 //! ```
 //!
 //! With neither feature, the crate provides links, services and calls without depending on
@@ -145,9 +146,9 @@ mod incarnation;
 pub mod limits;
 pub mod link;
 pub mod openraft_010;
-#[cfg(feature = "openraft-09")]
+#[cfg(feature = "openraft-09-network")]
 pub mod openraft_09;
-#[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 mod raft_common;
 mod raft_limits;
 mod refusal;
@@ -180,7 +181,7 @@ pub use quicraft_certs as certs;
 pub use quicraft_identity as certs;
 pub use quicraft_identity::NodeId;
 pub use refusal::{Refusal, RefusalCode};
-#[cfg(feature = "openraft-09")]
+#[cfg(feature = "openraft-09-network")]
 #[expect(deprecated, reason = "re-exported under its former name")]
 pub use renamed::raft09;
 #[expect(deprecated, reason = "re-exported under their former names")]

@@ -15,8 +15,8 @@ const MIB: usize = 1024 * KIB;
 // --- Frames -------------------------------------------------------------------------------------
 
 /// Maximum size of a frame body on the Append and Call lanes (8 MiB). Each node announces its limit
-/// in the handshake, and the smaller limit applies. Sending a larger body fails with
-/// `CallError::TooLarge`. A node that receives a larger body refuses it with `TooLarge`.
+/// in the handshake, and the smaller limit applies. A larger call fails with `CallError::TooLarge`,
+/// and a larger append request is sent in parts. A node that receives a larger body refuses it with `TooLarge`.
 #[doc(hidden)]
 pub const FRAME_BODY_BYTES_MAX: usize = 8 * MIB;
 
@@ -28,9 +28,22 @@ pub const CONTROL_BODY_BYTES_MAX: usize = 64 * KIB;
 
 /// Maximum encoded size of a proposed log entry (4 MiB). This is half of the maximum frame size, so
 /// a proposed entry always fits in a frame. A log may still contain a larger entry. Such an entry
-/// is sent if it fits in a frame, and otherwise causes an `EntryTooLarge` event.
+/// is sent up to [`REPLICATED_ENTRY_BYTES_MAX`].
 #[doc(hidden)]
 pub const ENTRY_BYTES_MAX: usize = 4 * MIB;
+
+/// The default for the size of the largest log entry that is replicated (64 MiB). A larger entry
+/// causes an `EntryTooLarge` event.
+#[doc(hidden)]
+pub const REPLICATED_ENTRY_BYTES_MAX: usize = 64 * MIB;
+
+/// The number of bytes by which an append request may exceed the limit for an entry. It covers the
+/// request's header, and the log ID and field names around a command.
+pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 4 * KIB;
+
+/// The size of the frames in which a large append request is sent. If the lane's budget is used up,
+/// the append of another group waits for one such frame of each large request.
+pub(crate) const PART_BYTES: usize = 256 * KIB;
 
 /// Maximum size of a handshake message (4 KiB), enough for the cluster name, the fixed fields and
 /// future additions. A larger message closes the connection with `BAD_HELLO`.
@@ -419,7 +432,8 @@ pub const ADDRESSES_MAX: usize = 16;
 /// Maximum number of socket addresses that one dial tries, across all of the peer's names.
 pub const DIAL_TARGETS_MAX: usize = 32;
 
-/// The timeout for resolving one name.
+/// How long a dial waits for one name to be resolved. A slower lookup continues for up to a minute, and
+/// a later dial uses its result.
 pub const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 
 /// The delay before redialling a peer that sent a fatal close code.

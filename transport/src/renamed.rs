@@ -8,7 +8,7 @@ pub mod raft {
 }
 
 /// Former name of [`openraft_09`](crate::openraft_09).
-#[cfg(feature = "openraft-09")]
+#[cfg(feature = "openraft-09-network")]
 #[deprecated(since = "0.1.1", note = "renamed to `openraft_09`")]
 #[doc(hidden)]
 pub mod raft09 {

@@ -67,7 +67,8 @@ pub type SessionReplies = AppendStreamReplies;
 /// # Cancel safety
 ///
 /// A returned future or stream is dropped when the caller cancels the call or resets its stream,
-/// when the deadline passes, and when the link is lost.
+/// when the deadline passes, and when the link is lost. Those of an append stream or a snapshot transfer
+/// are also dropped together with the service's [`Registration`](crate::Registration).
 pub trait Service: Send + Sync + 'static {
     /// Handles one call on the Control or Call lane.
     ///

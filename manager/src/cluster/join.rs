@@ -23,8 +23,9 @@ use crate::error::ClusterError;
 use crate::forward::reaches;
 
 /// The reason why a node with an empty disk waits for a peer that remembers its earlier data.
-const LOST_DATA: &str = "it remembers that this node had data, which is now lost; replace this node \
-                         under a new ID (docs/runbook/replace-node.md)";
+const LOST_DATA: &str = "it remembers that this node had data; check that the data directory is the \
+                         right one and is mounted, or else replace this node under a new ID \
+                         (docs/runbook/replace-node.md)";
 
 /// The local state of the meta group at startup.
 pub(crate) struct MetaStartup {

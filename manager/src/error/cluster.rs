@@ -44,11 +44,13 @@ pub enum ClusterError {
     },
     /// The cluster expects this node to have data, but the node's disk is empty.
     ///
-    /// The node has lost its votes and log entries, so it must never vote or lead under this ID
+    /// If the directory is merely wrong or not mounted, correct that and start the node again. Otherwise
+    /// the node has lost its votes and log entries, so it must never vote or lead under this ID
     /// again. Give the node a new ID and a different port, and call `replace_node(old, new)` on a
     /// cluster member.
     #[error(
-        "node {node} does not have the data of the cluster that lists it; if it has lost its disk, \
+        "node {node} does not have the data of the cluster that lists it; is its data directory the \
+         right one, and is its volume mounted? If it has lost its disk, \
          start it with a new ID and a different port, and call replace_node({node}, new) or run \
          `quicraft replace` on a member; if it is a new node that listed only itself as a member, \
          empty its data directory and list some existing members"

@@ -39,7 +39,8 @@ struct Model {
     now: Instant,
     /// The epoch of each boot ID, which never changes.
     epochs: [u64; BOOTS as usize],
-    epoch_max: u64,
+    /// The epoch of the incarnation that was adopted last.
+    epoch: u64,
     next: u64,
     /// Adopted connections and their boot IDs.
     alive: BTreeMap<ConnectionId, u128>,
@@ -59,7 +60,7 @@ impl Model {
             record: PeerRecord::new(),
             now: Instant::now(),
             epochs,
-            epoch_max: 0,
+            epoch: 0,
             next: 0,
             alive: BTreeMap::new(),
             link: None,
@@ -158,7 +159,6 @@ impl Model {
         let restarted = incumbent.is_none_or(|boot| boot != candidate.boot);
         match verdict {
             Verdict::Admit => {
-                assert!(candidate.epoch >= self.epoch_max, "the epoch decreased");
                 assert!(
                     self.alive.is_empty() || !restarted,
                     "a restart was admitted without probing the existing connection"
@@ -190,24 +190,23 @@ impl Model {
             assert!(refusal.retry_after > Duration::ZERO && refusal.retry_after <= RETRY_AFTER);
         }
         match refusal.code {
-            CloseCode::StaleIncarnation => assert!(candidate.epoch < self.epoch_max),
             CloseCode::Superseded => {}
             CloseCode::DuplicateNode => {
-                let same = candidate.epoch != 0 && candidate.epoch == self.epoch_max;
+                let same = candidate.epoch != 0 && candidate.epoch == self.epoch;
                 let answered = self
                     .answered_at
                     .is_some_and(|at| self.now - at < PROBE_INTERVAL);
                 assert!(restarted && !self.alive.is_empty() && (same || answered));
             }
             CloseCode::Busy => assert!(self.probed.is_some() && !self.alive.is_empty()),
-            code => panic!("rules 4 to 7 never refuse with {code}"),
+            code => panic!("rules 5 to 7 never refuse with {code}"),
         }
     }
 
     fn adopt(&mut self, candidate: &Candidate) {
         let drained = self.record.adopt(candidate);
         assert_eq!(drained, self.link, "the previous link must drain");
-        self.epoch_max = self.epoch_max.max(candidate.epoch);
+        self.epoch = candidate.epoch;
         self.alive.insert(candidate.connection, candidate.boot);
         self.link = Some(candidate.connection);
         self.overflow();
@@ -272,7 +271,6 @@ impl Model {
 
     fn forget(&mut self) {
         self.record.forget();
-        self.epoch_max = 0;
         self.answered_at = None;
     }
 
@@ -294,6 +292,6 @@ impl Model {
         let mut boots: Vec<_> = self.alive.values().collect();
         boots.dedup();
         assert!(boots.len() <= 1, "two incarnations are connected");
-        assert_eq!(self.record.epoch_max(), self.epoch_max);
+        assert_eq!(self.record.epoch(), self.epoch);
     }
 }

@@ -1,4 +1,4 @@
-//! Admission rule 10, which detects a peer that runs on an older copy of its data directory.
+//! Admission rules 4 and 10, which detect a peer that runs on an older copy of its data directory.
 //!
 //! A copy is consistent in itself, and its epoch catches up after a few starts, so only the boot
 //! IDs reveal it. Each node stores the boot IDs of its own recent incarnations (its *ancestors*),
@@ -61,13 +61,17 @@ fn short(boot: u128) -> u64 {
     u64::try_from(boot & u128::from(u64::MAX)).unwrap_or(UNKNOWN)
 }
 
-/// Returns whether to check a peer for an outdated data directory. `own_uid` is this node's cluster
-/// ID, and `registered` is whether the peer has a cluster ID.
+/// Returns whether a record is evidence about a peer. `own_uid` is this node's cluster ID. The flags say
+/// whether the recorded incarnation and the peer have a cluster ID.
 ///
-/// Once this node has a cluster ID, peers without one are exempt. Such a peer is either new or has
-/// lost its disk, and it needs a link to find out which.
-const fn applies(own_uid: u128, registered: bool) -> bool {
-    own_uid == 0 || registered
+/// An incarnation without one may have run on an empty directory while its volume was not mounted, so
+/// it says nothing about a peer with one. Once this node has a cluster ID, only the epoch of a peer
+/// without one is checked. Such a peer is either new or has lost its disk, and needs a link to find out.
+const fn applies(own_uid: u128, was_registered: bool, is_registered: bool) -> bool {
+    match is_registered {
+        true => was_registered,
+        false => own_uid == 0,
+    }
 }
 
 /// Returns whether the incarnation `earlier` may be part of a history. The history has the boot IDs
@@ -124,14 +128,14 @@ impl Lineage {
     /// Returns the record with which this node checks `peer`, for the handshake.
     pub(crate) fn last_met(&self, own_uid: u128, peer: NodeId) -> Option<LastMet> {
         let last = self.peers.get(&peer)?;
-        applies(own_uid, last.registered).then(|| last.last_met())
+        applies(own_uid, last.registered, last.registered).then(|| last.last_met())
     }
 
     /// Returns the records that this node and `peer` have of each other, in that order, if neither
     /// record is part of the other node's history.
     fn fork(&self, own_uid: u128, peer: &Introduction) -> Option<(LastMet, LastMet)> {
         let (ours, theirs) = (self.peers.get(&peer.from)?, peer.last_met?);
-        let is_checked = applies(own_uid, ours.registered && peer.cluster_uid != 0);
+        let is_checked = applies(own_uid, ours.registered, peer.cluster_uid != 0);
         let is_outdated = !may_include(self.epoch, self.boots.iter().copied(), theirs);
         (is_checked && is_outdated && !ours.may_precede(peer)).then(|| (ours.last_met(), theirs))
     }
@@ -154,6 +158,12 @@ impl Lineage {
         }
     }
 
+    /// Returns whether `peer` has a lower epoch than the incarnation that this node admitted last.
+    pub(crate) fn is_earlier(&self, peer: &Introduction) -> bool {
+        let last = self.peers.get(&peer.from);
+        last.is_some_and(|last| peer.epoch < last.epoch)
+    }
+
     /// Checks that `peer` is not running on an older copy of its data directory. The peer's history
     /// must include the incarnation that this node admitted most recently. `version` is the
     /// negotiated protocol version.
@@ -167,7 +177,11 @@ impl Lineage {
         version: u16,
     ) -> Result<(), AdmissionRefusal> {
         let last = self.peers.get(&peer.from);
-        let last = last.filter(|last| applies(own_uid, last.registered && peer.cluster_uid != 0));
+        // A lower epoch is evidence even against a peer that has no cluster ID.
+        let last = last.filter(|last| {
+            applies(own_uid, last.registered, peer.cluster_uid != 0)
+                || last.registered && peer.epoch < last.epoch
+        });
         let Some(last) = last else {
             return Ok(());
         };
@@ -181,7 +195,8 @@ impl Lineage {
             return Ok(());
         }
         let detail = format!(
-            "epoch {} uses a data directory that lacks the incarnation with epoch {}",
+            "epoch {} uses a data directory that lacks the incarnation with epoch {}; check that \
+             it is the right one, or see forget_peer and the setting admit_lost_disks",
             peer.epoch, last.epoch
         );
         Err(AdmissionRefusal::new(CloseCode::StaleIncarnation, detail))
@@ -196,13 +211,18 @@ impl Lineage {
             registered: peer.cluster_uid != 0,
             forgotten: false,
         };
-        if !applies(own_uid, admitted.registered) {
+        if !applies(own_uid, admitted.registered, admitted.registered) {
             return false;
         }
         match peer.epoch {
             0 => self.peers.remove(&peer.from).is_some(),
             _ => self.peers.insert(peer.from, admitted) != Some(admitted),
         }
+    }
+
+    /// Removes the records of all peers.
+    pub(crate) fn clear_peers(&mut self) {
+        self.peers.clear();
     }
 
     /// Allows `node` to connect with an older copy of its data directory. The permission ends the
@@ -285,6 +305,7 @@ mod tests {
             raft_wire: 5,
             frame_bytes_max: 1 << 20,
             entry_bytes_max: 1,
+            request_bytes_max: 0,
             release: 0,
             restored: false,
             ancestors: lineage.ancestors(),
@@ -340,13 +361,27 @@ mod tests {
     /// volume is not mounted, is not recorded. Otherwise it would be refused when it returns with
     /// its real directory.
     #[test]
-    fn node_without_a_cluster_id_is_admitted_and_not_recorded() {
+    fn node_without_a_cluster_id_is_refused_only_for_its_epoch_and_not_recorded() {
         let (_, mut peer) = backup_and_peer();
         let mut empty = introduction(&started(&Lineage::default(), [100]));
+        empty.cluster_uid = 0;
+        assert!(peer.check(UID, &empty, 5).is_err(), "a lower epoch");
+        let mut empty = introduction(&started(&Lineage::default(), [100, 101, 102]));
         empty.cluster_uid = 0;
         assert_eq!(peer.check(UID, &empty, 5), Ok(()));
         assert!(!peer.admit(UID, &empty));
         assert!(peer.check(0, &empty, 5).is_err(), "outside a cluster");
+    }
+
+    /// Protocol rule A10: two nodes on empty directories meet, and then one gets its volume back.
+    #[test]
+    fn record_without_a_cluster_id_is_no_evidence_against_a_node_with_one() {
+        let mut peer = started(&Lineage::default(), [9]);
+        let mut empty = introduction(&started(&Lineage::default(), [100, 101, 102]));
+        empty.cluster_uid = 0;
+        assert!(peer.admit(0, &empty));
+        let real = introduction(&started(&Lineage::default(), [1]));
+        assert_eq!(peer.check(0, &real, 5), Ok(()));
     }
 
     /// Returns the histories of a real node and of its peer's copy. Both have met the other node

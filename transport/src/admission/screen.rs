@@ -276,6 +276,7 @@ mod tests {
             raft_wire: 1,
             frame_bytes_max: 1,
             entry_bytes_max: 1,
+            request_bytes_max: 0,
             release: 0,
             restored: false,
             ancestors: Vec::new(),

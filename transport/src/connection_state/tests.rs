@@ -156,10 +156,9 @@ fn grace_period_ends_without_a_dial_if_the_peer_is_no_longer_needed() {
     assert_eq!(sample.state(), ConnectionState::Idle);
 }
 
-/// Protocol rules A4, A6, A10: the state machine remembers the peer's highest generation and epoch,
-/// and an operator can reset the remembered epoch.
+/// Protocol rules A4, A6, A10: the state machine remembers the peer's highest generation and epoch.
 #[test]
-fn generation_exceeds_those_seen_and_forget_admits_an_older_epoch() {
+fn generation_exceeds_those_seen() {
     let mut sample = Sample::up(1, true, true);
     sample.machine.observe(1, 8);
     let dials = [
@@ -167,14 +166,6 @@ fn generation_exceeds_those_seen_and_forget_admits_an_older_epoch() {
         sample.machine.next_generation(),
     ];
     assert_eq!(dials, [9, 10]);
-    let older = Candidate {
-        epoch: 0,
-        ..candidate(20, 1)
-    };
-    let refused = sample.machine.judge(&older, sample.now);
-    assert!(matches!(refused, Verdict::Refuse(_)), "{refused:?}");
-    sample.machine.forget();
-    assert_eq!(sample.machine.judge(&older, sample.now), Verdict::Admit);
 }
 
 #[test]

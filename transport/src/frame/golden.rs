@@ -82,6 +82,10 @@ fn frames() -> Vec<(Frame, &'static str)> {
             Frame::bare(FrameKind::Cancel, Lane::Call, 9),
             "0a 02 0000 00000000 0000000000000009 0000000000000000 00000000 0000 0000",
         ),
+        (
+            Frame::new(FrameKind::Part, Lane::Append, 8, 9, "ab".into()).for_group(GroupId::new(3)),
+            "0b 01 0008 00000002 0000000000000009 0000000000000003 00000000 0000 0000 6162",
+        ),
     ]
 }
 
@@ -125,7 +129,7 @@ fn every_kind_and_every_lane_has_golden_bytes() {
             known.1 += 1;
         }
     }
-    assert_eq!(known, (10, Lane::ALL.len()));
+    assert_eq!(known, (11, Lane::ALL.len()));
 }
 
 /// Protocol rule L1: the lane numbers and the names used in logs and metrics are stable.
@@ -157,13 +161,14 @@ pub(super) fn introduction() -> Introduction {
             boot: 15,
             forgotten: true,
         }),
+        request_bytes_max: 16,
     }
 }
 
 const INTRODUCTION: &str = "00000000000000000000000000000001 0000000000000002 \
      00000000000000000000000000000003 0000000000000004 0000000000000005 0000000000000006 \
      07 0008 00010009 0000000a 0c 70726f642e6578616d706c65 000000000000000b \
-     01 02 000000000000000c 000000000000000d 02 000000000000000e 000000000000000f";
+     01 02 000000000000000c 000000000000000d 02 000000000000000e 000000000000000f 00000010";
 
 /// Protocol rules H1 to H3: the three handshake messages encode every field in the specified order.
 #[test]
@@ -180,10 +185,10 @@ fn handshake_messages_match_their_golden_bytes() {
         introduction: introduction(),
     };
     let golden = |head: &str| bytes(&format!("{head} {INTRODUCTION}"));
-    let hello_golden = golden("51434654 01 00 008f 0001 0002 000000000000000b");
+    let hello_golden = golden("51434654 01 00 0093 0001 0002 000000000000000b");
     assert_eq!(hello.encode().to_vec(), hello_golden);
     assert_eq!(Hello::decode(&hello_golden[8..]), Ok(hello));
-    let welcome_golden = golden("51434654 02 00 008d 0002 000000000000000b");
+    let welcome_golden = golden("51434654 02 00 0091 0002 000000000000000b");
     assert_eq!(welcome.encode().to_vec(), welcome_golden);
     assert_eq!(Welcome::decode(&welcome_golden[8..]), Ok(welcome));
     let confirm_golden = bytes("51434654 03 00 0008 0102030405060708");

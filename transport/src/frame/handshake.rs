@@ -104,6 +104,8 @@ pub struct Introduction {
     pub ancestors: Vec<u64>,
     /// The incarnation of the receiver that the sender admitted last, if it has a record of one.
     pub last_met: Option<LastMet>,
+    /// The largest append request that the sender accepts in several frames, in bytes.
+    pub request_bytes_max: u32,
 }
 
 /// The sender's record of the receiver. It lets two nodes find out that each of them considers the
@@ -223,6 +225,7 @@ impl Introduction {
                 fields.put_u64(last.boot);
             }
         }
+        fields.put_u32(self.request_bytes_max);
     }
 
     fn decode(fields: &mut &[u8]) -> Result<Self, HandshakeError> {
@@ -246,6 +249,7 @@ impl Introduction {
             restored: false,
             ancestors: Vec::new(),
             last_met: None,
+            request_bytes_max: 0,
         };
         // Protocol rule V6: version 0.1.1 ends the message here.
         if !fields.is_empty() {
@@ -262,6 +266,10 @@ impl Introduction {
         // Protocol rule V7: version 0.1.2 ends the message here.
         if !fields.is_empty() {
             said.last_met = last_met(fields)?;
+        }
+        // Protocol rule V8: versions 0.1.3 and 0.1.4 end the message here.
+        if !fields.is_empty() {
+            said.request_bytes_max = fields.try_get_u32().map_err(short("request limit"))?;
         }
         let wrong = [
             ("generation", said.generation >= GENERATION_END),
@@ -419,15 +427,16 @@ mod tests {
         assert_eq!(Hello::decode(&bytes), Ok(hello));
     }
 
-    /// Protocol rules V5 to V7: a truncated `Hello` is rejected. The exception is a `Hello` that ends
+    /// Protocol rules V5 to V8: a truncated `Hello` is rejected. The exception is a `Hello` that ends
     /// exactly where an earlier release's `Hello` ends, because those releases send fewer fields.
     #[test]
     fn truncated_hello_is_rejected_unless_an_earlier_release_ends_there() {
         let bytes = fields(&hello().encode(), HandshakeMessage::Hello);
-        let third = bytes.len() - 17;
+        let fourth = bytes.len() - 4;
+        let third = fourth - 17;
         let second = third - 18;
         let first = second - 8;
-        for end in (0..bytes.len()).filter(|end| ![first, second, third].contains(end)) {
+        for end in (0..bytes.len()).filter(|end| ![first, second, third, fourth].contains(end)) {
             assert!(matches!(
                 Hello::decode(&bytes[..end]),
                 Err(HandshakeError::Short(_))
@@ -440,6 +449,8 @@ mod tests {
         assert!(said.ancestors.is_empty());
         let said = Hello::decode(&bytes[..third]).unwrap().introduction;
         assert_eq!((said.ancestors, said.last_met), (vec![12, 13], None));
+        let said = Hello::decode(&bytes[..fourth]).unwrap().introduction;
+        assert!(said.last_met.is_some() && said.request_bytes_max == 0);
     }
 
     /// Protocol rule H2: the size limit of a handshake message is checked using only the prefix,

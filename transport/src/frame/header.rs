@@ -87,6 +87,9 @@ pub enum FrameKind {
     Done,
     /// Reports that the caller has abandoned the call with this ID.
     Cancel,
+    /// A leading part of an append request that is too large for one frame. The `Call` frame with
+    /// the same ID completes the request.
+    Part,
 }
 
 impl FrameKind {
@@ -102,6 +105,7 @@ impl FrameKind {
             8 => Some(Self::GoingAway),
             9 => Some(Self::Done),
             10 => Some(Self::Cancel),
+            11 => Some(Self::Part),
             _ => None,
         }
     }
@@ -305,7 +309,7 @@ mod tests {
             FrameHeader::decode(&bytes)
         };
         assert_eq!(with(0, 0), Err(FrameError::UnknownKind(0)));
-        assert_eq!(with(0, 11), Err(FrameError::UnknownKind(11)));
+        assert_eq!(with(0, 12), Err(FrameError::UnknownKind(12)));
         assert_eq!(with(1, 4), Err(FrameError::UnknownLane(4)));
         assert_eq!(with(29, 2), Err(FrameError::UnknownFlags(2)));
         assert_eq!(with(31, 1), Err(FrameError::UnknownFlags(1)));

@@ -18,5 +18,5 @@ pub use handshake::{Confirm, HandshakeError, Hello, Introduction, LastMet, Welco
 pub(crate) use handshake::{HANDSHAKE_PREFIX_BYTES, handshake_length};
 pub(crate) use header::{CONTROL_PRIORITY, SHARED_CALLS_PRIORITY};
 pub use header::{Frame, FrameError, FrameHeader, FrameKind, HEADER_BYTES, Lane, TRACE_BYTES};
-pub(crate) use versions::has_large_window;
 pub use versions::{PROTOCOL_VERSION, Versions, raft_wire_of};
+pub(crate) use versions::{has_large_window, has_parts};

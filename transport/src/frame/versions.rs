@@ -22,6 +22,11 @@ pub(crate) const fn has_large_window(version: u16) -> bool {
     version >= 5
 }
 
+/// Returns whether a link of this protocol version can carry an append request in several frames.
+pub(crate) const fn has_parts(version: u16) -> bool {
+    version >= 8
+}
+
 /// An inclusive range of protocol versions that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {

@@ -49,6 +49,10 @@ pub(crate) struct Connection {
     pub(crate) append_budget: Budget,
     pub(crate) append_growth: Growth,
     pub(crate) append_streams: Arc<Semaphore>,
+    /// Limits the total size of the append requests in flight that span frames.
+    pub(crate) large_budget: Budget,
+    /// Holds the peer to the same limit. Each permit is one byte.
+    pub(crate) large_received: Arc<Semaphore>,
     pub(crate) call_budget: Budget,
     /// Limits the bytes of large replies in flight to the peer. This budget is separate from the
     /// call budget, so that replies never wait for this node's own calls, which may in turn be
@@ -87,6 +91,8 @@ pub(crate) struct HandshakeResult {
     pub(crate) candidate: Candidate,
     pub(crate) dialled: bool,
     pub(crate) frame_bytes_max: usize,
+    /// The largest append request, which is never less than the largest frame body.
+    pub(crate) request_bytes_max: usize,
     pub(crate) entry_bytes_max: usize,
     pub(crate) certificate: PeerCertificate,
     /// The time from the first packet of the handshake until the connection was admitted.
@@ -106,6 +112,8 @@ impl Connection {
     ) -> Arc<Self> {
         let use_mark = Mutex::new((peer.state.counters.frames(), Instant::now()));
         Arc::new(Self {
+            large_budget: Budget::new(handshake.request_bytes_max),
+            large_received: Arc::new(Semaphore::new(handshake.request_bytes_max)),
             quic,
             peer,
             handshake,

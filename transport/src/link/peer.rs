@@ -23,9 +23,10 @@ use super::request::Request;
 use super::stats::LinkStatus;
 use crate::GroupId;
 use crate::error::{CallError, UnreachableReason};
+use crate::frame::has_parts;
 use crate::limits::WAIT_MAX;
 
-#[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 use futures_util::FutureExt;
 
 /// The lane on which to send a call.
@@ -239,6 +240,18 @@ impl Peer {
         link.map_or(own, |link| link.handshake.frame_bytes_max)
     }
 
+    /// Returns the largest request on an append stream, in bytes, that both nodes accept. Without a
+    /// link, returns this node's own limit, or its frame limit if the peer's last link used a protocol
+    /// version below 8.
+    pub fn request_bytes_max(&self) -> usize {
+        let config = &self.local.config;
+        match self.state.usable() {
+            Some(link) => link.handshake.request_bytes_max,
+            None if self.version().is_none_or(has_parts) => config.request_bytes_max(),
+            None => config.frame_bytes_max,
+        }
+    }
+
     /// Returns the largest log entry in bytes that both nodes accept. Without a link, returns this
     /// node's own limit.
     pub fn entry_bytes_max(&self) -> usize {
@@ -344,7 +357,7 @@ impl Peer {
 
     /// Returns the error that a call to this peer would fail with if it were made now. Returns
     /// `None` if the call would not fail immediately. This method does not wait.
-    #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+    #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
     pub(crate) fn fails_at_once(&self, group: GroupId, deadline: Instant) -> Option<CallError> {
         self.link(group, deadline).now_or_never()?.err()
     }

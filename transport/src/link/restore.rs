@@ -51,7 +51,11 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    pub(crate) fn new(lineage: Lineage) -> Self {
+    /// A node that `admits_lost_disks` has no records of its peers, so it never refuses one.
+    pub(crate) fn new(mut lineage: Lineage, admits_lost_disks: bool) -> Self {
+        if admits_lost_disks {
+            lineage.clear_peers();
+        }
         let state = match lineage.behind {
             true => RestoreState::Behind,
             false => RestoreState::Undetected,
@@ -93,10 +97,20 @@ impl LocalNode {
         lock(&self.restore.lineage).last_met(uid, peer)
     }
 
-    /// Protocol rule A12: checks that this node and a peer do not both find the other outdated.
-    pub(crate) fn check_fork(&self, peer: &Introduction) -> Result<(), AdmissionRefusal> {
+    /// Protocol rules A12 and A4: refuses a peer that is a copy whether or not another process with its
+    /// ID is running, so that it does not cause a probe of that process.
+    pub(crate) fn check_before_probe(
+        &self,
+        peer: &Introduction,
+        version: u16,
+    ) -> Result<(), AdmissionRefusal> {
         let uid = self.cluster_uid();
-        lock(&self.restore.lineage).check_fork(uid, peer)
+        let lineage = lock(&self.restore.lineage);
+        lineage.check_fork(uid, peer)?;
+        match lineage.is_earlier(peer) {
+            true => lineage.check(uid, peer, version),
+            false => Ok(()),
+        }
     }
 
     /// Protocol rule A10: checks that a peer does not run on an older copy of its data directory.
@@ -113,7 +127,7 @@ impl LocalNode {
     /// peer is restored from a backup.
     pub(crate) fn remember_incarnation(self: &Arc<Self>, peer: &Introduction) {
         let uid = self.cluster_uid();
-        if lock(&self.restore.lineage).admit(uid, peer) {
+        if !self.config.admit_lost_disks && lock(&self.restore.lineage).admit(uid, peer) {
             self.store_lineage();
         }
     }
@@ -132,8 +146,9 @@ impl LocalNode {
             tracing::warn!(
                 target: "quicraft::link",
                 node = self.node.get(), peer = peer.get(),
-                "this node runs on an older copy of its data directory; if no other process has \
-                 its ID, call forget_peer or run `quicraft forget` on the other nodes"
+                "this node's data directory is empty or an older copy; if it is the right one and no \
+                 other process has this ID, call forget_peer or run `quicraft forget` on the other \
+                 nodes, or set admit_lost_disks there if the application handles lost disks itself"
             );
         }
         // Each refusal retries the write until it has succeeded.

@@ -50,6 +50,7 @@ pub enum RaftMessage {
 const fn whole(form: ValueForm) -> FrameLimits {
     FrameLimits {
         frame_bytes: usize::MAX,
+        request_bytes: usize::MAX,
         entry_bytes: CODEC_INPUT_BYTES_MAX,
         encoder: form.encoder(),
     }

@@ -216,14 +216,16 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
             ends,
             limits: Box::new(move || FrameLimits::of(&limited)),
             form,
+            verified: Arc::clone(&self.client.verified),
             on_unsendable: Arc::new(move |entry| {
                 raise_unsendable(&handle, &refusing, group, entry);
             }),
             outage: self.outage.clone(),
             misdates_responses: is_alpha::<C>(),
         };
-        let log = NodeState::of(&self.client.handle).own_logs.get(group);
-        pipeline(input, sender, receiver, log, context)
+        let logs = &NodeState::of(&self.client.handle).own_logs;
+        let replies = pipeline(input, sender, receiver, logs.get(group), context);
+        replies.take_until(logs.stopped(group)).boxed()
     }
 
     /// Sends a snapshot to the peer. If the peer kept part of the snapshot from an interrupted

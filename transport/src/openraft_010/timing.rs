@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::TransportConfig;
-#[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 use crate::raft_limits::{DERIVED_DIAL_BACKOFF_MAX, DERIVED_IDLE_TIMEOUT, DERIVED_INITIAL_RTT};
 
 /// Transport settings derived from Raft's heartbeat interval and election timeouts.
@@ -47,7 +47,7 @@ impl RaftTiming {
     }
 
     /// Derives the settings from times in milliseconds, for either openraft version.
-    #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
+    #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
     pub(crate) fn from_millis(heartbeat: u64, election_min: u64, election_max: u64) -> Self {
         let heartbeat = Duration::from_millis(heartbeat);
         let election_min = Duration::from_millis(election_min);

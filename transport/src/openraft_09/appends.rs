@@ -13,6 +13,7 @@
 //! that time only for a metric, and confirms reads with separate heartbeats.
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
@@ -20,18 +21,34 @@ use openraft09::raft::AppendEntriesRequest;
 use openraft09::{NodeId, RaftLogId, RaftTypeConfig};
 use tokio::time::Instant;
 
-use super::wire::AppendRange;
+use super::wire::{AppendFrame, AppendRange, encode_append};
 use crate::CallError;
 use crate::limits::SESSION_IDLE;
 use crate::link::{AppendStreamReceiver, AppendStreamSender};
-use crate::raft_common::host_value::ValueForm;
+use crate::raft_common::codec::CodecError;
+use crate::raft_common::host_value::{LeaderLog, ValueForm, Verified};
+use crate::raft_common::offload::{are_large, offload};
+use crate::raft_common::wire::{FrameLimits, UnsendableEntry};
 
 /// The sending half and the receiving half of an append stream.
 pub(super) type Session = (AppendStreamSender, AppendStreamReceiver);
 
-/// The result of one append. It holds the response, if one arrived, and the append stream, if the
-/// stream can be reused.
-type Outcome = (Option<Result<Bytes, CallError>>, Option<Session>);
+/// The response to an append, or the reason why there is none.
+pub(super) type Answer = Result<Bytes, Unanswered>;
+
+/// The reason why an append has no response.
+pub(super) enum Unanswered {
+    /// The request does not fit in one frame, but this number of its entries would.
+    TooMany(u64),
+    Unsendable(UnsendableEntry),
+    Unencodable(CodecError),
+    Failed(CallError),
+    /// The peer has closed the stream.
+    Ended,
+}
+
+/// The result of one append, and the append stream if it can be reused.
+type Outcome = (Answer, Option<Session>);
 
 /// The state of a client's append stream. It holds either the request that is in flight, or the
 /// idle stream, which the next request can reuse.
@@ -66,21 +83,32 @@ impl<I: NodeId> Appends<I> {
         })
     }
 
-    /// Starts sending a frame, abandoning any append that is still in flight.
-    pub(super) fn begin(
+    /// Starts encoding and sending `request`, abandoning any append that is still in flight.
+    pub(super) fn begin<C: RaftTypeConfig<NodeId = I>>(
         &mut self,
-        range: AppendRange<I>,
-        frame: Bytes,
-        form: ValueForm,
+        request: AppendEntriesRequest<C>,
+        limits: FrameLimits,
+        verified: &Arc<Verified>,
         open: impl FnOnce() -> Session,
     ) {
+        let (range, form) = (AppendRange::of(&request), limits.encoder.form());
+        let log = LeaderLog::new(verified, &request.vote);
         let same = self.form.replace(form) == Some(form);
         let session = self
             .resting
             .take()
             .filter(|_| same)
             .map_or_else(open, |(session, _)| session);
-        let exchange = maybe_done(Box::pin(exchange(session, frame)) as BoxFuture<'static, _>);
+        let exchange = async move {
+            let unsent = match encode(request, limits, log).await {
+                Ok(AppendFrame::Whole(frame)) => return exchange(session, frame).await,
+                Ok(AppendFrame::TooMany(fits)) => Unanswered::TooMany(fits),
+                Ok(AppendFrame::Unsendable(entry)) => Unanswered::Unsendable(entry),
+                Err(error) => Unanswered::Unencodable(error),
+            };
+            (Err(unsent), Some(session))
+        };
+        let exchange = maybe_done(Box::pin(exchange) as BoxFuture<'static, _>);
         self.in_flight = Some(InFlight { range, exchange });
     }
 
@@ -97,15 +125,12 @@ impl<I: NodeId> Appends<I> {
     }
 
     /// Waits for the response to the append in flight. Returns the log range of that append
-    /// together with the response, or `None` if no append is in flight. The response itself is
-    /// `None` if the peer closed the stream without responding.
+    /// together with the response, or `None` if no append is in flight.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. The response remains available to the next call.
-    pub(super) async fn answer(
-        &mut self,
-    ) -> Option<(AppendRange<I>, Option<Result<Bytes, CallError>>)> {
+    pub(super) async fn answer(&mut self) -> Option<(AppendRange<I>, Answer)> {
         self.advance().await;
         let mut in_flight = self.in_flight.take()?;
         let (answer, session) = std::pin::Pin::new(&mut in_flight.exchange).take_output()?;
@@ -122,24 +147,36 @@ impl<I: NodeId> Appends<I> {
     }
 }
 
+async fn encode<C: RaftTypeConfig>(
+    request: AppendEntriesRequest<C>,
+    limits: FrameLimits,
+    log: LeaderLog,
+) -> Result<AppendFrame, CodecError> {
+    match are_large(&request.entries) {
+        true => offload(move || log.in_turn(|| encode_append(&request, limits, &log))).await,
+        false => encode_append(&request, limits, &log),
+    }
+}
+
 /// Sends one frame and waits for its response.
 async fn exchange((mut sender, mut receiver): Session, frame: Bytes) -> Outcome {
+    let answer_of = |next: Option<Result<Bytes, CallError>>| {
+        next.ok_or(Unanswered::Ended)?.map_err(Unanswered::Failed)
+    };
     let answer = {
         let mut answer = pin!(receiver.next());
         tokio::select! {
             biased;
             sent = sender.send(frame) => match sent {
-                Ok(()) => answer.await,
-                Err(error) => return (Some(Err(error)), None),
+                Ok(()) => answer_of(answer.await),
+                Err(error) => Err(Unanswered::Failed(error)),
             },
             // Poll the receiver too, because the peer's progress reports arrive there and stop the
             // send from timing out. A response before the last byte is a refusal, and ends the
             // session.
-            early = &mut answer => return (early, None),
+            early = &mut answer => return (answer_of(early), None),
         }
     };
-    match answer {
-        Some(Ok(bytes)) => (Some(Ok(bytes)), Some((sender, receiver))),
-        failed => (failed, None),
-    }
+    let session = answer.is_ok().then_some((sender, receiver));
+    (answer, session)
 }

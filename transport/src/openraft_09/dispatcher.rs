@@ -22,6 +22,7 @@ use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, undecodable};
 use crate::raft_common::line::{Line, form_of};
 use crate::raft_common::node_ids::NodeIds;
+use crate::raft_common::offload;
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::wire::encode;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};
@@ -36,8 +37,8 @@ use crate::{AlreadyRegistered, GroupId, Refusal, RefusalCode, Registration, Tran
 /// refused, and [`Event::RaftIdMismatch`](crate::Event::RaftIdMismatch) is raised immediately and
 /// logged at `error`.
 ///
-/// Once the registration is dropped, peers receive `UnknownGroup`. Requests in progress continue,
-/// including a leader's append session, so shut down `raft` as well.
+/// Once the registration is dropped, the group receives nothing more from its peers. It still sends
+/// until `raft` is shut down.
 ///
 /// Incoming snapshots are written to a sink created by `snapshots`. The state machine's
 /// `begin_receiving_snapshot` is only called if `snapshots` is a
@@ -123,7 +124,7 @@ where
 
     async fn answer(self, context: CallContext, body: Bytes) -> Result<Bytes, Refusal> {
         match context.method {
-            method::HEARTBEAT => self.append(&context, &body).await,
+            method::HEARTBEAT => self.append(&context, body).await,
             method::VOTE => self.vote(&context, &body).await,
             method::SNAPSHOT_OFFER => self.snapshot_offer(&context, &body).await,
             unknown => Err(not_served(unknown, Line::V09)),
@@ -131,8 +132,9 @@ where
     }
 
     /// Protocol rule R18: handles an append, with or without entries.
-    async fn append(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
-        let request = decode_append::<C>(body, form_of(context.method));
+    async fn append(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Refusal> {
+        let form = form_of(context.method);
+        let request = offload::decode(body, move |body| decode_append::<C>(body, form)).await;
         let request =
             request.map_err(|error| self.dispatcher.undecodable_append(context, error))?;
         self.dispatcher.check_origin(context, &request.vote)?;
@@ -231,7 +233,7 @@ where
         let service = self.clone();
         let replies = requests.then(move |body| {
             let (service, context) = (service.clone(), context.clone());
-            async move { service.append(&context, &body).await }
+            async move { service.append(&context, body).await }
         });
         Ok(Box::pin(replies))
     }

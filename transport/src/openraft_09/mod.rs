@@ -69,6 +69,7 @@ pub use self::{
     machine_snapshots::{StateMachineSnapshotSink, StateMachineSnapshots},
     network::RaftNetwork,
 };
+pub use crate::raft_common::codec::CodecError;
 pub use crate::raft_common::node_ids::NodeIds;
 pub use crate::raft_common::snapshot::{
     FileSnapshotReader, FileSnapshotSink, FileSnapshots, HashedPrefix, LeftPart, MemoryData,

@@ -22,11 +22,11 @@ use openraft09::{OptionalSend, RaftNetwork as Network, RaftTypeConfig, Snapshot}
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::appends::Appends;
+use super::appends::{Appends, Unanswered};
 use super::errors::{Failure, SnapshotFailure, rpc_error, snapshot_error};
 use super::wire::{
-    AppendFrame, AppendRange, AppendReply, Ids, SnapshotHead, Vote, VoteReply, VoteRequestBody,
-    encode_append, encode_head, method,
+    AppendRange, AppendReply, Ids, SnapshotHead, Vote, VoteReply, VoteRequestBody, encode_head,
+    method,
 };
 use crate::raft_common::client::{Client, raise_unsendable, refused_entry};
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
@@ -115,22 +115,21 @@ where
     /// vote.
     async fn replicate(
         &mut self,
-        request: &AppendEntriesRequest<C>,
+        request: AppendEntriesRequest<C>,
         limit: Duration,
     ) -> Result<AppendEntriesResponse<C::NodeId>, Failure<C>> {
-        let (range, repeated) = (
-            AppendRange::of(request),
-            self.appends.get_mut().brings(request),
-        );
-        if !repeated {
-            self.send(request, range.clone())?;
+        let range = AppendRange::of(&request);
+        let repeated = self.appends.get_mut().brings(&request);
+        let head = repeated.then(|| encode_head(&request).map(bytes::BytesMut::freeze));
+        match repeated {
+            true => drop(request),
+            false => self.send(request)?,
         }
         let Self {
             client, appends, ..
         } = self;
         let beat = async {
-            if repeated {
-                let head = encode_head(request).map(bytes::BytesMut::freeze);
+            if let Some(head) = head {
                 // Ignore the response, because the append's own response contains the same
                 // information.
                 drop(client.ask(method::HEARTBEAT, head, limit, |_| Ok(())).await);
@@ -142,53 +141,55 @@ where
             answered = appends.get_mut().answer() => answered,
             never = beat => never,
         };
-        let route = self.client.ends.route;
-        let ended = || self.failed(Purpose::Append, RaftCallError::SessionEnded(route));
-        let (sent, answer) = answered.ok_or_else(ended)?;
-        let reply = answer.ok_or_else(ended)?.map_err(|error| {
-            let index = sent.prev.as_ref().map_or(0, |prev| prev.index + 1);
-            if let (Some(entry), Ok(peer)) = (refused_entry(&error, index), self.client.peer()) {
-                raise_unsendable(&self.client.handle, peer, route.group, &entry);
-            }
-            self.failed(Purpose::Append, error)
-        })?;
+        let (sent, answer) = answered.unwrap_or((range.clone(), Err(Unanswered::Ended)));
+        let reply = answer.map_err(|reason| self.unanswered(&sent, reason))?;
         AppendReply::decode(&reply)
             .and_then(|reply| reply.judge(&sent, range.last.as_ref()))
-            .map_err(|error| self.failed(Purpose::Append, route.wire(error)))
+            .map_err(|error| self.failed(Purpose::Append, self.client.ends.route.wire(error)))
     }
 
-    /// Starts sending `request` as one frame. If its entries do not all fit in a frame, this sends
-    /// nothing and returns `PayloadTooLarge` with the number of entries that do fit.
+    /// Starts sending `request` as one frame.
     #[expect(clippy::result_large_err, reason = "openraft requires this error type")]
-    fn send(
-        &mut self,
-        request: &AppendEntriesRequest<C>,
-        range: AppendRange<C::NodeId>,
-    ) -> Result<(), Failure<C>> {
+    fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), Failure<C>> {
         let (client, route) = (&self.client, self.client.ends.route);
         let failed = |failure| rpc_error(&client.ends, Purpose::Append, &failure);
-        let peer = client.peer().map_err(|error| failed(error.into()))?.clone();
+        let peer = client.peer().map_err(|error| failed(error.into()))?;
         // Skip encoding if the peer is down.
         let limit = client.stall_limit(client.handle.config().append_stall_limit);
         if let Some(error) = peer.fails_at_once(route.group, Instant::now() + limit) {
             return Err(failed(error.into()));
         }
-        let limits = FrameLimits::of(&peer);
-        let frame = encode_append(request, limits);
-        match frame.map_err(|error| failed(route.wire(error).into()))? {
-            AppendFrame::Whole(frame) => {
-                let form = limits.encoder.form();
-                let method = form.method(method::APPEND, method::APPEND_NAMED);
-                let open = || peer.append_stream(route.group, method, limit);
-                self.appends.get_mut().begin(range, frame, form, open);
-                Ok(())
+        let limits = FrameLimits::of(peer);
+        let method = (limits.encoder.form()).method(method::APPEND, method::APPEND_NAMED);
+        let open = || peer.append_stream(route.group, method, limit);
+        let appends = self.appends.get_mut();
+        appends.begin(request, limits, &client.verified, open);
+        Ok(())
+    }
+
+    /// Returns the error for the append of the range `sent`, and reports an entry that blocks the group.
+    fn unanswered(&self, sent: &AppendRange<C::NodeId>, reason: Unanswered) -> Failure<C> {
+        let (client, route) = (&self.client, self.client.ends.route);
+        let raise = |entry: &_| {
+            if let Ok(peer) = client.peer() {
+                raise_unsendable(&client.handle, peer, route.group, entry);
             }
-            AppendFrame::TooMany(fits) => Err(PayloadTooLarge::new_entries_hint(fits).into()),
-            AppendFrame::Unsendable(entry) => {
-                raise_unsendable(&client.handle, &peer, route.group, &entry);
-                Err(failed(route.unsendable(entry).into()))
+        };
+        let failure: CallFailure = match reason {
+            Unanswered::TooMany(fits) => return PayloadTooLarge::new_entries_hint(fits).into(),
+            Unanswered::Unsendable(entry) => {
+                raise(&entry);
+                route.unsendable(entry).into()
             }
-        }
+            Unanswered::Unencodable(error) => route.wire(error).into(),
+            Unanswered::Failed(error) => {
+                let index = sent.prev.as_ref().map_or(0, |prev| prev.index + 1);
+                refused_entry(&error, index).iter().for_each(raise);
+                error.into()
+            }
+            Unanswered::Ended => RaftCallError::SessionEnded(route).into(),
+        };
+        self.failed(Purpose::Append, failure)
     }
 
     async fn send_snapshot(
@@ -223,7 +224,7 @@ where
         } else {
             // No timeout is needed here. openraft drops this future when its own timeout expires,
             // and the append continues for as long as it makes progress.
-            self.replicate(&rpc, option.soft_ttl()).await
+            self.replicate(rpc, option.soft_ttl()).await
         }
     }
 

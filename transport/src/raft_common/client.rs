@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::codec::CodecError;
 use super::errors::{CallFailure, RaftCallError, Route};
+use super::host_value::Verified;
 use super::node_ids::NodeIds;
 use super::wire::{OversizedEntry, UnsendableEntry, WireError};
 use crate::link::{CallLane, LinkNeed, LinkState, Peer, Request};
@@ -25,6 +26,7 @@ pub(crate) struct Clients<I, N, S> {
     pub(crate) ids: NodeIds<I>,
     pub(crate) snapshots: Arc<S>,
     pub(crate) addresses: Option<Arc<Addresses<N>>>,
+    verified: Arc<Verified>,
 }
 
 impl<I, N, S> Clients<I, N, S> {
@@ -40,6 +42,7 @@ impl<I, N, S> Clients<I, N, S> {
             ids,
             snapshots: Arc::new(snapshots),
             addresses: None,
+            verified: Arc::default(),
         }
     }
 
@@ -69,6 +72,7 @@ impl<I, N, S> Clients<I, N, S> {
             ids,
             addresses.unwrap_or_default(),
             snapshots,
+            Arc::clone(&self.verified),
         )
     }
 }
@@ -81,6 +85,8 @@ impl<I, N, S> Clone for Clients<I, N, S> {
             ids: self.ids.clone(),
             snapshots: Arc::clone(&self.snapshots),
             addresses: self.addresses.clone(),
+            // The clone belongs to another `Raft`, whose log may have other entries.
+            verified: Arc::default(),
         }
     }
 }
@@ -118,6 +124,8 @@ pub(crate) struct Client<I, S> {
     /// Keeps the link to the peer open for as long as this client exists.
     _need: Option<LinkNeed>,
     pub(crate) snapshots: Arc<S>,
+    /// The entries that any client of this `Raft` has verified.
+    pub(crate) verified: Arc<Verified>,
 }
 
 impl<I, S> Client<I, S> {
@@ -127,6 +135,7 @@ impl<I, S> Client<I, S> {
         ids: NodeIds<I>,
         addresses: Vec<PeerAddress>,
         snapshots: Arc<S>,
+        verified: Arc<Verified>,
     ) -> Self {
         // openraft never intends to call its own node, and would panic if such a call succeeded.
         let peer = NodeId::new(ends.route.target).ok();
@@ -146,6 +155,7 @@ impl<I, S> Client<I, S> {
             _need: peer.as_ref().map(Peer::keep_link),
             peer,
             snapshots,
+            verified,
         }
     }
 
@@ -160,7 +170,8 @@ impl<I, S> Client<I, S> {
             let mut ends = self.ends.clone();
             ends.route.target = target;
             let (ids, snapshots) = (self.ids.clone(), Arc::clone(&self.snapshots));
-            Self::new(&self.handle, ends, ids, self.addresses.clone(), snapshots)
+            let (addresses, verified) = (self.addresses.clone(), Arc::clone(&self.verified));
+            Self::new(&self.handle, ends, ids, addresses, snapshots, verified)
         })
     }
 

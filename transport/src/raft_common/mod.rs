@@ -7,11 +7,13 @@
 
 pub(crate) mod client;
 pub(crate) mod codec;
+mod command_check;
 pub(crate) mod dispatcher;
 pub(crate) mod errors;
 pub(crate) mod host_value;
 pub(crate) mod line;
 pub(crate) mod node_ids;
+pub(crate) mod offload;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_sending;
 pub(crate) mod snapshot_watch;

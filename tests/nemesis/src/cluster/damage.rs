@@ -24,6 +24,8 @@ pub enum Damage {
     WipedAlone,
     /// The node's data is replaced with its backup.
     Restored,
+    /// The node starts on an empty directory until its volume is [mounted](Cluster::mount) again.
+    Unmounted,
 }
 
 impl Cluster {
@@ -37,6 +39,17 @@ impl Cluster {
     /// Returns the number of the last incarnation in a node's backup, if it has one.
     pub fn backed_up_run(&self, id: u64) -> Option<u64> {
         Some(self.states.get(&id)?.full_backup.as_ref()?.incarnation)
+    }
+
+    /// Kills a node that runs on an empty directory, and gives it its own data back.
+    pub fn mount(&mut self, id: u64) {
+        self.crash(id, Tail::Kept);
+        if let Some(state) = self.states.get_mut(&id)
+            && let Some(volume) = state.volume.take()
+        {
+            self.base.host(id).restore(&volume);
+            state.disk += 1;
+        }
     }
 
     /// Damages the data of a running node.
@@ -58,6 +71,11 @@ impl Cluster {
             Damage::Wiped | Damage::WipedAlone => {
                 self.base.host(id).wipe();
                 state.is_alone = damage == Damage::WipedAlone;
+                state.disk += 1;
+            }
+            Damage::Unmounted => {
+                state.volume = Some(self.base.host(id).back_up());
+                self.base.host(id).wipe();
                 state.disk += 1;
             }
             Damage::Restored => {

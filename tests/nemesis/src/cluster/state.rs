@@ -71,6 +71,8 @@ pub(super) struct NodeState {
     pub(super) backup: Option<TempDir>,
     /// The operator's copy of all the node's data.
     pub(super) full_backup: Option<Backup<App>>,
+    /// The node's data while it is not mounted.
+    pub(super) volume: Option<Backup<App>>,
     /// How often the node's data has been wiped or replaced.
     pub(super) disk: u64,
     /// The error with which the log store refused the last start.

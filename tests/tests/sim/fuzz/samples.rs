@@ -53,6 +53,11 @@ fn frames() -> Vec<Sample> {
         let body = Bytes::from(vec![7; size]);
         Frame::new(FrameKind::Call, Lane::Append, 1, 9, body).for_group(GroupId::new(3))
     };
+    let part = |size| {
+        let mut frame = call(size);
+        frame.header.kind = FrameKind::Part;
+        frame
+    };
     let mut traced = call(20);
     traced.header.trace = Some(TraceContext::new([1; 16], [2; 8]));
     let one = stream(5, &[call(3)]);
@@ -69,10 +74,11 @@ fn frames() -> Vec<Sample> {
             stream(1, &[Frame::bare(FrameKind::Ping, Lane::Control, 1)]),
         ),
         good("several", stream(7, &[call(0), traced, call(512)])),
+        good("parts", stream(11, &[part(512), part(1), call(0)])),
         bad("nothing", one[..1].to_vec()),
         bad("too-large", stream(9, &[call(513)])),
         bad("cut", one[..one.len() - 1].to_vec()),
-        bad("kind", with(0, 11)),
+        bad("kind", with(0, 12)),
         bad("lane", with(1, 4)),
         bad("flags", with(29, 2)),
         bad("reserved", with(31, 1)),

@@ -1,4 +1,4 @@
-//! Implements admission rules 4 to 7. These rules use a peer's history to choose the link, which is
+//! Implements admission rules 5 to 7. These rules use a peer's history to choose the link, which is
 //! the one connection to the peer that new calls use.
 //!
 //! There is one record per peer, regardless of which side dialled. The dialling node applies the
@@ -84,11 +84,10 @@ pub enum ProbeOutcome {
 /// The admission history of one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PeerRecord {
-    /// The highest epoch with which the peer has ever been admitted.
-    epoch_max: u64,
     /// The boot ID of the most recently admitted process of the peer. The following fields describe
     /// that process.
     boot: Option<u128>,
+    epoch: u64,
     /// The rank of the connection that most recently became the link, even if that connection has
     /// ended. A new connection from the same process must have a higher rank.
     floor: Option<Rank>,
@@ -139,21 +138,20 @@ impl PeerRecord {
         self.boot
     }
 
-    /// Returns the highest epoch (start count) with which the peer has been admitted.
+    /// Returns the epoch (start count) of the peer process that most recently had a link.
+    pub const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Former name of [`PeerRecord::epoch`].
+    #[deprecated(since = "0.1.5", note = "renamed to `epoch`")]
     pub const fn epoch_max(&self) -> u64 {
-        self.epoch_max
+        self.epoch
     }
 
     /// Decides whether to admit a new connection. This does not modify the record, except to mark a
     /// probe as started if the verdict asks for a probe.
     pub fn judge(&mut self, candidate: &Candidate, now: Instant) -> Verdict {
-        if candidate.epoch < self.epoch_max {
-            let detail = format!(
-                "epoch {} is older than epoch {}",
-                candidate.epoch, self.epoch_max
-            );
-            return refuse(CloseCode::StaleIncarnation, detail);
-        }
         if self.boot == Some(candidate.boot) {
             return self.judge_same_boot(candidate);
         }
@@ -182,7 +180,7 @@ impl PeerRecord {
         if incumbents.is_empty() {
             return Verdict::Admit;
         }
-        if candidate.epoch != 0 && candidate.epoch == self.epoch_max {
+        if candidate.epoch != 0 && candidate.epoch == self.epoch {
             let detail = format!("two processes have the same epoch {}", candidate.epoch);
             return refuse(CloseCode::DuplicateNode, detail);
         }
@@ -243,7 +241,7 @@ impl PeerRecord {
     /// releasing the lock in between.
     pub fn adopt(&mut self, candidate: &Candidate) -> Option<ConnectionId> {
         self.boot = Some(candidate.boot);
-        self.epoch_max = self.epoch_max.max(candidate.epoch);
+        self.epoch = candidate.epoch;
         // Keep counting across the peer's restarts, so that this node never reuses a generation.
         self.generation_max = self.generation_max.max(candidate.rank.generation);
         self.floor = Some(candidate.rank);
@@ -281,10 +279,8 @@ impl PeerRecord {
         self.link.take_if(|link| *link == connection).is_some()
     }
 
-    /// Forgets the peer's highest epoch, so that an operator can let a node restored from a backup
-    /// connect.
+    /// Forgets the last probe, so that a node that an operator has restored may take over immediately.
     pub const fn forget(&mut self) {
-        self.epoch_max = 0;
         self.answered_at = None;
     }
 }

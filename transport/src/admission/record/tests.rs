@@ -32,25 +32,15 @@ fn code(verdict: Verdict) -> CloseCode {
     }
 }
 
-/// Protocol rules A4, A10: an older epoch is refused until the recorded epoch is forgotten.
+/// Only the stored record decides whether an incarnation is outdated (protocol rules A4, A10).
 #[test]
-fn rule_4_lower_epoch_including_zero_is_stale() {
-    let now = Instant::now();
+fn lower_epoch_is_admitted_and_becomes_the_current_one() {
     let mut record = PeerRecord::new();
     admitted(&mut record, candidate(1, 1, 5, 1));
     assert!(record.lost(ConnectionId::new(1)));
-    assert_eq!(record.epoch_max(), 5);
-    assert_eq!(
-        code(record.judge(&candidate(2, 2, 4, 1), now)),
-        CloseCode::StaleIncarnation
-    );
-    assert_eq!(
-        code(record.judge(&candidate(2, 2, 0, 1), now)),
-        CloseCode::StaleIncarnation
-    );
-    assert_eq!(record.judge(&candidate(2, 2, 5, 1), now), Verdict::Admit);
-    record.forget();
-    assert_eq!(record.judge(&candidate(2, 2, 4, 1), now), Verdict::Admit);
+    admitted(&mut record, candidate(2, 2, 4, 1));
+    let twin = record.judge(&candidate(3, 3, 4, 1), Instant::now());
+    assert_eq!(code(twin), CloseCode::DuplicateNode);
 }
 
 /// Protocol rule A5: a new connection is admitted if the peer has no other connection.
@@ -232,7 +222,6 @@ proptest! {
         // The open connections, each with the peer's boot ID.
         let mut alive: BTreeSet<(ConnectionId, u128)> = BTreeSet::new();
         let mut probing = false;
-        let mut epoch_max = 0;
         let mut next = 0_u64;
         for step in steps {
             match step {
@@ -243,11 +232,8 @@ proptest! {
                     let newcomer = candidate(next, boot.into(), epoch, generation.into());
                     match record.judge(&newcomer, now) {
                         Verdict::Admit => {
-                            // The epoch never decreases, and a live incumbent of another boot is
-                            // never bypassed.
-                            prop_assert!(epoch >= epoch_max);
+                            // A live incumbent of another boot is never bypassed.
                             prop_assert!(alive.iter().all(|(_, known)| *known == newcomer.boot));
-                            epoch_max = epoch_max.max(epoch);
                             record.adopt(&newcomer);
                             alive.insert((newcomer.connection, newcomer.boot));
                             if let Some(closed) = record.overflow() {
@@ -262,7 +248,7 @@ proptest! {
                         }
                         Verdict::Refuse(_) => {
                             // A genuine restart is always admitted if the peer has no connection.
-                            let fresh = epoch >= epoch_max && alive.is_empty();
+                            let fresh = alive.is_empty();
                             let known = record.boot == Some(newcomer.boot);
                             prop_assert!(!fresh || known);
                         }
@@ -334,9 +320,7 @@ proptest! {
         ordered in any::<bool>(),
     ) {
         let (mut record, mut now, next) = after(steps);
-        // A node without a persisted epoch is admitted only if no non-zero epoch was seen.
-        let epoch = if ordered { record.epoch_max() + 1 } else { 0 };
-        prop_assume!(epoch >= record.epoch_max());
+        let epoch = if ordered { record.epoch() + 1 } else { 0 };
         let newcomer = candidate(next + 1, 1 << 100, epoch, 1);
         // Any probe in progress times out, because the old process is gone.
         if record.probing.is_some() {

@@ -15,7 +15,7 @@ use crate::connection_state::{
     Adoption, ConnectionAction, ConnectionEvent, ConnectionState, Ending,
 };
 use crate::event::Event;
-use crate::frame::Introduction;
+use crate::frame::{Introduction, has_parts};
 use crate::link::connection::{Connection, HandshakeResult};
 use crate::link::evict::certificates::{TrustMark, recheck, trust_mark};
 use crate::link::io::call_queue::LINK_ENDED;
@@ -53,15 +53,23 @@ pub(crate) fn adopt(
     let (local, state) = (&peer.local, &peer.state);
     let config = &local.config;
     let absent_since = lock(&state.history).lost_at.unwrap_or(local.started);
+    let frame_bytes_max = config
+        .frame_bytes_max
+        .min(introduction.frame_bytes_max as usize);
+    let parts_bytes_max = match has_parts(screened.version) {
+        true => config
+            .request_bytes_max()
+            .min(introduction.request_bytes_max as usize),
+        false => 0,
+    };
     let handshake = HandshakeResult {
         proven: screened.proven,
         version: screened.version,
         release: introduction.release,
         candidate,
         dialled,
-        frame_bytes_max: config
-            .frame_bytes_max
-            .min(introduction.frame_bytes_max as usize),
+        frame_bytes_max,
+        request_bytes_max: frame_bytes_max.max(parts_bytes_max),
         entry_bytes_max: config
             .entry_bytes_max
             .min(introduction.entry_bytes_max as usize),

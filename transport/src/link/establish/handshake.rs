@@ -49,6 +49,7 @@ fn introduce(peer: &Peer, generation: u64, version: u16) -> Introduction {
         restored: local.restore.is_reported(),
         ancestors: local.restore.ancestors(),
         last_met: local.last_met(peer.id()),
+        request_bytes_max: u32::try_from(local.config.request_bytes_max()).unwrap_or(u32::MAX),
     }
 }
 
@@ -93,7 +94,7 @@ async fn dial_messages(
         .await?;
     let (theirs, versions) = (&welcome.introduction, (welcome.version, welcome.version));
     let screened = unproven.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
-    local.check_fork(theirs)?;
+    local.check_before_probe(theirs, screened.version)?;
     let candidate = candidate(local, theirs, generation, true);
     probe::judge(peer, &candidate).await?;
     local.check_lineage(theirs, screened.version)?;
@@ -155,7 +156,7 @@ async fn accept_messages(
             local.expected_by.record(dialer, theirs.cluster_uid);
         }
     })?;
-    local.check_fork(theirs)?;
+    local.check_before_probe(theirs, screened.version)?;
     let peer = local.peer(screened.proven.node());
     let generation = theirs.generation;
     let handshakes = &peer.state.counters.handshakes;

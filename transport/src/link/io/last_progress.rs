@@ -25,7 +25,12 @@ impl LastProgress {
 
     /// Records progress at the current time.
     pub(crate) fn note(&self) {
-        let since = self.start.elapsed().as_nanos();
+        self.note_in(Duration::ZERO);
+    }
+
+    /// Records progress at a time `delay` from now, which postpones the timeouts.
+    pub(crate) fn note_in(&self, delay: Duration) {
+        let since = self.start.elapsed().saturating_add(delay).as_nanos();
         let since = u64::try_from(since).unwrap_or(u64::MAX);
         self.last_ns.fetch_max(since, Ordering::AcqRel);
     }

@@ -103,6 +103,16 @@ pub(crate) fn unknown_group(group: GroupId) -> Refusal {
     Refusal::new(RefusalCode::UnknownGroup, text)
 }
 
+/// Returns the refusal for a stream whose service has been unregistered. It is not `UnknownGroup`,
+/// which would promise that the unanswered requests had no effect.
+pub(crate) fn unregistered_during(group: GroupId) -> Refusal {
+    let text = format!(
+        "the service{} is no longer registered",
+        crate::error::for_group(&group)
+    );
+    Refusal::new(RefusalCode::Stopped, text)
+}
+
 pub(crate) fn panicked(link: &Connection, header: &FrameHeader) -> Refusal {
     let (peer, group) = (link.peer.id(), header.group);
     let events = &link.peer.local.events;

@@ -162,7 +162,7 @@ fn take(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) -> Res
         }
         FrameKind::GoingAway => link.peer_goes_away(),
         FrameKind::Done => link.peer.feed(ConnectionEvent::PeerDone(link.id())),
-        FrameKind::Progress | FrameKind::Taken | FrameKind::Cancel => {
+        FrameKind::Progress | FrameKind::Taken | FrameKind::Cancel | FrameKind::Part => {
             return Err(CloseCode::ProtocolError);
         }
     }

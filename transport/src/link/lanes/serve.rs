@@ -47,7 +47,8 @@ async fn serve_stream(link: Arc<Connection>, mut send: SendStream, recv: RecvStr
         Ok(Err(error)) => return refuse_unreadable(&link, &mut send, &mut reader, error).await,
         Err(_) => return reader.stop(StreamCode::Malformed),
     };
-    if header.kind != FrameKind::Call {
+    let is_part = (header.kind, header.lane) == (FrameKind::Part, Lane::Append);
+    if header.kind != FrameKind::Call && !is_part {
         return reader.stop(StreamCode::Malformed);
     }
     match header.lane {

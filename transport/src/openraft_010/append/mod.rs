@@ -3,8 +3,8 @@
 //!
 //! There is no separate task. The code that sends requests and the code that reads responses both
 //! run when openraft polls the response stream. Dropping that stream therefore immediately drops
-//! the request stream and closes the append stream to the peer. openraft relies on this, because
-//! its request stream holds a lock while it waits for new entries.
+//! the request stream and closes the append stream to the peer. A leader that steps down ends only the
+//! request stream, and keeps reading the responses until they end too.
 //!
 //! The append stream limits the data in flight. While it accepts no more frames, this module reads
 //! no more requests from openraft.
@@ -44,12 +44,12 @@ use crate::limits::SESSION_IDLE;
 use crate::link::{AppendStreamReceiver, AppendStreamSender};
 use crate::raft_common::client::{Ends, refused_entry};
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
-use crate::raft_common::host_value::ValueForm;
+use crate::raft_common::host_value::{ValueForm, Verified};
 use crate::raft_common::wire::{FrameLimits, UnsendableEntry, WireError};
 use crate::raft_limits::APPEND_HOLD_LIMIT;
 
 pub(crate) use self::outage::Outage;
-pub(crate) use self::own_log::{Listing, OwnLog, OwnLogs};
+pub(crate) use self::own_log::{Listing, OwnLog, OwnLogs, Stopped};
 
 /// The sending half of an append session.
 pub(crate) trait FrameSender: Send + 'static {
@@ -98,6 +98,8 @@ pub(crate) struct AppendContext<I> {
     /// The format in which entries are encoded. It must match the method number with which the
     /// append stream was opened.
     pub(crate) form: ValueForm,
+    /// The entries that the streams to any follower have verified.
+    pub(crate) verified: Arc<Verified>,
     /// Called with any entry that the peer cannot accept.
     pub(crate) on_unsendable: Arc<dyn Fn(&UnsendableEntry) + Send + Sync>,
     /// Records whether the peer is unreachable or has stalled. This state persists from one append
@@ -207,12 +209,17 @@ where
             return Err(RaftCallError::SessionEnded(route).into());
         }
         let (first_index, entries) = (request.prev_log_id.next_index(), request.entries.len());
-        let mut frames = AppendSplitter::new(request, limits);
-        while let Some(frame) = frames
-            .at_most(outage.entries_max())
-            .next_frame()
-            .map_err(|error| route.wire(error))?
-        {
+        let mut frames = AppendSplitter::new(request, limits).sharing(&context.verified);
+        loop {
+            let frame;
+            if frames.at_most(outage.entries_max()).is_large() {
+                (frames, frame) = Box::pin(frames.next_large_frame()).await;
+            } else {
+                frame = frames.next_frame();
+            }
+            let Some(frame) = frame.map_err(|error| route.wire(error))? else {
+                break;
+            };
             in_flight.push(&frame);
             if let Err(error) = sender.send(frame.body).await {
                 in_flight.forget_last();

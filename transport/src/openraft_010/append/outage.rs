@@ -14,7 +14,9 @@
 //!   changed responds with a match or a conflict.
 //! - The commit index in the request can never lower the follower's commit index.
 //! - openraft measures the renewed lease from the time before the request started to wait.
-//! - A leader that has stepped down has dropped the stream, including the request.
+//! - The request of a leader that has since stepped down has an old vote, like any delayed packet.
+//!
+//! The wait ends immediately if the `Raft` stops (see [`OwnLogs::stopped`](super::OwnLogs::stopped)).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,10 +4,14 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftDataMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
@@ -102,11 +106,13 @@ impl OwnLogs {
         self: &Arc<Self>,
         group: GroupId,
         metrics: Metrics<C>,
+        stopped: Stopped,
     ) -> Arc<Listing> {
         let listing = Arc::new(Listing {
             logs: Arc::clone(self),
             group,
             metrics: Box::new(metrics),
+            stopped,
             expedited: watch::Sender::default(),
             announced: Announced::default(),
             are_writes_batched: AtomicBool::new(false),
@@ -126,12 +132,47 @@ impl OwnLogs {
         })
     }
 
+    /// Returns a future that completes when the `Raft` that now serves `group` has stopped. It never
+    /// completes if the group is not served.
+    ///
+    /// openraft reads the responses of a stopped leader to their end, and holds its log meanwhile.
+    pub(crate) fn stopped(&self, group: GroupId) -> BoxFuture<'static, ()> {
+        let listing = lock(&self.0).get(&group).and_then(Weak::upgrade);
+        listing.map_or_else(|| pending().boxed(), |it| (it.stopped.0)())
+    }
+
     /// Records that `follower` has accepted a heartbeat of `group` with the commit index `index`.
     pub(crate) fn record_announced(&self, group: GroupId, follower: u64, index: u64) {
         let listing = lock(&self.0).get(&group).and_then(Weak::upgrade);
         if let Some(listing) = listing {
             lock(&listing.announced).insert(follower, index);
         }
+    }
+}
+
+/// Creates futures that complete when one `Raft` has stopped.
+pub(crate) struct Stopped(Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
+
+impl Stopped {
+    /// Follows the `metrics` of a `Raft`. They should rarely change, and close when it stops.
+    pub(crate) fn when_closed<C: RaftTypeConfig, T: Send + Sync + 'static>(
+        metrics: WatchReceiverOf<C, T>,
+    ) -> Self {
+        Self(Box::new(move || {
+            let mut metrics = metrics.clone();
+            async move { while metrics.changed().await.is_ok() {} }.boxed()
+        }))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn never() -> Self {
+        Self(Box::new(|| pending().boxed()))
+    }
+}
+
+impl fmt::Debug for Stopped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Stopped")
     }
 }
 
@@ -142,6 +183,7 @@ pub(crate) struct Listing {
     group: GroupId,
     /// The type is erased, because the groups of a transport can have different type configs.
     metrics: Box<dyn Any + Send + Sync>,
+    stopped: Stopped,
     expedited: watch::Sender<Expedited>,
     announced: Announced,
     are_writes_batched: AtomicBool,
@@ -189,7 +231,7 @@ mod tests {
     fn reopened_group_stays_listed_when_its_old_service_ends() {
         let logs = Arc::new(OwnLogs::default());
         let metrics = || TestConfig::watch_channel(RaftDataMetrics::default()).1;
-        let list = || logs.list::<TestConfig>(GROUP, metrics());
+        let list = || logs.list::<TestConfig>(GROUP, metrics(), Stopped::never());
         let (old, new) = (list(), list());
         drop(old);
         assert!(logs.get::<TestConfig>(GROUP).is_some());

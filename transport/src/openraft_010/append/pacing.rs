@@ -201,7 +201,7 @@ mod tests {
         };
         let (log, receiver) = TestConfig::watch_channel(metrics(5, 4));
         let (logs, in_flight) = (Arc::new(OwnLogs::default()), InFlight::new());
-        let listing = logs.list::<TestConfig>(GROUP, receiver);
+        let listing = logs.list::<TestConfig>(GROUP, receiver, super::super::Stopped::never());
         let mut pacing = Pacing::<TestConfig>::new(logs.get(GROUP).unwrap());
         pacing.record(&AppendEntriesRequest {
             vote: leader_vote(3, 1),

@@ -98,6 +98,7 @@ impl Played {
             ends: ROUTE.into(),
             limits: Box::new(move || limits),
             form: limits.encoder.form(),
+            verified: Arc::default(),
             on_unsendable: Arc::new(on_unsendable),
             // The peer is always reachable.
             outage: Outage::new(|_| Box::pin(std::future::ready(true))),
@@ -217,7 +218,7 @@ async fn stream_ends_once_it_is_behind_the_start_of_the_log() {
         ..RaftDataMetrics::default()
     });
     let logs = Arc::new(OwnLogs::default());
-    let _listing = logs.list::<TestConfig>(GROUP, metrics);
+    let _listing = logs.list::<TestConfig>(GROUP, metrics, Stopped::never());
     let mut played = Played::with_log(64, WIDE, logs.get(GROUP));
     for last in [5, 4] {
         played.ask(request(last + 1, last + 1, 1)).await;
@@ -584,6 +585,7 @@ impl Away {
             ends: ROUTE.into(),
             limits: Box::new(|| WIDE),
             form: ValueForm::Positional,
+            verified: Arc::default(),
             on_unsendable: Arc::new(|_| {}),
             outage: outage.clone(),
             misdates_responses: true,

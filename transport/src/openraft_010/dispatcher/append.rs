@@ -7,6 +7,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
@@ -22,7 +23,9 @@ use crate::openraft_010::sharing;
 use crate::openraft_010::wire::{AppendReply, decode_append, end_of};
 use crate::raft_common::dispatcher::internal;
 use crate::raft_common::line::form_of;
+use crate::raft_common::offload;
 use crate::raft_common::snapshot::SnapshotIo;
+use crate::raft_common::wire::WireError;
 use crate::raft_limits::APPEND_COMMIT_WINDOW;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext};
 use crate::{Refusal, RefusalCode};
@@ -62,10 +65,12 @@ where
         requests: AppendStreamRequests,
     ) -> AppendStreamReplies {
         let (service, version) = (Arc::new(self), context.version);
-        let decoding = Arc::clone(&service);
+        let (checking, form) = (Arc::clone(&service), form_of(context.method));
+        let decode = move |body: &Bytes| sharing(body, |it| decode_append::<C>(it, form));
+        let decoded = Box::pin(requests.then(move |body| offload::decode(body, decode)));
         // Accepting a frame after one that was refused would leave a gap in the log.
-        let decoded = requests.scan(false, move |refused, body| {
-            let request = (!*refused).then(|| sharing(&body, |it| decoding.decode(&context, it)));
+        let decoded = decoded.scan(false, move |refused, request| {
+            let request = (!*refused).then(|| checking.check(&context, request));
             *refused = !matches!(request, Some(Ok(_)));
             ready(request)
         });
@@ -97,13 +102,12 @@ where
         ))
     }
 
-    /// Decodes the request in a frame and checks that it may be passed to openraft.
-    fn decode(
+    /// Checks that a decoded `request` may be passed to openraft.
+    fn check(
         &self,
         context: &CallContext,
-        body: &[u8],
+        request: Result<AppendEntriesRequest<C>, WireError>,
     ) -> Result<AppendEntriesRequest<C>, Refusal> {
-        let request = decode_append::<C>(body, form_of(context.method));
         let request =
             request.map_err(|error| self.dispatcher.undecodable_append(context, error))?;
         self.check_leader(context, &request.vote)?;

@@ -30,7 +30,7 @@ use tokio::io::AsyncRead;
 
 use self::lease::GrantedLease;
 use super::NodeState;
-use super::append::Listing;
+use super::append::{Listing, Stopped};
 use super::compat::{outcome_of, split_hint};
 use super::wire::{
     HeartbeatReply, SnapshotHead, SnapshotOfferRequest, TransferReply, TransferRequest, VoteReply,
@@ -57,8 +57,8 @@ pub(super) use load::AppendLoad;
 /// refused, and [`Event::RaftIdMismatch`](crate::Event::RaftIdMismatch) is raised immediately and
 /// logged at `error`.
 ///
-/// Once the registration is dropped, peers receive `UnknownGroup`. Requests in progress continue,
-/// including a leader's append session, so shut down `raft` as well.
+/// Once the registration is dropped, the group receives nothing more from its peers. It still sends
+/// until `raft` is shut down.
 ///
 /// # Errors
 ///
@@ -150,8 +150,9 @@ where
     ) -> Self {
         let dispatcher = Dispatcher::new(handle, group, raft.node_id(), snapshots, ids);
         let node = NodeState::of(handle);
+        let stopped = Stopped::when_closed::<C, _>(raft.server_metrics());
         Self {
-            listing: Some(node.own_logs.list::<C>(group, raft.data_metrics())),
+            listing: Some(node.own_logs.list::<C>(group, raft.data_metrics(), stopped)),
             load: Arc::clone(&node.load),
             ..Self::with_parts(raft, dispatcher, &spawn_on(handle))
         }

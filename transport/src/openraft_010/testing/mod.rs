@@ -73,6 +73,7 @@ pub(crate) const WIDE: FrameLimits = limits(1 << 20, 1 << 20);
 pub(crate) const fn limits(frame_bytes: usize, entry_bytes: usize) -> FrameLimits {
     FrameLimits {
         frame_bytes,
+        request_bytes: frame_bytes,
         entry_bytes,
         encoder: ValueForm::Positional.encoder(),
     }

@@ -271,6 +271,7 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
             ends: self.route.into(),
             limits: Box::new(move || limits),
             form: ValueForm::Positional,
+            verified: Arc::default(),
             on_unsendable: Arc::new(|_| {}),
             outage,
             misdates_responses: crate::openraft_010::compat::is_alpha::<TestConfig>(),

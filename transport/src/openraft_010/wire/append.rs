@@ -7,6 +7,7 @@
 //! With this layout, each entry is encoded only once, and its size is known before it is assigned
 //! to a frame. The codec also never has to process more than one entry at a time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -19,7 +20,8 @@ use super::entry::{decode_entry, encode_entry};
 use super::{COMMIT_DELAYS_SINCE, HINTS_AND_TRANSFER_VOTES_SINCE, check_membership};
 use crate::openraft_010::compat::{AppendOutcome, conflict, higher_vote, split_hint};
 use crate::raft_common::codec::CodecError;
-use crate::raft_common::host_value::ValueForm;
+use crate::raft_common::host_value::{LeaderLog, ValueForm, Verified};
+use crate::raft_common::offload::{are_large, offload};
 use crate::raft_common::wire::entries::LENGTH_BYTES;
 use crate::raft_common::wire::{
     AppendHead, FrameLimits, UnsendableEntry, WireError, decode, decode_entries, decode_head,
@@ -40,7 +42,8 @@ pub(crate) struct AppendFrame<C: RaftTypeConfig> {
     pub(crate) closes: bool,
 }
 
-/// Splits a request into frames, each of which is a valid AppendEntries request by itself.
+/// Splits a request into frames, each of which is a valid AppendEntries request by itself. An entry
+/// that exceeds the frame limit gets a larger frame of its own, which the link sends in parts.
 pub(crate) struct AppendSplitter<C: RaftTypeConfig> {
     /// The header of the next frame.
     head: AppendHead<C>,
@@ -48,6 +51,9 @@ pub(crate) struct AppendSplitter<C: RaftTypeConfig> {
     /// An encoded entry, with its length prefix, that did not fit in the previous frame.
     carried: Option<(LogIdOf<C>, BytesMut)>,
     limits: FrameLimits,
+    log: LeaderLog,
+    /// Whether the entries are too large to be encoded on an async worker.
+    is_large: bool,
     entries_max: usize,
     done: bool,
     unsendable: Option<UnsendableEntry>,
@@ -57,6 +63,8 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
     /// Creates a splitter whose frames stay within `limits`.
     pub(crate) fn new(request: AppendEntriesRequest<C>, limits: FrameLimits) -> Self {
         Self {
+            log: LeaderLog::default(),
+            is_large: are_large(&request.entries),
             head: AppendHead {
                 vote: request.vote,
                 prev_log_id: request.prev_log_id,
@@ -69,6 +77,30 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
             done: false,
             unsendable: None,
         }
+    }
+
+    /// Makes the splitter skip the check of entries that are already `verified`, and add to those.
+    pub(crate) fn sharing(mut self, verified: &Arc<Verified>) -> Self {
+        if self.entries.len() > 0 {
+            self.log = LeaderLog::new(verified, &self.head.vote);
+        }
+        self
+    }
+
+    /// Returns whether the next frame should be encoded with [`Self::next_large_frame`].
+    pub(crate) const fn is_large(&self) -> bool {
+        self.is_large && !self.done
+    }
+
+    /// Returns this splitter and the result of [`Self::next_frame`], which runs on the blocking pool.
+    pub(crate) async fn next_large_frame(
+        mut self,
+    ) -> (Self, Result<Option<AppendFrame<C>>, CodecError>) {
+        offload(move || {
+            let frame = self.log.clone().in_turn(|| self.next_frame());
+            (self, frame)
+        })
+        .await
     }
 
     /// Returns the entry that could not be sent, if there was one. Call this after `next_frame` has
@@ -85,7 +117,7 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
 
     /// Returns the next frame, or `None` after the last one.
     ///
-    /// A request without entries produces one frame. If an entry is too large for any frame, or the
+    /// A request without entries produces one frame. If an entry is above the limit, or the
     /// peer would decode it as a different value, the frames stop before that entry and
     /// [`Self::unsendable`] returns it.
     pub(crate) fn next_frame(&mut self) -> Result<Option<AppendFrame<C>>, CodecError> {
@@ -102,7 +134,7 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
                 body.unsplit(bytes);
                 (log_id, Ok(body.len() - start - LENGTH_BYTES))
             } else if let Some(entry) = self.entries.next() {
-                let encoded = encode_entry::<C>(&entry, self.limits, &mut body);
+                let encoded = encode_entry::<C>(&entry, self.limits, &self.log, &mut body);
                 (entry.log_id(), encoded)
             } else {
                 self.done = true;
@@ -117,12 +149,17 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
                 }
                 break;
             }
-            if body.len() > self.limits.frame_bytes || count == self.entries_max {
+            let is_full = body.len() > self.limits.frame_bytes;
+            if is_full && count > 0 || count == self.entries_max {
                 self.carried = Some((log_id, body.split_off(start)));
                 break;
             }
             self.head.prev_log_id = Some(log_id);
             count += 1;
+            if is_full {
+                self.done = self.entries.len() == 0;
+                break;
+            }
         }
         Ok(Some(AppendFrame {
             body: body.freeze(),

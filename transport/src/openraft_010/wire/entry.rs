@@ -12,7 +12,7 @@ use openraft::type_config::alias::{CommittedLeaderIdOf, EntryPayloadOf, LogIdOf}
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
 
 use crate::raft_common::codec::{Codec as _, CodecError, RaftCodec};
-use crate::raft_common::host_value::{ValueForm, decode_value};
+use crate::raft_common::host_value::{LeaderLog, ValueForm, decode_entry_value};
 use crate::raft_common::wire::entries::with_length;
 use crate::raft_common::wire::{self, FrameLimits};
 
@@ -26,11 +26,13 @@ const COMMAND: u8 = 2;
 pub(super) fn encode_entry<C: RaftTypeConfig>(
     entry: &C::Entry,
     limits: FrameLimits,
+    log: &LeaderLog,
     body: &mut BytesMut,
 ) -> Result<usize, CodecError> {
+    let index = entry.index();
     let parts = parts::<C>(entry).filter(|_| limits.encoder.form() == ValueForm::Named);
     let Some((log_id, command)) = parts else {
-        return wire::encode_entry(entry, limits, body);
+        return wire::encode_entry((index, entry), limits, log, body);
     };
     with_length(body, |body| {
         let start = body.len();
@@ -40,12 +42,12 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
         match u8::try_from(body.len() - log_id_start) {
             Ok(length) => {
                 body[log_id_start - 1] = length;
-                limits.encode_value(command, body)?;
+                limits.encode_value(log, (index, command), body)?;
             }
             // The application uses a custom leader ID that is too long for the one-byte length.
             Err(_) => {
                 body.truncate(start);
-                limits.encode_value(entry, body)?;
+                limits.encode_value(log, (index, entry), body)?;
             }
         }
         Ok(body.len() - start)
@@ -58,13 +60,16 @@ pub(super) fn decode_entry<C: RaftTypeConfig>(
     bytes: &[u8],
 ) -> Result<C::Entry, CodecError> {
     let (ValueForm::Named, [COMMAND, length, rest @ ..]) = (form, bytes) else {
-        return decode_value(form, bytes);
+        return decode_entry_value(form, bytes);
     };
     let (log_id, command) = rest
         .split_at_checked(usize::from(*length))
         .ok_or_else(|| CodecError::Decode("the entry's log ID is truncated".into()))?;
     let log_id = RaftCodec::decode(log_id)?;
-    Ok(C::Entry::new_normal(log_id, decode_value(form, command)?))
+    Ok(C::Entry::new_normal(
+        log_id,
+        decode_entry_value(form, command)?,
+    ))
 }
 
 /// Returns the log ID and the command of `entry`. Returns `None` if the entry contains no command,
@@ -90,13 +95,14 @@ mod tests {
 
     const NAMED: FrameLimits = FrameLimits {
         frame_bytes: 1 << 10,
+        request_bytes: 1 << 10,
         entry_bytes: 1 << 10,
         encoder: ValueForm::Named.encoder(),
     };
 
     fn encoded(entry: &EntryOf<TestConfig>) -> BytesMut {
         let mut body = BytesMut::new();
-        encode_entry::<TestConfig>(entry, NAMED, &mut body).unwrap();
+        encode_entry::<TestConfig>(entry, NAMED, &LeaderLog::default(), &mut body).unwrap();
         let entry = body.split_off(4);
         assert_eq!(body.get_u32_le() as usize, entry.len());
         entry

@@ -45,6 +45,7 @@ fn append(entries: bool) -> AppendEntriesRequest<TestConfig> {
 fn append_frame(form: ValueForm) -> Bytes {
     let limits = FrameLimits {
         frame_bytes: 1 << 10,
+        request_bytes: 1 << 10,
         entry_bytes: 1 << 10,
         encoder: form.encoder(),
     };

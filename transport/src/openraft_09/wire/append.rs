@@ -7,7 +7,7 @@ use openraft09::{NodeId, RaftLogId, RaftTypeConfig};
 
 use super::{Ids, LogId, Vote};
 use crate::raft_common::codec::CodecError;
-use crate::raft_common::host_value::{ValueForm, decode_value};
+use crate::raft_common::host_value::{LeaderLog, ValueForm, decode_entry_value};
 use crate::raft_common::wire::{
     AppendHead, FrameLimits, UnsendableEntry, WireError, check_voters, decode, decode_entries,
     decode_head, encode_entry, encode_tagged, encode_with_length, split_tag,
@@ -41,17 +41,23 @@ pub(crate) fn encode_head<C: RaftTypeConfig>(
     Ok(body)
 }
 
-/// Encodes a request as a single frame, if it fits within `limits`.
+/// Encodes a request as a single frame, if it fits within `limits`. A single entry may exceed the frame
+/// limit, and the link then sends it in parts.
 pub(crate) fn encode_append<C: RaftTypeConfig>(
     request: &AppendEntriesRequest<C>,
     limits: FrameLimits,
+    log: &LeaderLog,
 ) -> Result<AppendFrame, CodecError> {
     let mut body = encode_head(request)?;
     let limit = limits.entry_bytes_behind(body.len());
     for (before, entry) in request.entries.iter().enumerate() {
-        let encoded = encode_entry(entry, limits, &mut body);
-        let unsendable = UnsendableEntry::find(entry.get_log_id().index, encoded, limit);
-        let full = body.len() > limits.frame_bytes || before == APPEND_ENTRIES_MAX;
+        if body.len() > limits.frame_bytes || before == APPEND_ENTRIES_MAX {
+            return Ok(AppendFrame::TooMany(before as u64));
+        }
+        let index = entry.get_log_id().index;
+        let encoded = encode_entry((index, entry), limits, log, &mut body);
+        let unsendable = UnsendableEntry::find(index, encoded, limit);
+        let full = before > 0 && body.len() > limits.frame_bytes;
         match unsendable {
             Some(entry) if before == 0 => return Ok(AppendFrame::Unsendable(entry)),
             // This entry will be the first of a later request.
@@ -71,7 +77,7 @@ pub(crate) fn decode_append<C: RaftTypeConfig>(
 ) -> Result<AppendEntriesRequest<C>, WireError> {
     let (head, entries) = decode_head::<Ids<C::NodeId>>(body)?;
     let prev_index = head.prev_log_id.as_ref().map(|prev| prev.index);
-    let read = |entry: &[u8]| decode_value(form, entry);
+    let read = |entry: &[u8]| decode_entry_value(form, entry);
     let entries = decode_entries(entries, prev_index, read, |entry: &C::Entry| {
         if let Some(membership) = entry.get_membership() {
             let has_node = |id: &C::NodeId| membership.get_node(id).is_some();

@@ -12,7 +12,7 @@ use openraft09::{
 
 use super::*;
 use crate::raft_common::codec::{Codec, RaftCodec};
-use crate::raft_common::host_value::ValueForm;
+use crate::raft_common::host_value::{LeaderLog, ValueForm};
 use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply, UnsendableEntry, encode};
 
 openraft09::declare_raft_types!(
@@ -22,6 +22,7 @@ openraft09::declare_raft_types!(
 
 const LIMITS: FrameLimits = FrameLimits {
     frame_bytes: 100,
+    request_bytes: 100,
     entry_bytes: 60,
     encoder: ValueForm::Positional.encoder(),
 };
@@ -50,7 +51,7 @@ fn request(texts: &[&str]) -> AppendEntriesRequest<TestConfig> {
 }
 
 fn whole(request: &AppendEntriesRequest<TestConfig>) -> Bytes {
-    match encode_append(request, LIMITS) {
+    match encode_append(request, LIMITS, &LeaderLog::default()) {
         Ok(AppendFrame::Whole(bytes)) => bytes,
         other => panic!("{other:?}"),
     }
@@ -94,16 +95,16 @@ fn oversized_request_reports_how_many_entries_fit() {
     // The header takes 15 bytes, and each entry takes 9 bytes plus its text.
     let (first, at, past) = (texts(40), texts(27), texts(28));
     assert_eq!(whole(&request(&[&first, &at])).len(), 100);
-    let frame = encode_append(&request(&[&first, &past]), LIMITS).unwrap();
+    let frame = encode_append(&request(&[&first, &past]), LIMITS, &LeaderLog::default()).unwrap();
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
     // Without its length prefix, an entry takes 5 bytes plus its text.
     whole(&request(&[&texts(55)]));
-    let frame = encode_append(&request(&[&texts(56)]), LIMITS).unwrap();
+    let frame = encode_append(&request(&[&texts(56)]), LIMITS, &LeaderLog::default()).unwrap();
     let AppendFrame::Unsendable(UnsendableEntry::TooLarge(entry)) = frame else {
         panic!("{frame:?}");
     };
     assert_eq!((entry.index, entry.size, entry.limit), (8, 61, 60));
-    let frame = encode_append(&request(&["a", &texts(56)]), LIMITS).unwrap();
+    let frame = encode_append(&request(&["a", &texts(56)]), LIMITS, &LeaderLog::default()).unwrap();
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
 }
 

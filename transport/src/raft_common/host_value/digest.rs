@@ -211,6 +211,22 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
         self.mix(hash ^ odd, rest)
     }
 
+    /// Returns the digest of a list of `u8`. Hashing them in blocks is many times faster than one by one.
+    #[inline]
+    fn byte_list(self, mut bytes: impl Iterator<Item: Serialize>) -> Result<u64, Error> {
+        let (mut block, mut hash) = ([0; 256], self.leaf(Kind::Sequence, 0));
+        loop {
+            let length = bytes.size_hint().0.min(block.len());
+            if length == 0 {
+                return Ok(hash);
+            }
+            for (slot, byte) in block[..length].iter_mut().zip(&mut bytes) {
+                *slot = byte.serialize(self)?.to_le_bytes()[0];
+            }
+            hash = self.mix(hash, self.bytes(Kind::U8, &block[..length]));
+        }
+    }
+
     /// Returns the digest of a type's name.
     #[inline]
     fn name(self, name: &str) -> u64 {
@@ -297,7 +313,6 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
         serialize_i16(i16) => leaf(I16, signed);
         serialize_i32(i32) => leaf(I32, signed);
         serialize_i64(i64) => leaf(I64, signed);
-        serialize_u8(u8) => leaf(U8, u64::from);
         serialize_u16(u16) => leaf(U16, u64::from);
         serialize_u32(u32) => leaf(U32, u64::from);
         serialize_u64(u64) => leaf(U64, u64::from);
@@ -306,6 +321,15 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
         serialize_char(char) => leaf(Char, u64::from);
         serialize_str(&str) => bytes(Text, str::as_bytes);
         serialize_bytes(&[u8]) => bytes(Bytes, std::convert::identity);
+    }
+
+    /// Within a process, the low bits of this digest identify the byte, which `byte_list` relies on.
+    #[inline]
+    fn serialize_u8(self, value: u8) -> Result<u64, Error> {
+        Ok(match PORTABLE {
+            false => self.seeds[0].rotate_left(32) ^ u64::from(value),
+            true => self.leaf(Kind::U8, value.into()),
+        })
     }
 
     fn serialize_i128(self, value: i128) -> Result<u64, Error> {
@@ -372,6 +396,9 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
     }
 
     fn collect_seq<C: IntoIterator<Item: Serialize>>(self, elements: C) -> Result<u64, Error> {
+        if !PORTABLE && matches!(type_name::<C>(), "&[u8]" | "&alloc::vec::Vec<u8>") {
+            return self.byte_list(elements.into_iter());
+        }
         let ordered = PORTABLE && is_ordered::<C>();
         let mut parts = self.parts(self.leaf(Kind::Sequence, 0), ordered);
         elements.into_iter().try_for_each(|it| parts.add(&it))?;

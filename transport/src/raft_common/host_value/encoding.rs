@@ -9,7 +9,6 @@ use super::digest::has_digest;
 use super::tree::Tree;
 use super::{Encoded, named};
 use crate::raft_common::codec::{Codec as _, CodecError, RaftCodec};
-use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
 /// A serialization format for application values. The encoder tries these formats in order until it
 /// finds one that preserves the value and is small enough.
@@ -18,8 +17,9 @@ pub(super) enum Encoding {
     /// MessagePack with names, which suits almost every value.
     MessagePack,
     /// Like `MessagePack`, but each `Vec<u8>` is written as a byte string, which takes a third less
-    /// space. This is not the default, because the byte string decodes as a sequence again only if
-    /// the type's `Deserialize` implementation explicitly asks for a sequence.
+    /// space. It is also much faster, but the byte string decodes as a sequence again only if the
+    /// type's `Deserialize` implementation explicitly asks for a sequence. A later version of the type
+    /// might not, so this is the first choice only in append frames, which are never stored.
     PackedMessagePack,
     /// JSON, so that every value that round-trips through serde_json is supported by construction.
     Json,
@@ -31,13 +31,8 @@ pub(super) enum Encoding {
 }
 
 impl Encoding {
-    /// The encodings to try after [`Self::MessagePack`], in order.
-    pub(super) const FALLBACKS: [Self; 4] = [
-        Self::PackedMessagePack,
-        Self::Json,
-        Self::Tree,
-        Self::Positional,
-    ];
+    /// The encodings to try after both kinds of MessagePack, in order.
+    pub(super) const FALLBACKS: [Self; 3] = [Self::Json, Self::Tree, Self::Positional];
 
     /// Returns the tag byte that precedes a value and identifies its encoding. No encoding has the
     /// tag 2, which marks a log entry whose log ID and command are encoded separately.
@@ -61,18 +56,19 @@ impl Encoding {
     }
 
     /// Appends the encoding of `value` to `into`, and checks that it decodes to the same value.
-    /// `original` is the value's digest. Returns the encoded size and the decoded value. On failure,
-    /// nothing is appended.
+    /// `original` is the value's digest, and `input_max` is the most that the reader decodes. Returns the
+    /// encoded size and the decoded value. On failure, nothing is appended.
     pub(super) fn encode_exactly<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
         original: u64,
+        input_max: usize,
         into: &mut BytesMut,
     ) -> Encoded<T> {
         let start = into.len();
         let encoded = self.encode(value, into).and_then(|()| {
             let bytes = &into[start..];
-            let reason = match self.decode::<T>(bytes) {
+            let reason = match self.decode::<T>(bytes, input_max) {
                 Ok(read) if has_digest(&read, original) => {
                     return Ok((bytes.len(), read));
                 }
@@ -103,13 +99,15 @@ impl Encoding {
         }
     }
 
-    /// Decodes a value that occupies all of `bytes`.
-    pub(super) fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, CodecError> {
-        if bytes.len() > CODEC_INPUT_BYTES_MAX {
-            return Err(CodecError::TooLong {
-                size: bytes.len(),
-                limit: CODEC_INPUT_BYTES_MAX,
-            });
+    /// Decodes a value that occupies all of `bytes`, unless those are more than `limit`.
+    pub(super) fn decode<T: DeserializeOwned>(
+        self,
+        bytes: &[u8],
+        limit: usize,
+    ) -> Result<T, CodecError> {
+        if bytes.len() > limit {
+            let size = bytes.len();
+            return Err(CodecError::TooLong { size, limit });
         }
         match self {
             Self::MessagePack | Self::PackedMessagePack => named::decode(bytes),

@@ -60,6 +60,43 @@ impl io::Write for Appended<'_> {
     }
 }
 
+/// Returns the size that `value` has with packed bytes, without storing them. Stops counting once the
+/// size exceeds `limit`, or if serialization fails.
+pub(crate) fn size_up_to<T: Serialize + ?Sized>(value: &T, limit: usize) -> usize {
+    let mut serializer = Serializer::new(Counted { size: 0, limit })
+        .with_struct_map()
+        .with_human_readable()
+        .with_bytes(BytesMode::ForceIterables);
+    drop(value.serialize(&mut serializer));
+    serializer.get_ref().size
+}
+
+/// An `io::Write` adapter that only counts, and fails above a limit.
+struct Counted {
+    size: usize,
+    limit: usize,
+}
+
+impl io::Write for Counted {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.size += bytes.len();
+        match self.size > self.limit {
+            true => Err(io::ErrorKind::StorageFull.into()),
+            false => Ok(()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Decodes a value that occupies all of `bytes`.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check_shape(bytes)?;

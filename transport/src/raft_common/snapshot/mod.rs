@@ -28,7 +28,7 @@ pub use self::file::{FileSnapshotReader, FileSnapshots};
 pub use self::hashing::HashedPrefix;
 pub(crate) use self::hashing::{HashedChunks, hash_prefix};
 pub(crate) use self::keeper::{SnapshotKeeper, Spawn};
-#[cfg(feature = "openraft-09")]
+#[cfg(feature = "openraft-09-network")]
 pub(crate) use self::memory::check_length;
 pub use self::memory::{MemoryData, MemorySnapshotSink, MemorySnapshots};
 use crate::link::ReadChunks;

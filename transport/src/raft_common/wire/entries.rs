@@ -6,10 +6,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{WireError, check_leader_vote, decode};
-use crate::limits::ENTRY_BYTES_MAX;
+use crate::frame::has_parts;
 use crate::link::Peer;
 use crate::raft_common::codec::{Codec, CodecError, RaftCodec};
-use crate::raft_common::host_value::ValueEncoder;
+use crate::raft_common::host_value::{LeaderLog, ValueEncoder};
 use crate::raft_common::line::RaftTypes;
 use crate::raft_limits::{APPEND_ENTRIES_MAX, CODEC_INPUT_BYTES_MAX};
 
@@ -33,6 +33,8 @@ pub(crate) struct AppendHead<C: RaftTypes> {
 pub(crate) struct FrameLimits {
     /// The maximum size of a frame body in bytes.
     pub(crate) frame_bytes: usize,
+    /// The maximum size in bytes of a request with a single entry, which the link may send in parts.
+    pub(crate) request_bytes: usize,
     /// The maximum size of an encoded entry in bytes.
     pub(crate) entry_bytes: usize,
     /// The encoder for the entries.
@@ -43,38 +45,41 @@ impl FrameLimits {
     /// Returns the frame limits of the link to `peer`, or this node's own limits if there is no
     /// link.
     ///
-    /// Any entry that fits in a frame may be sent, even if it exceeds the size limit for new
+    /// Any entry that fits in a request may be sent, even if it exceeds the size limit for new
     /// proposals. A log can already contain such an entry, and the group cannot commit anything
     /// further until that entry is replicated.
     pub(crate) fn of(peer: &Peer) -> Self {
-        let frame_bytes = peer.frame_bytes_max();
+        let (request_bytes, encoder) = (peer.request_bytes_max(), ValueEncoder::for_peer(peer));
         Self {
-            frame_bytes,
-            entry_bytes: frame_bytes.saturating_sub(HEAD_BYTES_MAX),
-            encoder: ValueEncoder::for_peer(peer),
+            frame_bytes: peer.frame_bytes_max(),
+            request_bytes,
+            entry_bytes: request_bytes.saturating_sub(HEAD_BYTES_MAX),
+            encoder: match peer.version().is_none_or(has_parts) {
+                true => encoder.for_appends(),
+                false => encoder,
+            },
         }
     }
 
-    /// Returns the maximum size of an entry in a frame whose header takes `head` bytes.
+    /// Returns the maximum size of an entry in a request whose header takes `head` bytes.
     pub(crate) fn entry_bytes_behind(&self, head: usize) -> usize {
-        let room = self.frame_bytes.saturating_sub(head + LENGTH_BYTES);
-        self.entry_bytes.min(CODEC_INPUT_BYTES_MAX).min(room)
+        let room = self.request_bytes.saturating_sub(head + LENGTH_BYTES);
+        self.entry_bytes.min(room)
     }
 
-    /// Encodes `value`, which is a log entry or just the command in an entry, and appends it to
-    /// `body`. Returns the encoded size in bytes.
+    /// Encodes the log entry at an index, or just the command in that entry, and appends it to `body`.
+    /// Returns the encoded size in bytes.
     pub(crate) fn encode_value<T: Serialize + DeserializeOwned>(
         &self,
-        value: &T,
+        log: &LeaderLog,
+        value: (u64, &T),
         body: &mut BytesMut,
     ) -> Result<usize, CodecError> {
-        // Beyond this size, field names are not worth the extra time.
-        let named_bytes = self.entry_bytes.min(ENTRY_BYTES_MAX);
-        Ok(self.encoder.write(value, named_bytes, body)?.0)
+        log.write(self.encoder, value, self.entry_bytes, body)
     }
 }
 
-/// An entry that is too large for any frame.
+/// An entry that is too large for any request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OversizedEntry {
     /// The entry's log index.
@@ -88,7 +93,7 @@ pub(crate) struct OversizedEntry {
 /// An entry that cannot be sent to a peer, which blocks replication to that peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum UnsendableEntry {
-    /// The entry is too large for any frame.
+    /// The entry is too large for any request.
     TooLarge(OversizedEntry),
     /// The peer would fail to decode the entry, or decode it incorrectly.
     Undecodable {
@@ -129,14 +134,15 @@ pub(crate) fn encode_with_length<T: Serialize>(
     with_length(body, |body| RaftCodec::encode(value, body))
 }
 
-/// Appends a length-prefixed log entry and returns its size in bytes. The size can exceed the limit
+/// Appends the log entry at an index with a length prefix, and returns its size in bytes. The size can exceed the limit
 /// in `limits` if the entry has no smaller encoding, so the caller must check it.
 pub(crate) fn encode_entry<E: Serialize + DeserializeOwned>(
-    entry: &E,
+    entry: (u64, &E),
     limits: FrameLimits,
+    log: &LeaderLog,
     body: &mut BytesMut,
 ) -> Result<usize, CodecError> {
-    with_length(body, |body| limits.encode_value(entry, body))
+    with_length(body, |body| limits.encode_value(log, entry, body))
 }
 
 /// Appends the output of `encode` with a length prefix. Appends nothing if `encode` fails.

@@ -10,7 +10,7 @@ use crate::cluster::Damage;
 use crate::disk::FileDamage;
 use crate::simulation::schedule::Step;
 
-const LOSSES: [Damage; 11] = [
+const LOSSES: [Damage; 14] = [
     Damage::Files(FileDamage::AllDeleted),
     Damage::Files(FileDamage::NewestDeleted),
     Damage::Files(FileDamage::OneDeleted),
@@ -22,6 +22,9 @@ const LOSSES: [Damage; 11] = [
     Damage::IncarnationLost,
     Damage::Wiped,
     Damage::WipedAlone,
+    Damage::Unmounted,
+    Damage::Unmounted,
+    Damage::Unmounted,
 ];
 
 impl Generator {

@@ -22,6 +22,8 @@ use crate::kv::{Version, demands_release_two};
 const REACTION_MAX: Duration = Duration::from_secs(3);
 /// The time after which the operator repeats an action that has not helped yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two starts of a node whose volume is not mounted.
+const RESTART_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The stage of a repair.
 #[derive(Debug)]
@@ -41,6 +43,10 @@ enum Stage {
     },
     /// The node has an outdated incarnation directory, and has not caught up yet.
     Restored,
+    /// The node's volume is not mounted, and the node is started this many more times before it is.
+    Unmounted { starts: u32 },
+    /// The node has its data again, and must rejoin without any help.
+    Mounted,
 }
 
 /// The repair of one damaged node.
@@ -132,6 +138,9 @@ impl Injector {
             Damage::Files(_) | Damage::BitFlipInUse => Stage::Suspect { run },
             Damage::Wiped | Damage::WipedAlone => Stage::Wiped,
             Damage::Restored | Damage::IncarnationLost => Stage::Restored,
+            Damage::Unmounted => Stage::Unmounted {
+                starts: self.repairs.rng.random_range(1..10),
+            },
         };
         self.cluster.damage(node, damage);
         self.repairs.met.retain(|&(a, b), _| a != node && b != node);
@@ -168,6 +177,7 @@ impl Injector {
                     self.repairs.current = Some(Repair { node, stage, due });
                 }
                 Some(Stage::Refused) => {}
+                Some(Stage::Unmounted { .. }) if error.contains("mounted") => {}
                 _ if self.cluster.current(node) != node => {}
                 // The node was rolled back as the cluster switched, which `watch_releases` handles.
                 _ if self.cluster.version(node) == Version::One && demands_release_two(&error) => {}
@@ -175,6 +185,10 @@ impl Injector {
             }
         }
         if let Some(mut repair) = self.repairs.current.take() {
+            let node = self.cluster.running(repair.node);
+            if matches!(repair.stage, Stage::Mounted) && node.is_some_and(is_behind) {
+                problems.push(format!("node {}'s own data is refused", repair.node));
+            }
             match self.advance(&mut repair) {
                 Some(outcome) => self.repairs.count(outcome),
                 None => self.repairs.current = Some(repair),
@@ -215,6 +229,18 @@ impl Injector {
                     .then_some("harmless");
             }
             _ if now < repair.due => {}
+            Stage::Unmounted { starts: 0 } => {
+                self.cluster.mount(old);
+                self.start(old);
+                repair.stage = Stage::Mounted;
+            }
+            Stage::Unmounted { starts } => {
+                *starts -= 1;
+                self.cluster.crash(old, Tail::Kept);
+                self.start(old);
+                repair.due = now + RESTART_INTERVAL;
+            }
+            Stage::Mounted => return self.is_linked_to_all(old).then_some("mounted"),
             // Peers that remember a higher epoch refuse the node with `STALE_INCARNATION`. It can
             // ask them whether it has lost its disk only after the remedy for that close code.
             Stage::Wiped if self.cluster.running(old).is_some_and(is_behind) => {
@@ -271,23 +297,28 @@ impl Injector {
         Some(receiver)
     }
 
-    /// Tells the members that have no link to a restored node to admit it. Returns whether the node
-    /// has a link to every member and has caught up.
+    /// Tells the members that have no link to a restored node to admit it. Returns whether the node has a link to every member
+    /// and has caught up.
     fn readmit(&self, id: u64) -> bool {
         let restored = self.cluster.running(id);
-        let mut is_admitted = true;
-        for &member in self.members.iter().filter(|&&member| member != id) {
-            match self.cluster.running(member) {
-                Some(member) if restored.is_some_and(|it| is_linked(member, it)) => continue,
-                Some(member) => {
-                    member.transport.forget_peer(node_id(id));
-                    member.transport.unpark(node_id(id));
-                }
-                None => {}
+        let others = self.members.iter().filter(|&&member| member != id);
+        for member in others.filter_map(|&member| self.cluster.running(member)) {
+            if !restored.is_some_and(|it| is_linked(member, it)) {
+                member.transport.forget_peer(node_id(id));
+                member.transport.unpark(node_id(id));
             }
-            is_admitted = false;
         }
-        is_admitted && restored.is_some_and(|node| !is_behind(node))
+        self.is_linked_to_all(id) && restored.is_some_and(|node| !is_behind(node))
+    }
+
+    /// Returns whether every other member has a link to the running incarnation of a node.
+    fn is_linked_to_all(&self, id: u64) -> bool {
+        let node = self.cluster.running(id);
+        let mut others = self.members.iter().filter(|&&member| member != id);
+        others.all(|&member| {
+            let pair = self.cluster.running(member).zip(node);
+            pair.is_some_and(|(member, node)| is_linked(member, node))
+        })
     }
 }
 

@@ -1,8 +1,10 @@
 //! Decides when to report progress to the sender while a large append request arrives in pieces.
 //!
 //! quinn does not expose per-stream delivery progress to a sender, so the receiver reports it. A
-//! request that arrives quickly is never reported, because its response is enough.
+//! request that arrives quickly is never reported, because its response is enough. Only a `Part` frame
+//! is reported immediately, because the sender needs its budget for the next one.
 
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -15,6 +17,8 @@ struct Arrived {
     taken: u64,
     /// The time at which the current request started arriving, or `None` between requests.
     since: Option<Instant>,
+    /// The value of `taken` when the latest `Part` frame was complete.
+    part_end: u64,
 }
 
 /// The recording half of a progress tracker. The code that reads an append stream uses it to record
@@ -57,6 +61,15 @@ impl ReceiveProgress {
         });
     }
 
+    /// Records that a `Part` frame is complete.
+    pub(crate) fn part(&self, taken: u64) {
+        self.0.send_replace(Arrived {
+            taken,
+            since: None,
+            part_end: taken,
+        });
+    }
+
     /// Records that a request is complete. This is cheap for a request that arrived in one piece.
     pub(crate) fn whole(&self, taken: u64) {
         self.0.send_if_modified(|arrived| {
@@ -73,7 +86,8 @@ impl Reports {
     /// Waits until a progress report should be sent, and returns the total number of bytes read
     /// from the stream.
     ///
-    /// A report is due when three conditions hold. The current request has been arriving for at
+    /// A report is due after a `Part` frame, or when three conditions hold. The current request has
+    /// been arriving for at
     /// least [`REPORT_INTERVAL`], the previous report is at least that old, and more bytes have
     /// arrived since that report.
     ///
@@ -81,7 +95,11 @@ impl Reports {
     pub(crate) async fn due(&mut self) -> u64 {
         loop {
             match self.next {
-                Some(next) => sleep_until(next).await,
+                Some(next) => tokio::select! {
+                    biased;
+                    () = sleep_until(next) => {}
+                    true = self.arrived.wait_for(|it| it.part_end > self.reported).map(|it| it.is_ok()) => {}
+                },
                 None if self.arrived.changed().await.is_ok() => {}
                 // The reader is gone, so nothing more will arrive.
                 None => std::future::pending().await,
@@ -100,12 +118,16 @@ impl Reports {
 
     /// Returns the offset to report now, if any, and schedules the next check.
     fn check(&mut self) -> Option<u64> {
-        let Arrived { taken, since } = *self.arrived.borrow_and_update();
+        let Arrived {
+            taken,
+            since,
+            part_end,
+        } = *self.arrived.borrow_and_update();
         let now = Instant::now();
         let slow = since.is_some_and(|since| since + REPORT_INTERVAL <= now);
         // Also report the completion of a slow request, so that its handler gets the full stall
         // limit.
-        let due = slow || self.slow;
+        let due = slow || self.slow || part_end > self.reported;
         self.slow = slow;
         self.next = since.map(|since| if due { now } else { since } + REPORT_INTERVAL);
         if !due || taken <= self.reported {

@@ -4,39 +4,53 @@
 //! Overload causes backpressure rather than refusals: a slow service stops reading, and the
 //! sender's window fills up. While a request arrives in pieces, progress is reported to the sender.
 
+use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use futures_util::stream::CatchUnwind;
 use futures_util::{FutureExt, StreamExt, stream};
 use quinn::SendStream;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::close::StreamCode;
-use crate::frame::{Frame, FrameError, FrameHeader, FrameKind, Lane};
+use crate::frame::{Frame, FrameError, FrameHeader, FrameKind, Lane, has_parts};
 use crate::limits::SESSION_REQUESTS_MAX;
 use crate::link::connection::Connection;
 use crate::link::io::deadline::deadline;
 use crate::link::io::stream::{FrameReadError, FrameReader, Step};
 use crate::link::lanes::answer::{answer_frame, context, fitting, panicked, unknown_group};
-use crate::link::lanes::answer::{report_unreadable, stop_code};
+use crate::link::lanes::answer::{report_unreadable, stop_code, unregistered_during};
+use crate::link::lanes::append::parts::ReceivedParts;
 use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
+use crate::link::lock::lock;
 use crate::service::{AppendStreamReplies, AppendStreamRequests};
 use crate::{Refusal, batch};
 
-/// An incoming append stream that its service has accepted. The tuple holds:
-///
-/// - The responses that the service produces.
-/// - The tracker that decides when to send a progress report.
-/// - A cell that receives the error if the peer sends an invalid frame.
-type Opened = (
-    CatchUnwind<AssertUnwindSafe<AppendStreamReplies>>,
-    Reports,
-    Arc<OnceLock<FrameError>>,
-);
+/// An incoming append stream that its service has accepted.
+struct Opened {
+    replies: CatchUnwind<AssertUnwindSafe<AppendStreamReplies>>,
+    reports: Reports,
+    shared: Arc<Shared>,
+    /// Cancelled when the service is unregistered.
+    unregistered: CancellationToken,
+}
+
+/// The state that the reader of the requests shares with the writer of the responses.
+#[derive(Default)]
+struct Shared {
+    /// The error from an invalid frame that has ended the requests.
+    unreadable: OnceLock<FrameError>,
+    /// The response to a request that has ended the requests without reaching the service.
+    refusal: OnceLock<Refusal>,
+    /// The IDs of the unanswered requests that were larger than a frame, and their permits.
+    large: Mutex<VecDeque<(u64, OwnedSemaphorePermit)>>,
+}
 
 /// Serves one append stream from its first request to its end.
 pub(crate) async fn serve(
@@ -46,18 +60,19 @@ pub(crate) async fn serve(
     mut send: SendStream,
 ) {
     let _session = link.peer_sessions.token();
-    let (mut replies, mut reports, unreadable) = match open(&link, header, reader) {
+    let mut opened = match open(&link, header, reader) {
         Ok(opened) => opened,
-        Err(refusal) => {
-            let refusal = answer_frame(&header, Err(refusal));
-            write(&link, &mut send, vec![refusal]).await;
-            return drop(send.finish());
-        }
+        Err(refusal) => return refuse(&link, send, &header, refusal).await,
     };
-    // Create this future once, because doing so takes the connection lock.
+    let (replies, reports, shared) = (&mut opened.replies, &mut opened.reports, &opened.shared);
+    // Create these futures once, because doing so takes a lock.
     let mut stopped = pin!(send.stopped());
+    let mut unregistered = pin!(opened.unregistered.cancelled());
     loop {
         let reply = tokio::select! {
+            // A service that is no longer registered must not get another request.
+            biased;
+            () = &mut unregistered => break,
             reply = replies.next() => reply,
             // The caller has aborted the stream. Dropping the replies stops the service.
             _ = &mut stopped => return,
@@ -77,10 +92,13 @@ pub(crate) async fn serve(
             let answer = match reply {
                 Some(Ok(answer)) => answer,
                 Some(Err(_)) => Err(panicked(&link, &header)),
-                None => {
-                    end = Some(unreadable.get());
-                    break;
-                }
+                None => match shared.refusal.get() {
+                    Some(refusal) => Err(refusal.clone()),
+                    None => {
+                        end = Some(shared.unreadable.get());
+                        break;
+                    }
+                },
             };
             if answer.is_err() {
                 end = Some(None);
@@ -90,6 +108,7 @@ pub(crate) async fn serve(
             frames.push(answer_frame(&header, answer));
             header.id += 1;
         }
+        lock(&shared.large).retain(|(id, _)| *id >= header.id);
         if !write(&link, &mut send, frames).await {
             return;
         }
@@ -101,6 +120,14 @@ pub(crate) async fn serve(
             Some(None) => return drop(send.finish()),
         }
     }
+    drop(opened.replies);
+    refuse(&link, send, &header, unregistered_during(header.group)).await;
+}
+
+/// Refuses the request with this `header`, and ends the stream.
+async fn refuse(link: &Connection, mut send: SendStream, header: &FrameHeader, refusal: Refusal) {
+    write(link, &mut send, vec![answer_frame(header, Err(refusal))]).await;
+    drop(send.finish());
 }
 
 /// Passes an append stream to its group's service.
@@ -109,29 +136,30 @@ fn open(
     header: FrameHeader,
     mut reader: FrameReader,
 ) -> Result<Opened, Refusal> {
-    let Some(service) = link.peer.local.service(header.group) else {
+    let Some((service, unregistered)) = link.peer.local.service_for_stream(header.group) else {
         reader.stop(StreamCode::Cancelled);
         return Err(unknown_group(header.group));
     };
     let context = context(link, &header, deadline(&header, Instant::now()));
     let (arrival, reports) = arrival();
-    let unreadable = Arc::new(OnceLock::new());
+    let shared = Arc::default();
     let requests = requests(Incoming {
         link: Arc::clone(link),
         expected: header,
         reader,
         arrival,
-        unreadable: Arc::clone(&unreadable),
+        shared: Arc::clone(&shared),
     });
     let opened = std::panic::catch_unwind(AssertUnwindSafe(|| {
         service.append_stream(context, requests)
     }));
     let replies = opened.unwrap_or_else(|_| Err(panicked(link, &header)))?;
-    Ok((
-        AssertUnwindSafe(replies).catch_unwind(),
+    Ok(Opened {
+        replies: AssertUnwindSafe(replies).catch_unwind(),
         reports,
-        unreadable,
-    ))
+        shared,
+        unregistered,
+    })
 }
 
 /// The state needed to read the requests of an incoming append stream.
@@ -141,9 +169,7 @@ struct Incoming {
     expected: FrameHeader,
     reader: FrameReader,
     arrival: ReceiveProgress,
-    /// The error from an invalid frame that ended the request stream, if any. This cell is shared
-    /// with the code that writes the responses.
-    unreadable: Arc<OnceLock<FrameError>>,
+    shared: Arc<Shared>,
 }
 
 /// Returns a stream of request bodies. The request IDs must be consecutive.
@@ -156,34 +182,59 @@ fn requests(incoming: Incoming) -> AppendStreamRequests {
 }
 
 impl Incoming {
+    /// Returns the next request, or `None` if the stream has ended.
     async fn next(&mut self) -> Option<Bytes> {
+        let mut parts = ReceivedParts::default();
+        let body = loop {
+            let frame = self.next_frame().await?;
+            let is_part = frame.header.kind == FrameKind::Part;
+            if !is_part && !parts.has_begun() {
+                break frame.body;
+            }
+            if let Err(refusal) = parts.push(&frame.body, &self.link.large_received) {
+                self.reader.stop(StreamCode::TooLarge);
+                self.shared.refusal.get_or_init(|| refusal);
+                return None;
+            }
+            if !is_part {
+                let (body, permit) = parts.finish();
+                lock(&self.shared.large).extend(permit.map(|it| (self.expected.id, it)));
+                break body;
+            }
+            self.arrival.part(self.reader.taken());
+        };
+        self.arrival.whole(self.reader.taken());
+        self.expected.id += 1;
+        batch::note_work();
+        self.link.counters().served(Lane::Append);
+        Some(body)
+    }
+
+    /// Returns the next frame, if it belongs to the expected request.
+    async fn next_frame(&mut self) -> Option<Frame> {
         let frame = loop {
             match self.reader.step().await {
                 Ok(Step::Frame(frame)) => break frame,
                 Ok(Step::Piece) => self.arrival.piece(self.reader.taken()),
                 Err(FrameReadError::Frame(error)) => {
                     self.reader.stop(stop_code(&error));
-                    self.unreadable.get_or_init(|| error);
+                    self.shared.unreadable.get_or_init(|| error);
                     return None;
                 }
                 Ok(Step::End) | Err(FrameReadError::Stream(_)) => return None,
             }
         };
-        self.arrival.whole(self.reader.taken());
         self.link.counters().received_frame(&frame);
-        if !follows(&self.expected, &frame.header) {
+        if !follows(&self.expected, &frame.header, self.link.handshake.version) {
             self.reader.stop(StreamCode::Malformed);
             return None;
         }
-        self.expected.id += 1;
-        batch::note_work();
-        self.link.counters().served(Lane::Append);
-        Some(frame.body)
+        Some(frame)
     }
 }
 
-fn follows(expected: &FrameHeader, found: &FrameHeader) -> bool {
-    found.kind == FrameKind::Call
+fn follows(expected: &FrameHeader, found: &FrameHeader, version: u16) -> bool {
+    (found.kind == FrameKind::Call || found.kind == FrameKind::Part && has_parts(version))
         && found.lane == Lane::Append
         && (found.group, found.method, found.id) == (expected.group, expected.method, expected.id)
 }

@@ -24,14 +24,15 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error::{CallError, LinkEnd};
-use crate::frame::{FrameKind, Lane};
-use crate::limits::{APPEND_STREAMS_MAX, SESSION_BYTES_MAX, SESSION_REQUESTS_MAX};
+use crate::frame::{Frame, FrameKind, Lane};
+use crate::limits::{APPEND_STREAMS_MAX, PART_BYTES, SESSION_BYTES_MAX, SESSION_REQUESTS_MAX};
 use crate::link::connection::{Connection, InFlight};
 use crate::link::failure::Failure;
 use crate::link::io::budget::{Budget, BudgetShare};
 use crate::link::io::last_progress::LastProgress;
 use crate::link::io::stream::{FrameReader, Step, WriteStream};
 use crate::link::lanes::answer::answer_in;
+use crate::link::lanes::append::parts::{SentParts, extra_time};
 use crate::link::peer_state::Peer;
 use crate::link::request::Request;
 use crate::{GroupId, batch};
@@ -48,6 +49,13 @@ struct Session {
 impl Session {
     fn failed(&self, failure: Failure) -> CallError {
         self.peer.error(self.group, failure, self.stall_limit)
+    }
+
+    fn check_size(&self, size: usize, limit: usize) -> Result<(), CallError> {
+        match size > limit {
+            true => Err(self.failed(Failure::TooLarge { size, limit })),
+            false => Ok(()),
+        }
     }
 
     /// Waits for the given future to complete. Fails with a timeout if the append stream makes no
@@ -68,10 +76,19 @@ struct Ticket {
     /// that stream.
     answers: Option<Answers>,
     in_flight: InFlight,
-    /// The permits that count this request towards three limits while it is in flight. The limits
-    /// are on this append stream's requests, this append stream's bytes, and the bytes of all
-    /// append streams on the link.
-    _shares: [BudgetShare; 3],
+    /// Counts this request towards the limit on this append stream's requests.
+    _slot: BudgetShare,
+    bytes: HeldBytes,
+}
+
+/// The bytes that a request in flight holds.
+#[derive(Debug)]
+enum HeldBytes {
+    /// The shares of this append stream's budget, and of the budget of all append streams on the link.
+    Frame {
+        _shares: [BudgetShare; 2],
+    },
+    Parts(Arc<SentParts>),
 }
 
 /// The half of a stream on which responses arrive.
@@ -168,7 +185,8 @@ pub(crate) fn append_stream(
 
 impl AppendStreamSender {
     /// Sends one request. If too many requests or bytes are in flight, this first waits for earlier
-    /// requests to complete.
+    /// requests to complete. A request may have up to [`Peer::request_bytes_max`] bytes. If it is larger
+    /// than a frame, it is sent in several.
     ///
     /// Poll the [`AppendStreamReceiver`] concurrently, because a request completes only when its
     /// response is read.
@@ -189,32 +207,77 @@ impl AppendStreamSender {
     /// This method is not cancel safe. Dropping the future before it completes resets the stream,
     /// and the receiver yields an error for the requests in flight.
     pub async fn send(&mut self, body: Bytes) -> Result<(), CallError> {
-        let (size, limit) = (body.len(), self.session.peer.frame_bytes_max());
-        if size > limit {
-            return Err(self.session.failed(Failure::TooLarge { size, limit }));
-        }
+        let size = body.len();
+        self.session
+            .check_size(size, self.session.peer.request_bytes_max())?;
         let slot = self.session.wait(self.window.take(1)).await?;
         let (in_flight, open) = self.connection().await?;
         let link = &in_flight.0;
         link.counters().called(Lane::Append);
-        let [own, lane] = self.budget(link, size).await?;
+        if size > link.handshake.frame_bytes_max {
+            return Box::pin(self.send_parts(body, slot, in_flight, open)).await;
+        }
+        let _shares = self.budget(link, size).await?;
+        let bytes = HeldBytes::Frame { _shares };
+        let mut open = self.begin(slot, bytes, in_flight, open).await?;
+        let frame = self.frame(FrameKind::Call, body, &open);
+        self.write(&mut open, frame).await?;
+        self.finish(open);
+        Ok(())
+    }
+
+    /// Sends a request that is larger than a frame.
+    async fn send_parts(
+        &mut self,
+        mut body: Bytes,
+        slot: BudgetShare,
+        in_flight: InFlight,
+        open: Option<OpenStream>,
+    ) -> Result<(), CallError> {
+        let (link, size) = (Arc::clone(&in_flight.0), body.len());
+        let parts = Arc::new(SentParts::new(size, self.large_budget(&link, size).await?));
+        let part_bytes = PART_BYTES.min(link.handshake.frame_bytes_max);
+        let mut shares = self.budget(&link, part_bytes).await?;
+        let bytes = HeldBytes::Parts(Arc::clone(&parts));
+        let mut open = self.begin(slot, bytes, in_flight, open).await?;
+        loop {
+            let part = body.split_to(part_bytes.min(body.len()));
+            let frame = self.frame(FrameKind::Part, part, &open);
+            let end = open.offered.load(Ordering::Acquire);
+            parts.push(end, shares, body.is_empty());
+            self.write(&mut open, frame).await?;
+            if body.is_empty() {
+                break;
+            }
+            shares = self.budget(&link, part_bytes).await?;
+        }
+        let frame = self.frame(FrameKind::Call, Bytes::new(), &open);
+        self.write(&mut open, frame).await?;
+        self.finish(open);
+        Ok(())
+    }
+
+    /// Makes the receiver expect a response to the next request, and returns the QUIC stream for it.
+    /// That stream is reset if it is dropped before [`Self::finish`].
+    async fn begin(
+        &self,
+        slot: BudgetShare,
+        bytes: HeldBytes,
+        in_flight: InFlight,
+        open: Option<OpenStream>,
+    ) -> Result<OpenStream, CallError> {
         let (mut open, answers) = match open {
             Some(open) => (open, None),
-            None => self.open(link).await?,
+            None => self.open(&in_flight.0).await?,
         };
-        let request = Request::new(self.session.group, self.method, body);
-        let frame = [request.into_frame(Lane::Append, self.next_id)];
-        // Count the bytes before writing, so that an early progress report is not clamped.
-        let bytes = frame[0].encoded_bytes() as u64;
-        open.offered.fetch_add(bytes, Ordering::AcqRel);
         let ticket = Ticket {
             id: self.next_id,
             sent_at: Instant::now(),
             answers,
             in_flight,
-            _shares: [slot, own, lane],
+            _slot: slot,
+            bytes,
         };
-        self.next_id += 1;
         // The channel has room for the whole window, so this fails only if the receiver was
         // dropped.
         if self.tickets.try_send(Box::new(ticket)).is_err() {
@@ -222,16 +285,49 @@ impl AppendStreamSender {
             let reason = "the session's receiver is gone".to_owned();
             return Err(self.session.failed(Failure::Cut { end, reason }));
         }
-        let (link, send) = (&open.link, &mut open.send);
+        open.send.whole = false;
+        Ok(open)
+    }
+
+    /// Creates a frame of the current request. Its bytes are counted before they are written, so that
+    /// an early progress report is not clamped.
+    fn frame(&self, kind: FrameKind, body: Bytes, open: &OpenStream) -> [Frame; 1] {
+        let request = Request::new(self.session.group, self.method, body);
+        let mut frame = request.into_frame(Lane::Append, self.next_id);
+        frame.header.kind = kind;
+        let bytes = frame.encoded_bytes() as u64;
+        open.offered.fetch_add(bytes, Ordering::AcqRel);
+        [frame]
+    }
+
+    async fn write(&self, open: &mut OpenStream, frame: [Frame; 1]) -> Result<(), CallError> {
+        let link = &open.link;
         link.peer.local.appended.fetch_add(1, Ordering::Relaxed);
         batch::note_work();
-        send.whole = false;
-        let written = link.write(&mut send.stream, Lane::Append, &frame);
+        let written = link.write(&mut open.send.stream, Lane::Append, &frame);
         let written = self.session.wait(written).await?;
-        written.map_err(|error| self.session.failed(link.cut(&error)))?;
-        send.whole = true;
+        written.map_err(|error| self.session.failed(link.cut(&error)))
+    }
+
+    /// Keeps the stream for the next request, once the current one has been written.
+    fn finish(&mut self, mut open: OpenStream) {
+        open.send.whole = true;
         self.stream = Some(open);
-        Ok(())
+        self.next_id += 1;
+    }
+
+    /// Waits until the peer has room for a request of `size` bytes that is larger than a frame.
+    async fn large_budget(&self, link: &Connection, size: usize) -> Result<BudgetShare, CallError> {
+        let (session, largest) = (&self.session, link.handshake.request_bytes_max);
+        session.check_size(size, largest)?;
+        let limit = session.stall_limit + extra_time(largest, session.stall_limit);
+        tokio::select! {
+            biased;
+            share = link.large_budget.take_while_moving(size, limit) => {
+                share.ok_or_else(|| session.failed(Failure::Timeout))
+            }
+            error = link.quic.closed() => Err(session.failed(link.cut(&error))),
+        }
     }
 
     /// Selects the connection for the next request, and returns a guard that counts the request as
@@ -369,6 +465,12 @@ impl AppendStreamReceiver {
             link.append_budget.note_movement();
         };
         let answer = loop {
+            if let HeldBytes::Parts(parts) = &ticket.bytes {
+                link.large_budget.note_movement();
+                if parts.release(answers.taken) {
+                    moved.note_in(extra_time(parts.size, self.session.stall_limit));
+                }
+            }
             let deadline = ticket.sent_at.max(moved.last()) + self.session.stall_limit;
             let frame = match timeout_at(deadline, answers.reader.step()).await {
                 Ok(Ok(Step::Frame(frame))) => frame,

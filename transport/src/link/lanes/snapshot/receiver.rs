@@ -25,6 +25,7 @@ use crate::link::io::deadline::deadline;
 use crate::link::io::stream::FrameReader;
 use crate::link::lanes::answer::{
     answer_frame, context, deadline_passed, panicked, refuse_unreadable, unknown_group,
+    unregistered_during,
 };
 use crate::link::stats::Counters;
 use crate::service::{CallContext, SnapshotStreamBody};
@@ -80,7 +81,7 @@ async fn receive(
         let text = "the head has no length";
         return Some(Err(Refusal::new(RefusalCode::Undecodable, text)));
     };
-    let Some(service) = link.peer.local.service(header.group) else {
+    let Some((service, unregistered)) = link.peer.local.service_for_stream(header.group) else {
         return Some(Err(unknown_group(header.group)));
     };
     link.counters().served(Lane::Snapshot);
@@ -92,6 +93,8 @@ async fn receive(
     let mut stopped = pin!(send.stopped());
     loop {
         tokio::select! {
+            biased;
+            () = unregistered.cancelled() => return Some(Err(unregistered_during(header.group))),
             answer = &mut handled => {
                 return Some(answer.unwrap_or_else(|_| Err(panicked(link, &header))));
             }

@@ -18,7 +18,7 @@ impl Serialize for Levels {
 
 impl From<Nested> for Levels {
     fn from(nested: Nested) -> Self {
-        Self(std::iter::successors(nested.0.first(), |it| it.0.first()).count())
+        Self(iter::successors(nested.0.first(), |it| it.0.first()).count())
     }
 }
 

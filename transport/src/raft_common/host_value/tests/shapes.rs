@@ -181,10 +181,10 @@ proptest! {
 
     #[test]
     fn damaged_encoding_never_panics(value in shape(), at: prop::sample::Index, byte: u8) {
-        for encoding in Encoding::FALLBACKS {
+        for encoding in iter::once(Encoding::PackedMessagePack).chain(Encoding::FALLBACKS) {
             let mut bytes = BytesMut::new();
             let original = digest(&value, usize::MAX).unwrap();
-            if encode_tagged(encoding, &value, original, &mut bytes).is_ok() {
+            if encode_tagged(encoding, &value, original, WIDE, &mut bytes).is_ok() {
                 *at.get_mut(&mut bytes[..]) = byte;
                 drop(decode_value::<Shape>(ValueForm::Named, &bytes));
             }

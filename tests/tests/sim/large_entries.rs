@@ -1,0 +1,177 @@
+//! Log entries that are larger than a frame (protocol rule L13), and those above the limit.
+
+use quicraft_transport::openraft_010::CodecError;
+use quicraft_transport::{Lane, Versions};
+
+use crate::*;
+
+pub(crate) const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+const ROUND_TRIP: Duration = Duration::from_millis(50);
+
+/// Describes three nodes whose frames have 64 KiB, and that replicate entries of up to 1 MiB.
+pub(crate) fn small_limits(groups: u64) -> SimSpec {
+    let mut spec = SimSpec::new(3, groups, ROUND_TRIP);
+    let config = &mut spec.transport;
+    (config.frame_bytes_max, config.entry_bytes_max) = (64 * KIB, 32 * KIB);
+    config.replicated_entry_bytes_max = MIB;
+    spec
+}
+
+/// Returns a path that carries `rate` Mbit/s.
+pub(crate) fn path(rate: u64) -> Conditions {
+    Conditions {
+        bandwidth: Some(megabits(rate)),
+        queue_bytes: Some(megabits(rate) / 5),
+        ..Conditions::delayed(ROUND_TRIP / 2)
+    }
+}
+
+/// Returns bytes in which a misplaced part would show.
+pub(crate) fn command(size: usize) -> Bytes {
+    let mut bytes = Vec::from_iter(0..=250).repeat(size / 251 + 1);
+    bytes.truncate(size);
+    bytes.into()
+}
+
+/// Starts a write that cannot be replicated, and waits until the leader reports that.
+async fn write_too_large(leader: &SimNode, size: usize) {
+    let reported = leader.event(|it| matches!(it, Event::EntryTooLarge { .. }));
+    let raft = leader.group(1).clone();
+    tokio::spawn(async move { raft.write(command(size)).await });
+    reported.await;
+}
+
+/// Waits until every node has applied `count` commands in group 1, and returns their sizes.
+async fn applied(cluster: &SimCluster, count: usize) -> Vec<usize> {
+    let mut sizes = Vec::new();
+    for node in cluster.nodes() {
+        let machine = &node.group(1).machine;
+        within(machine.wait_for(count)).await;
+        let commands = machine.applied().into_iter().map(|it| it.command);
+        let is_intact = |it: &Bytes| it.len() < KIB || *it == command(it.len());
+        sizes = Vec::from_iter(
+            commands
+                .inspect(|it| assert!(is_intact(it)))
+                .map(|it| it.len()),
+        );
+    }
+    sizes
+}
+
+/// The entry exceeds the budget of its stream and the limit of the codec, with the default settings.
+#[tokio::test(start_paused = true)]
+async fn large_entry_delays_neither_heartbeats_nor_another_group() {
+    let cluster = SimCluster::start(SimSpec::new(3, 2, ROUND_TRIP).on(path(100))).await;
+    let (leader, other) = (cluster.leader(1).await, cluster.leader(2).await);
+    let (terms, mut took) = (cluster.terms(&[1, 2]), Latencies::default());
+    let small = async {
+        loop {
+            took.push(
+                timed(async { other.group(2).write("x").await.unwrap() })
+                    .await
+                    .1,
+            );
+        }
+    };
+    tokio::select! {
+        written = leader.group(1).write(command(20 * MIB)) => drop(written.unwrap()),
+        () = small => {}
+    }
+    assert_eq!(applied(&cluster, 1).await, [20 * MIB]);
+    assert_eq!(cluster.terms(&[1, 2]), terms);
+    assert_below(took.quantile(1.0), 3 * ROUND_TRIP);
+}
+
+/// Together, the entries exceed what a link may have in flight, and each takes longer than the stall limit.
+#[tokio::test(start_paused = true)]
+async fn large_entries_of_several_groups_are_each_sent_once_on_a_slow_path() {
+    let cluster = SimCluster::start(small_limits(3).on(path(1))).await;
+    let leader = cluster.leader(1).await;
+    let writes = cluster
+        .groups()
+        .map(|it| leader.group(it).write(command(900 * KIB)));
+    for written in timeout(60 * SECOND, join_all(writes)).await.unwrap() {
+        written.unwrap();
+    }
+    let lanes = leader.link(leader.id % 3 + 1).lanes.into_iter();
+    let sent = lanes
+        .filter(|it| it.lane == Lane::Append)
+        .map(|it| it.sent_bytes);
+    assert_below(sent.sum::<u64>(), 3 * 910 << 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_and_large_entries_keep_their_order_when_a_link_is_lost_between_two_parts() {
+    let cluster = SimCluster::start(small_limits(1).on(path(4))).await;
+    let leader = cluster.leader(1).await;
+    let sizes = [10, MIB, 20, 64 * KIB, 65 * KIB, 30];
+    let writes = join_all(sizes.map(|it| leader.group(1).write(command(it))));
+    let outage = async {
+        let follower = leader.id % 3 + 1;
+        sleep(SECOND).await;
+        cluster.cut(leader.id, follower);
+        leader.link_down(follower).await;
+        cluster.heal();
+    };
+    let (written, ()) = tokio::join!(writes, outage);
+    assert!(written.iter().all(Result::is_ok));
+    assert_eq!(applied(&cluster, sizes.len()).await, sizes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_check_accepts_the_limit_and_refuses_one_byte_more() {
+    let cluster = SimCluster::start(small_limits(1)).await;
+    let leader = cluster.leader(1).await;
+    // The length of a byte string takes five bytes.
+    let (largest, handle) = (command(MIB - 5), &leader.transport);
+    handle.check_command(&largest).unwrap();
+    handle.check_command(&largest.to_vec()).unwrap();
+    assert_matches!(
+        handle.check_command(&command(MIB - 4)),
+        Err(CodecError::TooLong { size, limit: MIB }) if size == MIB + 1
+    );
+    leader.group(1).write(largest).await.unwrap();
+}
+
+/// Follows the first remedy in `docs/errors.md`.
+#[tokio::test(start_paused = true)]
+async fn raising_the_limit_commits_an_entry_above_it() {
+    let mut spec = small_limits(1);
+    spec.nodes = 2;
+    let mut cluster = SimCluster::start(spec).await;
+    write_too_large(cluster.leader(1).await, 2 * MIB).await;
+    cluster.spec.transport.replicated_entry_bytes_max = 3 * MIB;
+    for node in [1, 2] {
+        cluster.stop(node, SECOND).await;
+        cluster.restart(node).await;
+    }
+    cluster.commit(1, "next").await;
+    assert_eq!(applied(&cluster, 2).await, [2 * MIB, 4]);
+}
+
+/// Follows the second remedy in `docs/errors.md`.
+#[tokio::test(start_paused = true)]
+async fn stopping_the_leader_discards_an_entry_above_the_limit() {
+    let mut cluster = SimCluster::start(small_limits(1)).await;
+    let leader = cluster.leader(1).await.id;
+    write_too_large(cluster.node(leader), 2 * MIB).await;
+    cluster.stop(leader, SECOND).await;
+    cluster.commit(1, "next").await;
+    cluster.restart(leader).await;
+    assert_eq!(applied(&cluster, 1).await, [4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_on_protocol_7_gets_a_large_entry_once_it_is_upgraded() {
+    let mut spec = small_limits(1);
+    spec.versions.insert(3, Versions::new(3, 7).unwrap());
+    let mut cluster = SimCluster::start(spec).await;
+    let leader = cluster.leader(1).await;
+    let refused = leader.transport.check_command(&command(65 * KIB));
+    assert_matches!(refused, Err(CodecError::TooLong { .. }));
+    write_too_large(leader, MIB / 2).await;
+    cluster.commit(1, "next").await;
+    cluster.upgrade(3, Versions::SPOKEN).await;
+    assert_eq!(applied(&cluster, 2).await, [MIB / 2, 4]);
+}

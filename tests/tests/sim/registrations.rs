@@ -1,0 +1,102 @@
+//! What a group stops doing when it is unregistered or shut down, and how a node returns without data.
+
+use quicraft_transport::{Lane, RestoreState};
+
+use crate::*;
+
+const ROUND_TRIP: Duration = Duration::from_millis(20);
+const GROUP: GroupId = GroupId::new(1);
+
+#[tokio::test(start_paused = true)]
+async fn unregistered_group_acknowledges_nothing_and_its_replacement_takes_over() {
+    let cluster = SimCluster::start(SimSpec::new(2, 1, ROUND_TRIP)).await;
+    cluster.commit(1, "first").await;
+    let leader = cluster.leader(1).await;
+    let follower = cluster.node(3 - leader.id);
+    let old = follower.group(1);
+    let last = old.log.last_index();
+    lock(&follower.serving).clear();
+    let mut write = Box::pin(leader.group(1).write("second"));
+    assert!(timeout(500 * MS, &mut write).await.is_err());
+    assert_eq!(old.log.last_index(), last);
+
+    let (log, machine) = (old.log.copy(), old.machine.copy());
+    let disk = Disk { log, machine };
+    let (new, _serving) = start_raft(&follower.transport, GROUP, config(), disk).await;
+    within(new.machine.wait_for(2)).await;
+    assert_eq!(old.log.last_index(), last);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_leader_sends_nothing_to_a_follower_that_returns() {
+    let mut cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
+    let leader = cluster.leader(1).await.id;
+    let away = leader % 3 + 1;
+    cluster.stop(away, SECOND).await;
+    cluster.commit(1, "missed").await;
+    sleep(SECOND).await;
+    join_all(cluster.nodes().map(|it| it.group(1).stop())).await;
+    let appends = |cluster: &SimCluster| {
+        let mut lanes = cluster.node(leader).link(away).lanes.into_iter();
+        lanes.find(|it| it.lane == Lane::Append).unwrap().calls
+    };
+    let before = appends(&cluster);
+    cluster.restart(away).await;
+    cluster.node(leader).link_up(away).await;
+    sleep(SECOND).await;
+    assert_eq!(appends(&cluster), before);
+}
+
+/// Erases node 2 of two nodes that have met, and starts it again.
+async fn erased(admit_lost_disks: bool) -> SimCluster {
+    let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
+    spec.transport.admit_lost_disks = admit_lost_disks;
+    let mut cluster = SimCluster::start(spec).await;
+    cluster.crash(2).await;
+    cluster.restart(2).await;
+    cluster.linked().await;
+    cluster.stop(2, SECOND).await;
+    cluster.host(2).wipe();
+    cluster.restart(2).await;
+    cluster
+}
+
+/// Protocol rules A4, A10.
+#[tokio::test(start_paused = true)]
+async fn erased_node_is_refused_with_the_name_of_the_setting_that_admits_it() {
+    let cluster = erased(false).await;
+    let detail = next_event(&mut cluster.node(1).transport.events(), |it| match it {
+        Event::Refused { detail, .. } => Some(detail.clone()),
+        _ => None,
+    })
+    .await;
+    assert_says(detail, "admit_lost_disks");
+
+    let cluster = erased(true).await;
+    cluster.linked().await;
+    let state = *cluster.node(2).transport.restore_state().borrow();
+    assert_eq!(state, RestoreState::Undetected);
+}
+
+/// Protocol rule A10: incarnations without a cluster ID are no evidence against one that has an ID.
+#[tokio::test(start_paused = true)]
+async fn starts_on_an_empty_directory_do_not_make_the_real_one_outdated() {
+    let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
+    for node in cluster.nodes() {
+        node.transport.set_cluster_uid(7).unwrap();
+    }
+    cluster.linked().await;
+    cluster.stop(2, SECOND).await;
+    let volume = cluster.host(2).back_up();
+    cluster.host(2).wipe();
+    for _ in 0..4 {
+        cluster.restart(2).await;
+        cluster.linked().await;
+        cluster.stop(2, SECOND).await;
+    }
+    cluster.host(2).restore(&volume);
+    cluster.restart(2).await;
+    cluster.linked().await;
+    let state = *cluster.node(2).transport.restore_state().borrow();
+    assert_eq!(state, RestoreState::Undetected);
+}

@@ -1,0 +1,136 @@
+//! Append requests that are too large for one frame (protocol rule L13).
+//!
+//! Such a request is sent as small `Part` frames, and ends with a `Call` frame. Each part takes its own
+//! turn in the lane's budget and returns it once the peer has read the part, so other groups never wait
+//! for the whole request. A second budget limits the requests that the peer has to hold in memory.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::limits::FRAME_BODY_BYTES_MAX;
+use crate::link::io::budget::BudgetShare;
+use crate::link::lock::lock;
+use crate::{Refusal, RefusalCode};
+
+/// Returns the time, in addition to `stall_limit`, that a peer gets to decode and store a request of
+/// `size` bytes. The peer cannot report progress during that work.
+pub(super) fn extra_time(size: usize, stall_limit: Duration) -> Duration {
+    let frames = u32::try_from(size / FRAME_BODY_BYTES_MAX).unwrap_or(u32::MAX);
+    stall_limit.saturating_mul(frames)
+}
+
+/// The budgets that the sender holds for one large request.
+#[derive(Debug)]
+pub(super) struct SentParts {
+    pub(super) size: usize,
+    _whole: BudgetShare,
+    unread: Mutex<Unread>,
+}
+
+#[derive(Debug, Default)]
+struct Unread {
+    /// The offset in the stream at which each part ends, and the part's shares of the budgets.
+    parts: VecDeque<(u64, [BudgetShare; 2])>,
+    has_last: bool,
+}
+
+impl SentParts {
+    pub(super) fn new(size: usize, whole: BudgetShare) -> Self {
+        Self {
+            size,
+            _whole: whole,
+            unread: Mutex::default(),
+        }
+    }
+
+    /// Holds `shares` until the peer has read the stream up to the offset `end`.
+    pub(super) fn push(&self, end: u64, shares: [BudgetShare; 2], is_last: bool) {
+        let mut unread = lock(&self.unread);
+        unread.parts.push_back((end, shares));
+        unread.has_last = is_last;
+    }
+
+    /// Releases the parts up to the offset `taken`. Returns whether that included the last part.
+    pub(super) fn release(&self, taken: u64) -> bool {
+        let mut unread = lock(&self.unread);
+        let count = unread.parts.partition_point(|(end, _)| *end <= taken);
+        unread.parts.drain(..count);
+        count > 0 && unread.has_last && unread.parts.is_empty()
+    }
+}
+
+/// The parts of one request that have arrived. Memory is allocated only as they do.
+#[derive(Debug, Default)]
+pub(super) struct ReceivedParts {
+    body: BytesMut,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl ReceivedParts {
+    /// Returns whether any part has arrived.
+    pub(super) const fn has_begun(&self) -> bool {
+        self.permit.is_some()
+    }
+
+    /// Appends `part`, and counts it in `limit`, which all streams of the link share.
+    pub(super) fn push(&mut self, part: &[u8], limit: &Arc<Semaphore>) -> Result<(), Refusal> {
+        let bytes = u32::try_from(part.len()).unwrap_or(u32::MAX);
+        // A correct peer gets here only if it has just abandoned another stream, so it may retry.
+        let permit = Arc::clone(limit).try_acquire_many_owned(bytes);
+        let text = "the large requests on this link exceed replicated_entry_bytes_max";
+        let permit = permit.map_err(|_| Refusal::new(RefusalCode::Busy, text))?;
+        match &mut self.permit {
+            Some(held) => held.merge(permit),
+            None => self.permit = Some(permit),
+        }
+        self.body.extend_from_slice(part);
+        Ok(())
+    }
+
+    /// Returns the request, and the permit to hold until it has been answered.
+    pub(super) fn finish(self) -> (Bytes, Option<OwnedSemaphorePermit>) {
+        (self.body.freeze(), self.permit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::link::io::budget::Budget;
+
+    #[test]
+    fn sent_parts_return_their_budget_as_the_peer_reads_them() {
+        let (budget, whole) = (Budget::new(100), Budget::new(100));
+        let parts = SentParts::new(30, whole.try_take(30).unwrap());
+        let push = |end, is_last| {
+            parts.push(end, [5, 5].map(|it| budget.try_take(it).unwrap()), is_last);
+        };
+        push(10, false);
+        assert_eq!((parts.release(9), budget.left()), (false, 90));
+        assert_eq!((parts.release(10), budget.left()), (false, 100));
+        push(20, false);
+        push(30, true);
+        assert_eq!((parts.release(29), budget.left()), (false, 90));
+        assert_eq!((parts.release(30), budget.left()), (true, 100));
+        assert_eq!((parts.release(31), whole.left()), (false, 70));
+    }
+
+    #[test]
+    fn streams_share_the_limit_until_their_requests_are_answered() {
+        let limit = Arc::new(Semaphore::new(10));
+        let [mut first, mut second] = [(); 2].map(|()| ReceivedParts::default());
+        first.push(b"abc", &limit).unwrap();
+        second.push(b"1234", &limit).unwrap();
+        first.push(b"def", &limit).unwrap();
+        let (body, permit) = first.finish();
+        assert_eq!(body, "abcdef");
+        let refusal = second.push(b"5", &limit).unwrap_err();
+        assert_eq!(refusal.code, RefusalCode::Busy);
+        drop(permit);
+        second.push(b"567890", &limit).unwrap();
+    }
+}
