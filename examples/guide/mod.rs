@@ -5,6 +5,7 @@
 //! are not part of the library, because each stage instantiates openraft again and slows the build.
 
 pub mod app;
+pub mod forwarding;
 pub mod http;
 pub mod on_manager;
 pub mod on_transport;

@@ -15,7 +15,8 @@ use quicraft_transport::{
     GroupId, Incarnation, Registration, Roster, RosterEntry, Transport, TransportConfig,
 };
 
-use super::app::{Command, Machine, Types};
+use super::app::{Answer, Command, Machine, Types};
+use super::forwarding;
 use quicraft_examples::memory::Log;
 
 /// The group's ID on the wire. It must be the same on all nodes. The two highest IDs are reserved.
@@ -75,7 +76,7 @@ fn introduce(here: &Node, there: &Node) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Starts two nodes, writes a key on one and checks it on the other. Each node gets a subdirectory
+/// Starts two nodes, writes a key on one, and checks and removes it on the other. Each node gets a subdirectory
 /// of `data`.
 ///
 /// # Errors
@@ -114,6 +115,12 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
         .await?;
     if nodes[1].machine.get("stop").as_deref() != Some("two") {
         return Err("the follower has a different value".into());
+    }
+    let _writes = forwarding::accept_writes(&nodes[0].transport, first)?;
+    let (follower, key) = (&nodes[1], "stop".to_owned());
+    let removed = forwarding::write(&follower.transport, &follower.raft, Command::Remove { key });
+    if removed.await? != Answer::Was(Some("two".to_owned())) {
+        return Err("the forwarded write has another result".into());
     }
     for node in nodes {
         node.raft.shutdown().await?;
