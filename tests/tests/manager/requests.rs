@@ -48,8 +48,11 @@ async fn proposal_waits_for_the_next_leader_and_is_applied_once() {
     assert_eq!(cluster.applied(next), ["late"]);
 
     // The isolated leader waits until the deadline, then reports that the command did not run.
-    let alone = timed(cluster.propose(leader, "lost", once())).await;
-    assert_matches!(alone, (Err(it), LIMIT) if it.is_retryable() && !it.is_unknown());
+    let (alone, took) = timed(cluster.propose(leader, "lost", once())).await;
+    assert_matches!(alone, Err(it) if it.is_retryable() && !it.is_unknown());
+    // It makes no attempt for which less than the shortest retry delay would remain.
+    let retry_min = quicraft_manager::RaftManagerConfig::default().retry_min;
+    assert!((LIMIT - retry_min..=LIMIT).contains(&took), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -83,6 +83,31 @@ async fn large_entry_delays_neither_heartbeats_nor_another_group() {
     assert_below(took.quantile(1.0), 3 * ROUND_TRIP);
 }
 
+/// The followers do not read the second entry while they store the first.
+#[tokio::test(start_paused = true)]
+async fn slowly_stored_large_entries_do_not_delay_another_group() {
+    let cluster = SimCluster::start(SimSpec::new(3, 2, ROUND_TRIP)).await;
+    let leader = cluster.leader(1).await;
+    for follower in cluster.nodes().filter(|it| it.id != leader.id) {
+        follower.group(1).log.set_flush_delay(4 * SECOND);
+    }
+    let large = join_all([0; 2].map(|_| leader.group(1).write(command(9 * MIB))));
+    let mut took = Latencies::default();
+    let others = async {
+        loop {
+            let (written, time) = timed(leader.group(2).write(command(300 * KIB))).await;
+            written.unwrap();
+            took.push(time);
+            sleep(SECOND / 2).await;
+        }
+    };
+    tokio::select! {
+        written = large => assert!(written.iter().all(Result::is_ok)),
+        () = others => {}
+    }
+    assert_below(took.quantile(1.0), SECOND);
+}
+
 /// Together, the entries exceed what a link may have in flight, and each takes longer than the stall limit.
 #[tokio::test(start_paused = true)]
 async fn large_entries_of_several_groups_are_each_sent_once_on_a_slow_path() {

@@ -252,6 +252,12 @@ impl Peer {
         }
     }
 
+    /// Returns whether either node has failed to decode an entry of the other on the current link.
+    #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
+    pub(crate) fn has_undecodable_entry(&self) -> bool {
+        lock(&self.state.history).undecodable.is_some()
+    }
+
     /// Returns the largest log entry in bytes that both nodes accept. Without a link, returns this
     /// node's own limit.
     pub fn entry_bytes_max(&self) -> usize {

@@ -25,7 +25,7 @@ use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{LogIdOptionExt as _, OptionalSend, RPCTypes, RaftTypeConfig};
 
 use super::NodeState;
-use super::append::{AppendContext, AppendResult, Outage, pipeline};
+use super::append::{AppendContext, AppendResult, Outage, Stopped, pipeline};
 use super::compat::{AppendResponse, is_alpha, response_of, transfer_claim};
 use super::errors::{rpc_error, snapshot_error};
 use super::heartbeat::{HeartbeatClient, Waits};
@@ -51,6 +51,8 @@ pub struct RaftNetwork<C: RaftTypeConfig, S> {
     /// Records whether the peer is unreachable or has stalled. This state is shared by all append
     /// streams that this client opens.
     outage: Outage,
+    /// Follows the `Raft` that served the group most recently, even after its registration was dropped.
+    stopped: Stopped,
     is_for_heartbeats: bool,
     /// The handle for sending batched heartbeats. This is `Some` only if this client was created
     /// for heartbeats and its target is a valid peer.
@@ -63,11 +65,17 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     pub(super) fn new(client: Client<C::NodeId, S>) -> Self {
         Self {
             outage: Outage::of(client.peer.as_ref()),
+            stopped: Self::served_raft(&client).unwrap_or_else(Stopped::never),
             client,
             is_for_heartbeats: false,
             heartbeats: None,
             config: PhantomData,
         }
+    }
+
+    fn served_raft(client: &Client<C::NodeId, S>) -> Option<Stopped> {
+        let logs = &NodeState::of(&client.handle).own_logs;
+        logs.stopped(client.ends.route.group)
     }
 
     /// Creates a client for heartbeats. It batches them with the heartbeats that other groups send
@@ -225,7 +233,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         };
         let logs = &NodeState::of(&self.client.handle).own_logs;
         let replies = pipeline(input, sender, receiver, logs.get(group), context);
-        replies.take_until(logs.stopped(group)).boxed()
+        replies.take_until(self.stopped.wait()).boxed()
     }
 
     /// Sends a snapshot to the peer. If the peer kept part of the snapshot from an interrupted
@@ -303,6 +311,9 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         In: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
         self.refresh();
+        if let Some(stopped) = Self::served_raft(&self.client) {
+            self.stopped = stopped;
+        }
         // Never fail here. openraft waits out its backoff inside `input`, so a request must be
         // taken before an error is reported. If there is no peer, each request fails individually.
         let replies = match &self.client.peer {

@@ -60,8 +60,8 @@ async fn requests_over_the_limit_fail_locally() {
     let (mut sender, mut receiver) = peer.append_stream(GROUP, 0, LIMIT);
     sender.send(Bytes::from(vec![1; limit])).await.unwrap();
     assert_eq!(receiver.next().await.unwrap().unwrap().len(), limit);
-    let past = sender.send(Bytes::from(vec![1; limit + 1])).await;
-    let error = past.unwrap_err();
+    let past = Bytes::from(vec![1; peer.request_bytes_max() + 1]);
+    let error = sender.send(past).await.unwrap_err();
     assert!(matches!(error, CallError::TooLarge { .. }), "{error}");
     // A transfer's header has an 8-byte length before the request body.
     for (head, passes) in [(limit - 8, true), (limit - 7, false)] {

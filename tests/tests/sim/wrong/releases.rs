@@ -169,9 +169,9 @@ async fn recorded_version_3_node_is_served_on_every_lane() {
         .find(|release| release.what == "version 3 alone");
     let hello = bytes(release.expect("recorded").hello);
     let (connection, mut send, mut recv) = node.say(address(1), &hello).await;
-    // H4: version 3 knows 97 bytes of fields, and skips the 11 that follow.
-    let welcome = read(&mut recv, 8 + 97 + 11).await;
-    assert_eq!(hex(&welcome[..10]), "514346540200006c".to_owned() + "0003");
+    // H4: version 3 knows 97 bytes of fields, and skips the 15 that follow.
+    let welcome = read(&mut recv, 8 + 97 + 15).await;
+    assert_eq!(hex(&welcome[..10]), "5143465402000070".to_owned() + "0003");
     assert_eq!(
         welcome[94..105],
         *b"sim.example",

@@ -35,6 +35,12 @@ impl LastProgress {
         self.last_ns.fetch_max(since, Ordering::AcqRel);
     }
 
+    /// Records progress at the current time, even if [`Self::note_in`] has recorded a later one.
+    pub(crate) fn end_postponement(&self) {
+        let since = u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        self.last_ns.store(since, Ordering::Release);
+    }
+
     /// Returns the time of the last progress.
     pub(crate) fn last(&self) -> Instant {
         self.start + Duration::from_nanos(self.last_ns.load(Ordering::Acquire))

@@ -132,13 +132,10 @@ impl OwnLogs {
         })
     }
 
-    /// Returns a future that completes when the `Raft` that now serves `group` has stopped. It never
-    /// completes if the group is not served.
-    ///
-    /// openraft reads the responses of a stopped leader to their end, and holds its log meanwhile.
-    pub(crate) fn stopped(&self, group: GroupId) -> BoxFuture<'static, ()> {
-        let listing = lock(&self.0).get(&group).and_then(Weak::upgrade);
-        listing.map_or_else(|| pending().boxed(), |it| (it.stopped.0)())
+    /// Returns a watch on the `Raft` that now serves `group`, or `None` if the group is not served.
+    pub(crate) fn stopped(&self, group: GroupId) -> Option<Stopped> {
+        let listing = lock(&self.0).get(&group)?.upgrade()?;
+        Some(listing.stopped.clone())
     }
 
     /// Records that `follower` has accepted a heartbeat of `group` with the commit index `index`.
@@ -151,22 +148,36 @@ impl OwnLogs {
 }
 
 /// Creates futures that complete when one `Raft` has stopped.
-pub(crate) struct Stopped(Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
+///
+/// openraft reads the responses of a stopped leader to their end, and holds its log meanwhile.
+#[derive(Clone)]
+pub(crate) struct Stopped(Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
 
 impl Stopped {
     /// Follows the `metrics` of a `Raft`. They should rarely change, and close when it stops.
     pub(crate) fn when_closed<C: RaftTypeConfig, T: Send + Sync + 'static>(
         metrics: WatchReceiverOf<C, T>,
     ) -> Self {
-        Self(Box::new(move || {
+        Self(Arc::new(move || {
             let mut metrics = metrics.clone();
             async move { while metrics.changed().await.is_ok() {} }.boxed()
         }))
     }
 
-    #[cfg(test)]
     pub(crate) fn never() -> Self {
-        Self(Box::new(|| pending().boxed()))
+        Self(Arc::new(|| pending().boxed()))
+    }
+
+    /// Returns a future that completes when the `Raft` stops.
+    ///
+    /// If the `Raft` has already stopped, the future never completes. The caller then belongs to its
+    /// successor, which is not served yet and would open one stream after another.
+    pub(crate) fn wait(&self) -> BoxFuture<'static, ()> {
+        let mut stopped = (self.0)();
+        match (&mut stopped).now_or_never() {
+            Some(()) => pending().boxed(),
+            None => stopped,
+        }
     }
 }
 

@@ -19,7 +19,8 @@ pub(super) enum Encoding {
     /// Like `MessagePack`, but each `Vec<u8>` is written as a byte string, which takes a third less
     /// space. It is also much faster, but the byte string decodes as a sequence again only if the
     /// type's `Deserialize` implementation explicitly asks for a sequence. A later version of the type
-    /// might not, so this is the first choice only in append frames, which are never stored.
+    /// might not, so this is the first choice only in append frames, which are never stored, and only
+    /// until the peer fails to decode an entry.
     PackedMessagePack,
     /// JSON, so that every value that round-trips through serde_json is supported by construction.
     Json,

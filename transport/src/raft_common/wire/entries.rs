@@ -55,6 +55,8 @@ impl FrameLimits {
             request_bytes,
             entry_bytes: request_bytes.saturating_sub(HEAD_BYTES_MAX),
             encoder: match peer.version().is_none_or(has_parts) {
+                // The peer's version of the type may accept a `Vec<u8>` only as a sequence.
+                true if peer.has_undecodable_entry() => encoder.for_appends().without_packing(),
                 true => encoder.for_appends(),
                 false => encoder,
             },

@@ -227,13 +227,18 @@ impl AppendStreamSender {
     }
 
     /// Sends a request that is larger than a frame.
+    ///
+    /// Protocol rule L13: the request is the only one in flight on its stream. The peer does not read
+    /// while it stores a large request, so the next one would hold the lane's budget for that long.
     async fn send_parts(
         &mut self,
         mut body: Bytes,
-        slot: BudgetShare,
+        mut slot: BudgetShare,
         in_flight: InFlight,
         open: Option<OpenStream>,
     ) -> Result<(), CallError> {
+        let other_slots = self.window.take(SESSION_REQUESTS_MAX - 1);
+        slot.merge(self.session.wait(other_slots).await?);
         let (link, size) = (Arc::clone(&in_flight.0), body.len());
         let parts = Arc::new(SentParts::new(size, self.large_budget(&link, size).await?));
         let part_bytes = PART_BYTES.min(link.handshake.frame_bytes_max);
@@ -493,7 +498,8 @@ impl AppendStreamReceiver {
             }
         };
         if answer.is_ok() {
-            note_movement();
+            moved.end_postponement();
+            link.append_budget.note_movement();
             batch::note_work();
         }
         self.current = None;
