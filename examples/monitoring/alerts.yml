@@ -41,6 +41,15 @@ groups:
           summary: "{{ $labels.instance }} will soon refuse new data: {{ $value | humanize1024 }}B are free."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
+      - alert: QuicraftClockWrong
+        expr: quicraft_health_reason{reason="wrong_clock"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is wrong, so it may refuse valid certificates."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
       - alert: QuicraftSnapshotFailed
         expr: quicraft_health_reason{reason="snapshot_failed"} == 1
         for: 5m

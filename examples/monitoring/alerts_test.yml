@@ -308,6 +308,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="wrong_clock"}'
+        values: 0 1x10
+    alert_rule_test:
+      - alertname: QuicraftClockWrong
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuicraftClockWrong
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: wrong_clock, severity: warning }
+            exp_annotations:
+              summary: "The clock of a is wrong, so it may refuse valid certificates."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
       - series: 'quicraft_health_reason{instance="a",reason="snapshot_failed"}'
         values: 0 1x10
     alert_rule_test:

@@ -276,3 +276,50 @@ fn broken_link_is_reported_once_and_not_for_a_dead_node() {
         "There is no link from node 2 to node 3."
     );
 }
+
+#[test]
+fn wrong_clock_names_its_node_and_explains_no_missing_replica() {
+    let change = |id: u64, node: &mut Value| {
+        if id == 2 {
+            let detail = "20 minutes behind most nodes";
+            node["vitals"]["symptoms"] =
+                json!([{ "reason": "wrong_clock", "detail": detail, "groups": [] }]);
+        }
+    };
+    let diagnosis = diagnose(1, &[], change);
+    assert_eq!(diagnosis.severity, Severity::Warning);
+    assert_eq!(
+        diagnosis.headline,
+        "All 2 groups are served, but node 2 may refuse valid certificates."
+    );
+    let lagging = diagnose_with(1, &[], change, with_voters(&["working", "down", "working"]));
+    let clock = lagging.findings.last().unwrap();
+    assert_eq!(
+        clock.cause,
+        "The clock of node 2 is 20 minutes behind most nodes."
+    );
+    assert!(clock.groups.is_empty());
+}
+
+#[test]
+fn certificate_that_is_not_valid_yet_points_to_the_clock() {
+    let refusal = quicraft_transport::certs::CertificateRefusal::NotYetValid {
+        not_before: 900,
+        now: 0,
+    };
+    let error = format!("{}: {refusal}", "long/path".repeat(20));
+    let diagnosis = diagnose(1, &[], |id, node| match id {
+        1 => node["vitals"]["credential_error"] = json!("node-1.key cannot be read"),
+        2 => node["vitals"]["credential_error"] = json!(error),
+        _ => {}
+    });
+    let [early, other] = &diagnosis.findings[..] else {
+        panic!("{diagnosis:?}");
+    };
+    assert_eq!(
+        early.cause,
+        "Node 2 cannot load the credential files: a certificate is not valid yet."
+    );
+    assert!(early.remedy.starts_with("Check the clocks"));
+    assert!(other.remedy.starts_with("Correct the files"));
+}

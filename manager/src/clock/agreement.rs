@@ -9,6 +9,9 @@ const TOLERANCE: u64 = 100_000;
 /// The difference in microseconds from which a clock counts as wrong, and not merely as inexact.
 const WRONG_FROM: u64 = 1_000_000;
 
+/// The difference in microseconds from the majority from which a node reports its clock as wrong.
+const REPORTED_FROM: u64 = 5_000_000;
+
 /// One node's response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
@@ -49,6 +52,26 @@ impl Range {
     /// Returns whether the range is so wide that one of the clocks behind it must be wrong.
     pub(super) const fn is_doubtful(self) -> bool {
         self.width() >= WRONG_FROM
+    }
+
+    /// Returns the number of microseconds by which a clock in this range is certainly ahead of a
+    /// majority of the `nodes`, if an operator should know. The number is negative if the clock is
+    /// behind. A late response only widens its sample, and so never increases the result.
+    pub(super) fn error(self, samples: &[Sample], nodes: usize) -> Option<i64> {
+        let majority = Self::of_majority(samples, nodes)?;
+        let ahead = self.earliest.saturating_sub(majority.latest);
+        let behind = majority.earliest.saturating_sub(self.latest);
+        let error = ahead.max(behind);
+        let size = i64::try_from(error).unwrap_or(i64::MAX);
+        (error >= REPORTED_FROM).then_some(if ahead > behind { size } else { -size })
+    }
+
+    /// Returns the smallest range that contains this range and `other`.
+    pub(super) fn spanning(self, other: Self) -> Self {
+        Self {
+            earliest: self.earliest.min(other.earliest),
+            latest: self.latest.max(other.latest),
+        }
     }
 
     /// Returns whether the clock of at least one sample is still close to this range.
@@ -166,5 +189,33 @@ mod tests {
     fn a_distant_majority_is_enough() {
         let (clock, agreed) = (range(NOW - 150_000, NOW + 150_000), None);
         assert!(are_enough(&[self::clock(NOW), Sample { clock, agreed }], 3));
+    }
+
+    #[test]
+    fn clock_is_wrong_only_if_a_majority_is_on_one_side_of_it() {
+        let error = |own, peers: &[u64], nodes| {
+            let samples = Vec::from_iter(peers.iter().copied().chain([own]).map(clock));
+            range(own, own).error(&samples, nodes)
+        };
+        let (ahead, behind) = (NOW + 10 + REPORTED_FROM, NOW - REPORTED_FROM);
+        assert_eq!(error(ahead, &[NOW, NOW], 3), Some(5_000_000));
+        assert_eq!(error(ahead - 1, &[NOW, NOW], 3), None);
+        assert_eq!(error(behind, &[NOW, ahead], 3), Some(-5_000_000));
+        assert_eq!(error(behind + 1, &[NOW, ahead], 3), None);
+        assert_eq!(error(NOW, &[NOW - YEAR, NOW + YEAR], 3), None);
+        assert_eq!(error(NOW, &[NOW + YEAR], 2), None);
+        assert_eq!(error(NOW, &[NOW + YEAR], 3), None);
+        assert_eq!(error(NOW, &[NOW + YEAR, NOW + YEAR], 5), None);
+    }
+
+    #[test]
+    fn slow_link_or_pause_does_not_make_a_clock_wrong() {
+        let (own, agreed) = (clock(NOW).clock, None);
+        for clock in [range(NOW - YEAR, NOW), range(NOW, NOW + YEAR)] {
+            assert_eq!(own.error(&[Sample { clock, agreed }; 2], 3), None);
+        }
+        // The monotonic clock of a suspended machine stops, so all later offsets are larger.
+        let resumed = clock(NOW + YEAR);
+        assert_eq!(own.spanning(resumed.clock).error(&[resumed; 2], 3), None);
     }
 }

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use self::agreement::{Range, Sample};
 pub use self::stamper::{ClockReading, Stamper};
 use crate::control::{self, at_most, method};
+use crate::health::Reason;
 use crate::lock::lock;
 
 /// The pause between two comparisons of the nodes' clocks.
@@ -73,6 +74,8 @@ pub struct ClusterClock {
     offset: watch::Sender<Option<Offset>>,
     /// The start of the latest comparison that has ended.
     compared: Mutex<Option<Instant>>,
+    /// The [error](Range::error) of this node's system clock in that comparison.
+    error: Mutex<Option<i64>>,
     /// Held by the one proposal that asks for the time on behalf of all others.
     turn: tokio::sync::Mutex<()>,
     following: Once,
@@ -103,6 +106,7 @@ impl ClusterClock {
             id: chance::random(),
             offset: watch::Sender::new(None),
             compared: Mutex::default(),
+            error: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             following: Once::new(),
         }
@@ -157,7 +161,11 @@ impl ClusterClock {
     /// This method is cancel safe.
     pub async fn synchronize(&self, deadline: Instant) -> bool {
         let (nodes, began) = ((self.nodes)(), Instant::now());
+        let before = self.own_offset();
         let samples = self.sample_all(&nodes, deadline).await;
+        // The machine may have been suspended, or its clock set, while it waited for responses.
+        let own = before.spanning(self.own_offset());
+        *lock(&self.error) = own.error(&samples, nodes.len());
         self.offset.send_if_modified(|offset| {
             let current = offset.filter(|it| it.is_agreed).map(|it| it.range);
             let Some(range) = agreement::correct(current, &samples, nodes.len()) else {
@@ -174,6 +182,24 @@ impl ClusterClock {
         let mut compared = lock(&self.compared);
         *compared = compared.max(Some(began));
         samples.len() > nodes.len() / 2
+    }
+
+    /// Returns the reason for the health report, if the latest comparison has shown that this node's
+    /// system clock is wrong.
+    pub(crate) fn reason(&self) -> Option<Reason> {
+        lock(&self.error).map(|error| Reason::WrongClock {
+            difference: Duration::from_micros(error.unsigned_abs()),
+            is_ahead: error > 0,
+        })
+    }
+
+    /// Returns the current offset of this node's system clock.
+    fn own_offset(&self) -> Range {
+        let (before, wall) = (self.elapsed(), self.reading().wall);
+        Range {
+            earliest: wall.saturating_sub(self.elapsed()),
+            latest: wall.saturating_sub(before),
+        }
     }
 
     pub(crate) fn reading(&self) -> Reading {

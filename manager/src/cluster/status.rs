@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use crate::control::method;
+use crate::forward::link_problem;
 use crate::watch::{ClusterStatus, Observations, assemble_with};
 
 /// The age up to which a refused handshake explains why a node is unreachable. A node that is
@@ -55,7 +56,8 @@ impl Cluster {
                 .iter_mut()
                 .filter(|it| it.reach.report().is_none())
             {
-                node.refusal = self.refusal_of(node.node).map(str::to_owned);
+                let alert = || date_alert(&link_problem(self.transport(), node.node));
+                node.refusal = self.refusal_of(node.node).or_else(alert).map(str::to_owned);
                 node.is_restarting = self.is_restarting(node.node);
             }
             status
@@ -82,5 +84,27 @@ impl Cluster {
         let close = status.ok().and_then(|it| it.last_close);
         close
             .is_some_and(|it| it.code == Some(CloseCode::Shutdown) && it.at.elapsed() < RESTART_MAX)
+    }
+}
+
+/// Returns the name of the TLS alert for a certificate outside its validity period, if a dial has
+/// failed with that `problem`. Such a peer is running, but its clock may be wrong. The transport
+/// records no refusal for an alert, because alerts are not authenticated.
+fn date_alert(problem: &str) -> Option<&'static str> {
+    let is_alert = problem.contains("the cryptographic handshake failed: error 45");
+    is_alert.then_some("certificate_expired")
+}
+
+#[cfg(test)]
+mod tests {
+    use quicraft_transport::quinn::TransportErrorCode;
+
+    use super::*;
+
+    #[test]
+    fn peer_that_rejects_the_dates_of_a_certificate_is_recognized() {
+        let closed = |alert| format!("closed by the peer: {}", TransportErrorCode::crypto(alert));
+        assert_eq!(date_alert(&closed(45)), Some("certificate_expired"));
+        assert_eq!(date_alert(&closed(48)), None);
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quicraft_identity::internal::approximately;
 use serde::ser::SerializeStruct as _;
 use serde::{Serialize, Serializer};
 
@@ -184,6 +185,15 @@ pub enum Reason {
     /// This node was restored from an older copy of its data, and does not vote in a group until it
     /// has caught up with that group's leader.
     Restored,
+    /// This node's system clock differs by at least 5 s from the clocks of a majority of the nodes.
+    /// The node keeps serving, but may refuse valid certificates. Only a node that [compares the
+    /// clocks](crate::RaftManager::clock) reports this.
+    WrongClock {
+        /// The smallest difference that the network's delay cannot explain.
+        difference: Duration,
+        /// Whether the clock is ahead of the others, as opposed to behind them.
+        is_ahead: bool,
+    },
 }
 
 impl Reason {
@@ -205,7 +215,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(crate) const LABELS: [&str; 13] = [
+    pub(crate) const LABELS: [&str; 14] = [
         "starting",
         "stopping",
         "excluded",
@@ -219,6 +229,7 @@ impl Reason {
         "replicas_differ",
         "other_cluster",
         "restored",
+        "wrong_clock",
     ];
 
     /// Returns a short, stable name for use in metrics and logs.
@@ -237,6 +248,7 @@ impl Reason {
             Self::ReplicasDiffer { .. } => 10,
             Self::OtherCluster { .. } => 11,
             Self::Restored => 12,
+            Self::WrongClock { .. } => 13,
         }]
     }
 
@@ -249,6 +261,24 @@ impl Reason {
             | Self::SnapshotFailed { groups, .. }
             | Self::ReplicasDiffer { groups, .. } => groups,
             _ => &[],
+        }
+    }
+
+    /// Returns the error or the values behind the reason, or an empty string if there are none.
+    pub(super) fn detail(&self) -> String {
+        match self {
+            Self::Starting { detail }
+            | Self::Excluded { detail }
+            | Self::ReplicasDiffer { detail, .. } => detail.clone(),
+            Self::GroupFailed { error, .. } | Self::SnapshotFailed { error, .. } => error.clone(),
+            Self::WrongClock {
+                difference,
+                is_ahead,
+            } => {
+                let side = if *is_ahead { "ahead of" } else { "behind" };
+                format!("{} {side} most nodes", approximately(*difference))
+            }
+            _ => String::new(),
         }
     }
 
@@ -279,6 +309,7 @@ impl Reason {
             Self::LowDiskSpace { .. }
             | Self::PeersLowOnSpace { .. }
             | Self::SnapshotFailed { .. }
+            | Self::WrongClock { .. }
             | Self::Restored => false,
             Self::ReplicasDiffer { is_outvoted, .. } => *is_outvoted,
             _ => true,
@@ -376,6 +407,11 @@ impl fmt::Display for Reason {
                  group has no majority without it, run `quicraft finish-restore` on it, which can \
                  lose writes",
             ),
+            Self::WrongClock { .. } => write!(
+                f,
+                "the node's clock is {}, so it may refuse valid certificates; correct the clock",
+                self.detail()
+            ),
         }
     }
 }
@@ -444,5 +480,16 @@ mod tests {
         assert_eq!(named(&groups[..1]), "group a");
         assert_eq!(named(&groups[..3]), "groups a, b, c");
         assert_eq!(named(&groups), "groups a, b, c and 1 more");
+    }
+
+    #[test]
+    fn wrong_clock_is_described_and_fails_no_probe() {
+        let reason = Reason::WrongClock {
+            difference: Duration::from_secs(1_200),
+            is_ahead: false,
+        };
+        assert_eq!(reason.label(), "wrong_clock");
+        assert_eq!(reason.detail(), "20 minutes behind most nodes");
+        assert_eq!(health(reason), (true, true));
     }
 }

@@ -186,18 +186,9 @@ impl Vitals {
 
 impl Symptom {
     fn new(reason: &Reason) -> Self {
-        let detail = match reason {
-            Reason::Starting { detail }
-            | Reason::Excluded { detail }
-            | Reason::ReplicasDiffer { detail, .. } => detail.clone(),
-            Reason::GroupFailed { error, .. } | Reason::SnapshotFailed { error, .. } => {
-                error.clone()
-            }
-            _ => String::new(),
-        };
         Self {
             reason: reason.label().to_owned(),
-            detail,
+            detail: reason.detail(),
             groups: reason.groups().to_vec(),
         }
     }

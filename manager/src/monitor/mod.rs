@@ -11,8 +11,8 @@ mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -24,6 +24,7 @@ use self::assess::{Assessment, Assessor};
 use self::confinement::{Missed, Situation, Verdict};
 use self::gauges::HealthGauges;
 use self::probe::Response;
+use crate::clock::ClusterClock;
 use crate::control::{self, method};
 use crate::directory::Directory;
 use crate::forward::link_problem;
@@ -41,6 +42,7 @@ pub(crate) use self::tasks::{monitor_health, watch_disk};
 /// The health state of one node.
 pub(crate) struct Monitor {
     directory: Directory,
+    clock: Arc<ClusterClock>,
     me: u64,
     /// Whether any node is low on space, so that writes need no lock while none is.
     is_any_low: AtomicBool,
@@ -76,10 +78,11 @@ struct State {
 }
 
 impl Monitor {
-    pub(crate) fn new(directory: Directory) -> Self {
+    pub(crate) fn new(directory: Directory, clock: Arc<ClusterClock>) -> Self {
         let (me, grace) = (directory.local.me(), directory.local.config.health_grace);
         Self {
             directory,
+            clock,
             me,
             is_any_low: AtomicBool::new(false),
             is_almost_full: AtomicBool::new(false),
@@ -346,6 +349,7 @@ impl Monitor {
             }
         }
         reasons.extend(self.update_low_peers(&state));
+        reasons.extend(self.clock.reason());
 
         let mut health = Health {
             reasons,

@@ -140,6 +140,25 @@ async fn compare_clocks(cluster: &TestCluster) {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_node_with_the_wrong_clock_reports_it_until_it_is_corrected() {
+    let cluster = TestCluster::start(3, alarms).await.unwrap();
+    let is_wrong = |id| {
+        let reasons = cluster.node(id).health().reasons;
+        reasons.iter().any(|it| it.label() == "wrong_clock")
+    };
+    for error in [2, 0, -2, 0] {
+        set_clock(cluster.node(2), error);
+        let deadline = Instant::now() + PATIENCE;
+        while [1, 2, 3].map(is_wrong) != [false, error != 0, false] {
+            assert!(Instant::now() < deadline, "with an error of {error} hours");
+            compare_clocks(&cluster).await;
+        }
+        set(cluster.node(2), None).await;
+    }
+    cluster.shutdown().await.unwrap();
+}
+
 /// Asserts that the shard's time since `earlier` has passed at most 1 % faster than the real time
 /// since that command was `sent`.
 async fn assert_paced(node: &Node, earlier: &Seen, sent: Instant) {

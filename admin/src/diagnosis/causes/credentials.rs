@@ -11,13 +11,20 @@ use crate::diagnosis::effects::Effect;
 use crate::diagnosis::words::{count, nodes, nodes_do, quote};
 use crate::overview::{NodeSeen, Overview};
 
+/// The words by which the error of a certificate from the future is recognized. Nodes report their
+/// errors only as text.
+const NOT_VALID_YET: &str = "not valid yet";
+
 /// Returns the causes that keep nodes from restarting or reconnecting, now or soon, and those
 /// that keep a revocation from taking effect.
 pub(super) fn find(overview: &Overview) -> impl Iterator<Item = Cause> {
     let lists = missing_crl(overview)
         .into_iter()
         .chain(outdated_crl(overview));
-    expiring(overview).chain(unreadable(overview)).chain(lists)
+    let unreadable = [true, false].map(|is_early| unreadable(overview, is_early));
+    expiring(overview)
+        .chain(unreadable.into_iter().flatten())
+        .chain(lists)
 }
 
 /// Returns the CRLs of each node that has reported them. Nodes of earlier versions do not.
@@ -117,7 +124,9 @@ fn expiring(overview: &Overview) -> impl Iterator<Item = Cause> {
     causes.into_iter().map(|it| it.1)
 }
 
-fn unreadable(overview: &Overview) -> Option<Cause> {
+/// Reports the nodes that cannot load their files because a certificate is not valid yet, if
+/// `is_early`, or else those that cannot load them for any other reason.
+fn unreadable(overview: &Overview, is_early: bool) -> Option<Cause> {
     // Expired files cannot be loaded either, which is no second problem.
     let errors = overview
         .nodes
@@ -125,17 +134,23 @@ fn unreadable(overview: &Overview) -> Option<Cause> {
         .filter(|&node| expiries(node).all(|it| it.1 > 0));
     let errors =
         errors.filter_map(|it| Some((it.node, it.vitals.as_ref()?.credential_error.as_ref()?)));
-    let errors = BTreeMap::from_iter(errors);
+    let errors = BTreeMap::from_iter(errors.filter(|it| it.1.contains(NOT_VALID_YET) == is_early));
     let (first, ids) = (errors.values().next()?, errors.keys().copied().collect());
+    let (problem, remedy) = match is_early {
+        true => (
+            format!("a certificate is {NOT_VALID_YET}"),
+            "check the clocks of the node and of the machine that issued the certificate",
+        ),
+        false => (
+            quote(first),
+            "correct the files; `quicraft-certs doctor` checks them",
+        ),
+    };
     let text = format!(
-        "{} cannot load the credential files: {}",
-        nodes(&ids),
-        quote(first)
+        "{} cannot load the credential files: {problem}",
+        nodes(&ids)
     );
-    let cause = Cause::new(
-        text,
-        "correct the files; `quicraft-certs doctor` checks them",
-    );
+    let cause = Cause::new(text, remedy);
     let details = errors
         .iter()
         .map(|(node, error)| format!("node {node}: {error}"));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
 
-use self::nodes::{broken_links, distant_nodes, silent_nodes, symptoms};
+use self::nodes::{broken_links, distant_nodes, silent_nodes, symptoms, wrong_clocks};
 use super::effects::{Effect, Effects};
 use super::words::quote;
 use crate::overview::{GroupSeen, NodeSeen, Overview};
@@ -82,7 +82,7 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
         cause.remedy += &remedy_for_loss(overview, cause);
     }
     causes.extend(unexplained.into_values().chain(credentials::find(overview)));
-    causes.extend(distant_nodes(overview));
+    causes.extend(wrong_clocks(overview).chain(distant_nodes(overview)));
     // Only an overview from an earlier version has concerns before it is diagnosed.
     for concern in overview
         .concerns

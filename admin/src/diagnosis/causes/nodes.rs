@@ -14,6 +14,9 @@ use crate::overview::{NodeSeen, Overview};
 /// The number of broken links that a cause names.
 const LINKS_NAMED_MAX: usize = 3;
 
+/// The label of the only symptom that never explains the trouble of a group.
+const WRONG_CLOCK: &str = "wrong_clock";
+
 pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
     let me = overview.node;
     let kinds = nodes_by(overview, |it| {
@@ -79,7 +82,7 @@ pub(super) fn symptoms(overview: &Overview) -> Vec<Cause> {
             _ => false,
         };
         let symptoms = node.vitals.iter().flat_map(|it| &it.symptoms);
-        for symptom in symptoms.filter(|it| !is_effect(it)) {
+        for symptom in symptoms.filter(|it| !is_effect(it) && it.reason != WRONG_CLOCK) {
             by_reason
                 .entry(&symptom.reason)
                 .or_default()
@@ -187,6 +190,19 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
         ),
     };
     (Cause::new(text, remedy), effect)
+}
+
+/// Returns one cause for each node that reports that its clock is wrong.
+pub(super) fn wrong_clocks(overview: &Overview) -> impl Iterator<Item = Cause> {
+    overview.nodes.iter().filter_map(|node| {
+        let symptoms = &node.vitals.as_ref()?.symptoms;
+        let detail = quote(&symptoms.iter().find(|it| it.reason == WRONG_CLOCK)?.detail);
+        let cause = Cause::new(
+            format!("the clock of node {} is {detail}", node.node),
+            "correct the clock, and check the machine's time synchronization",
+        );
+        Some(cause.affecting(Effect::RefusingCertificates, &[node.node].into()))
+    })
 }
 
 /// Returns the cause for the pairs of nodes that are both running, but have no link to each other.
