@@ -1,5 +1,6 @@
 //! Bounds the cost of work that involves many groups.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ pub(crate) fn times(duration: Duration, count: usize) -> Duration {
 }
 
 /// Runs `operation` on each of `groups`, at most `concurrency` at a time, and returns the results
-/// in the same order. A failure in one group does not affect the others.
+/// in the same order. A group that fails or is slow does not hold up the others.
 pub(crate) async fn each_group<G, T, Done>(
     groups: Vec<(GroupName, G)>,
     concurrency: usize,
@@ -76,16 +77,17 @@ pub(crate) async fn each_group<G, T, Done>(
 where
     Done: Future<Output = Result<T, OperationError>>,
 {
-    let running = stream::iter(groups).map(|(group, handle)| {
+    let numbered = stream::iter(groups).enumerate();
+    let running = numbered.map(|(index, (group, handle))| {
         let done = operation(handle);
         async move {
-            GroupResult {
-                group,
-                result: done.await,
-            }
+            let result = done.await;
+            (index, GroupResult { group, result })
         }
     });
-    running.buffered(concurrency).collect().await
+    // An ordered buffer would count the finished groups after a slow one against the limit.
+    let results: BTreeMap<_, _> = running.buffer_unordered(concurrency).collect().await;
+    results.into_values().collect()
 }
 
 #[cfg(test)]
@@ -105,5 +107,17 @@ mod tests {
         let min = Duration::from_secs(2);
         assert_eq!(scan_interval(min, 800), min);
         assert_eq!(scan_interval(min, 4_000), 5 * min);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_group_does_not_hold_up_later_ones() {
+        let (started, name) = (Instant::now(), GroupName::meta());
+        let groups = [60, 1, 1, 1].map(|it| (name.clone(), Duration::from_secs(it)));
+        let results = each_group(groups.into(), 2, |time| async move {
+            tokio::time::sleep(time).await;
+            Ok(started.elapsed().as_secs())
+        });
+        let ends = results.await.into_iter().map(|it| it.result.unwrap());
+        assert_eq!(Vec::from_iter(ends), [60, 1, 2, 3]);
     }
 }
