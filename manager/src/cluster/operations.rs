@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::Cluster;
+use super::{Cluster, joining};
 use crate::error::ClusterError;
 use crate::meta::{MetaCommand, MetaState};
 use crate::operations::{Intent, Operation, OperationCommand, OperationStatus, Outcome};
@@ -16,7 +16,7 @@ pub(crate) fn list(cluster: &Cluster) -> Vec<OperationStatus> {
         id: it.id,
         intent: it.intent.clone(),
         outcome: None,
-        progress: progress(&state, &table, it),
+        progress: progress(cluster, &state, &table, it),
         can_cancel: state.can_cancel(it),
     });
     let ended = state
@@ -35,7 +35,8 @@ pub(crate) fn list(cluster: &Cluster) -> Vec<OperationStatus> {
     all
 }
 
-fn progress(state: &MetaState, table: &Table, operation: &Operation) -> String {
+fn progress(cluster: &Cluster, state: &MetaState, table: &Table, operation: &Operation) -> String {
+    let is_awaited = |node: &u64| state.nodes.get(node).is_some_and(|it| !it.seated);
     match (&operation.intent, table.progress_of(operation.id)) {
         (Intent::Drain { node, .. }, _) => format!("it lasts until node {node} has restarted"),
         (Intent::Create { family }, _) => {
@@ -52,7 +53,11 @@ fn progress(state: &MetaState, table: &Table, operation: &Operation) -> String {
         }
         (_, Some("")) => "it is starting".to_owned(),
         (_, Some(progress)) => progress.to_owned(),
-        (_, None) => "the leader of the meta group is about to take it over".to_owned(),
+        // An addition spends most of its time here, also between two attempts.
+        (intent, None) => match intent.added().filter(is_awaited) {
+            Some(node) => joining::obstacle(cluster, node),
+            None => "the leader of the meta group is about to take it over".to_owned(),
+        },
     }
 }
 

@@ -132,7 +132,10 @@ pub enum ClusterError {
     },
     /// The node being added did not register with the cluster in time, because it is not running or
     /// cannot reach the cluster. Fix the cause and repeat the call.
-    #[error("node {node} has not registered within {waited:.1?}; start it, and call it again")]
+    #[error(
+        "node {node} has not registered within {waited:.1?}; start it, check that it can reach the \
+         members (one with a loopback address listens only there), and try again"
+    )]
     NotSeated {
         /// The ID of the node being added.
         node: u64,

@@ -25,6 +25,16 @@ fn leads_any(cluster: &ManagedCluster, node: u64) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
+async fn addition_names_the_missing_node_after_its_caller_has_given_up() {
+    let cluster = recording(ManagedSpec::new(1..=3, 2)).await;
+    let (manager, options) = (cluster.manager(1), ChangeOptions::until(soon()));
+    let added = manager.add_node(cluster.record(4), GroupSelection::All, &options);
+    assert_matches!(added.await, Err(ClusterError::NotSeated { .. }));
+    let operations = manager.list_operations().unwrap();
+    assert_says(&operations[0].progress, "node 4 has not registered");
+}
+
+#[tokio::test(start_paused = true)]
 async fn addition_of_a_node_that_never_starts_is_reported_and_can_be_cancelled() {
     let cluster = recording(ManagedSpec::new(1..=3, 2)).await;
     let (manager, record) = (cluster.manager(1), cluster.record(4));

@@ -11,14 +11,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::stream::{self, StreamExt as _};
 use quicraft_transport::chance;
-use quicraft_transport::close::CloseCode;
 use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep};
 
 use super::{ChangeOptions, ChangeReport, GroupChange};
 use crate::change::{ChangePoint, ChangeStep, Changed, GroupGoal, GroupStep, JointChange};
 use crate::cluster::replicas::Replicas;
-use crate::cluster::{Cluster, releases};
+use crate::cluster::{Cluster, joining, releases};
 use crate::control::{Close, at_most, is_outdated, method};
 use crate::error::{ClusterError, cause};
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
@@ -174,28 +173,17 @@ impl<'a> Change<'a> {
             error = releases::refusal_of(self.cluster, node) => return Err(error),
             never = async {
                 loop {
-                    match self.refusal() {
-                        Some(error) => self.report(format_args!("{error}")),
-                        None => self.report(format_args!("node {node} has not registered yet; start it")),
-                    }
+                    self.report(format_args!("{}", joining::obstacle(self.cluster, node)));
                     sleep(self.cluster.config().watch_interval).await;
                 }
             } => never,
         };
         let waited = started.elapsed();
         registered.ok_or_else(|| {
-            self.refusal()
-                .unwrap_or(ClusterError::NotSeated { node, waited })
+            joining::refusal(self.cluster, node).unwrap_or(ClusterError::NotSeated { node, waited })
         })?;
         self.at(None, ChangeStep::AwaitSeat, true).await;
         Ok(())
-    }
-
-    /// Returns the error for a joining node that is running, but whose handshakes fail.
-    fn refusal(&self) -> Option<ClusterError> {
-        let (node, code) = (self.node, self.cluster.refusal_of(self.node)?);
-        // The node may have dialled before it was added.
-        (code != CloseCode::NotMember.label()).then_some(ClusterError::CannotJoin { node, code })
     }
 
     /// Gives the node the role that the meta group records for it, in each group that `chosen`
