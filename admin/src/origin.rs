@@ -54,8 +54,8 @@ fn foreign_name(headers: &HeaderMap, own: &str) -> Option<String> {
     let error = || {
         let asked = String::from_utf8_lossy(asked.as_bytes());
         format!(
-            "{asked} is not a name of this node; use {own} or an IP address, or configure that name \
-             (with_host_name, or --advertise-http in kv)"
+            "{asked} is not a name of this node; use {own}, localhost or an IP address (see \
+             docs/tools.md)"
         )
     };
     (!known).then(error)
@@ -128,6 +128,7 @@ mod tests {
         for host in ["elsewhere.example:8001", "localhost.example", ""] {
             let error = refused(host).unwrap();
             assert!(error.contains(OWN), "{error}");
+            assert!(error.contains("localhost or an IP address"), "{error}");
         }
     }
 }

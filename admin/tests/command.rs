@@ -32,3 +32,26 @@ fn errors_name_their_cause_and_leave_no_files() {
         assert!(error.contains(cause), "{arguments}: {error}");
     }
 }
+
+#[test]
+fn mistyped_check_is_unknown_and_not_critical() {
+    let code = |arguments: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quicraft"));
+        let output = command.args(arguments.split(' ')).output().unwrap();
+        output.status.code()
+    };
+    assert_eq!(code("status --dat x --check"), Some(3));
+    assert_eq!(code("status --dat x"), Some(2));
+    assert_eq!(code("status --check --help"), Some(0));
+}
+
+#[test]
+fn compressed_backup_is_explained() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, b"\x1f\x8b\x08").unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quicraft"));
+    let output = command.arg("verify").arg(file.path()).output().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(error.matches("not a Quicraft backup").count(), 1, "{error}");
+    assert!(error.contains("gzip"), "{error}");
+}

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use quicraft_manager::GroupName;
 use quicraft_manager::health::{Health, Reason};
 use serde::Serialize;
 
@@ -50,13 +51,20 @@ fn probe(
     let state = context.manager.cluster_state().unwrap_or_default();
     let mut groups = context.manager.group_names();
     groups.retain(|name| state.meta.as_ref() != Some(name));
-    let is_led = |name: &&_| health.groups_without_leader.binary_search(name).is_err();
     Ok(Json(Passed {
         status: "ok",
         groups: groups.len(),
-        groups_with_leader: groups.iter().filter(is_led).count(),
+        groups_with_leader: groups.iter().filter(|it| is_led(&health, it)).count(),
         reasons: health.reasons,
     }))
+}
+
+/// Returns whether `group` is running on this node, and has a leader.
+fn is_led(health: &Health, group: &GroupName) -> bool {
+    let is_in = |groups: &[GroupName]| groups.binary_search(group).is_ok();
+    let has_failed =
+        |it: &Reason| matches!(it, Reason::GroupFailed { groups, .. } if is_in(groups));
+    !is_in(&health.groups_without_leader) && !health.reasons.iter().any(has_failed)
 }
 
 /// Returns the metrics of this process in the Prometheus text format.
@@ -65,4 +73,21 @@ pub(super) async fn metrics(State(context): State<Context>) -> Result<String, Re
                 receives them, or because quicraft_admin::metrics::start was not called";
     let text = context.application.metrics();
     text.ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, none))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_group_has_no_leader() {
+        let names = ["a", "b", "c"].map(|it| GroupName::parse(it).unwrap());
+        let mut health = Health::default();
+        health.groups_without_leader.push(names[0].clone());
+        health.reasons.push(Reason::GroupFailed {
+            groups: vec![names[1].clone()],
+            error: String::new(),
+        });
+        assert_eq!(names.map(|it| is_led(&health, &it)), [false, false, true]);
+    }
 }

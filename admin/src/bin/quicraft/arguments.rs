@@ -49,7 +49,7 @@ pub(crate) enum Command {
         /// Show all problems and nodes, and the errors behind the problems
         #[arg(long, short)]
         verbose: bool,
-        /// Exit with 0 if all is well, 1 for a warning, 2 if critical, and 3 without a response
+        /// Exit with 0 if all is well, 1 for a warning, 2 if critical, and 3 if the check fails
         #[arg(long)]
         check: bool,
     },

@@ -14,6 +14,7 @@ mod reports;
 mod session;
 mod status;
 
+use std::ffi::OsStr;
 use std::process::ExitCode;
 
 use clap::Parser as _;
@@ -24,7 +25,15 @@ use self::session::{Failure, Session, printable};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let Arguments { options, command } = Arguments::parse();
+    let Arguments { options, command } = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        // A monitoring system would read clap's exit code as CRITICAL.
+        Err(error) if error.use_stderr() && std::env::args_os().any(is_check) => {
+            eprint!("{error}");
+            return ExitCode::from(status::UNKNOWN);
+        }
+        Err(error) => error.exit(),
+    };
     let failure = match command {
         Command::Status { check: true, .. } => ExitCode::from(status::UNKNOWN),
         _ => ExitCode::FAILURE,
@@ -35,6 +44,10 @@ async fn main() -> ExitCode {
             eprintln!("{}", printable(&one_line(&error)));
             failure
         })
+}
+
+fn is_check(argument: impl AsRef<OsStr>) -> bool {
+    argument.as_ref().as_encoded_bytes().starts_with(b"--check")
 }
 
 async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {

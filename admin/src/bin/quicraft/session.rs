@@ -44,9 +44,12 @@ pub(crate) enum Failure {
     Problem(String),
 }
 
-/// Replaces the control characters in text from the cluster, which a terminal would act on.
+/// Replaces the control characters in text from the cluster, which a terminal would act on. That
+/// includes those that change the direction of the text that follows.
 pub(crate) fn printable(text: &str) -> String {
-    text.replace(|it: char| it.is_control() && it != '\n', "\u{fffd}")
+    let is_directional = |it| matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_unsafe = |it: char| (it.is_control() && it != '\n') || is_directional(it);
+    text.replace(is_unsafe, "\u{fffd}")
 }
 
 /// Formats values as a comma-separated list, or as a dash if there are none.
@@ -168,5 +171,18 @@ impl Session {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             written => Ok(written?),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_cannot_control_the_terminal_or_reverse_a_line() {
+        assert_eq!(
+            printable("é\u{1b}a\u{202e}b\u{2067}\n"),
+            "é\u{fffd}a\u{fffd}b\u{fffd}\n"
+        );
     }
 }
