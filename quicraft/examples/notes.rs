@@ -231,7 +231,8 @@ async fn run(arguments: Arguments) -> Result<(), AnyError> {
     let node = builder(&arguments).start_or_run(arguments.task).await?;
     let tools = node.admin().ok_or("the tools are not enabled")?;
     let router = router(node.shards("notes")?).merge(tools.router());
-    let listener = TcpListener::bind(arguments.http).await?;
+    let unusable = |error| format!("cannot listen on {} (--http): {error}", arguments.http);
+    let listener = TcpListener::bind(arguments.http).await.map_err(unusable)?;
     Ok(node.serve(listener, router).await?)
 }
 

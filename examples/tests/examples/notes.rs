@@ -65,3 +65,17 @@ async fn planned_changes_and_interrupted_backups_leave_no_errors_or_files() {
     ";
     run_on_practice_cluster(commands).await;
 }
+
+#[tokio::test]
+async fn taken_port_is_named_and_a_missing_crl_is_logged_once() {
+    let commands = r#"
+        stop_node 1
+        rm node-1/crl.pem
+        notes $(cat node-1/arguments) export --out exported 2> log
+        test "$(grep -c 'crl.pem does not exist' log)" -le 1
+        if notes $(sed 's/127.0.0.1:8001/127.0.0.1:8002/' node-1/arguments) 2> log; then exit 1; fi
+        grep 'cannot listen on 127.0.0.1:8002 (--http)' log
+        test "$(grep -c 'crl.pem does not exist' log)" = 1
+    "#;
+    run_on_practice_cluster(commands).await;
+}

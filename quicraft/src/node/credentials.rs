@@ -27,14 +27,18 @@ impl CredentialSource {
             Self::Store(store) => return Ok((Arc::clone(store), None)),
         };
         let credentials = Credentials::load(&files, &CredentialSettings::default())?;
-        if let (0, Some(crl)) = (credentials.trust().crls(), files.crl_path()) {
-            tracing::warn!(
-                target: "quicraft::node",
-                "{} does not exist, so revoked certificates are accepted until it is created",
-                crl.display()
-            );
-        }
         Ok((CredentialStore::new(credentials), Some(files)))
+    }
+}
+
+/// Logs a warning if a node that is about to accept peers has no CRL in its `files`.
+pub(super) fn warn_of_missing_crl(store: &CredentialStore, files: &CredentialFiles) {
+    if let (0, Some(crl)) = (store.current().trust().crls(), files.crl_path()) {
+        tracing::warn!(
+            target: "quicraft::node",
+            "{} does not exist, so revoked certificates are accepted until it is created",
+            crl.display()
+        );
     }
 }
 
