@@ -115,3 +115,15 @@ impl<C: RaftTypeConfig> From<Fatal<C>> for MemberError {
         Self::Failed(describe(&error))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn storage_error_is_reduced_to_its_cause() {
+        let text = "when Write Apply(LogId { leader_id: LeaderId { term: 5 }, index: 4 }): a: (b";
+        assert_eq!(without_subject(text), "a: (b");
+        assert_eq!(without_subject("panicked: a"), "panicked: a");
+    }
+}

@@ -1,5 +1,5 @@
-//! Damages one node at a time, and repairs it as the error messages and `docs/operating.md` tell an
-//! operator to.
+//! Damages one node at a time, and repairs it as the error messages and `docs/restore-node.md` tell
+//! an operator to.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
