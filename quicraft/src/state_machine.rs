@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::SystemTime;
 
+use quicraft_transport::large_buffer::LargeBuffer;
 use quicraft_transport::openraft_010::{CodecError, LargeValue};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -427,12 +428,14 @@ impl<S: StateMachine> StreamingStateMachine for S {
     }
 
     fn save(checkpoint: LargeValue<S>, output: &mut dyn Write) -> io::Result<()> {
-        output.write_all(&checkpoint.verify().map_err(io::Error::other)?)
+        // A measurement usually ends with a failed write, and then needs no second copy of the state.
+        output.write_all(checkpoint.unverified())?;
+        checkpoint.verify().map(drop).map_err(io::Error::other)
     }
 
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        input.read_to_end(&mut bytes)?;
+        let mut bytes = LargeBuffer::default();
+        io::copy(input, &mut bytes)?;
         *self = LargeValue::decode_all(&bytes, S::may_ignore).map_err(|error| match error {
             CodecError::IgnoredField { .. } => io::Error::other(format!(
                 "{error}; run a release that has this field, or allow the loss with \

@@ -9,12 +9,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quicraft_transport::GroupId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::limits::{FILL_RATE_MAX, RESERVE_BYTES, SPACE_INTERVAL_MAX, SPACE_INTERVAL_MIN};
 use crate::lock::lock;
 use crate::progress::Meters;
+use crate::snapshot::AllCopies;
 use crate::{CopyProgress, SnapshotErrors};
 
 /// The size and the free space of a disk.
@@ -49,6 +51,7 @@ struct Shared {
     is_low: watch::Sender<bool>,
     snapshot_errors: SnapshotErrors,
     meters: Meters,
+    copies: AllCopies,
     state: Mutex<State>,
 }
 
@@ -108,14 +111,25 @@ impl DiskLevel {
         to_fill.clamp(SPACE_INTERVAL_MIN, SPACE_INTERVAL_MAX)
     }
 
-    /// Returns whether `bytes` more bytes may be written to a file, which then has `size` bytes.
-    ///
-    /// A large file must leave half of the reserve free. A small file needs a smaller margin,
-    /// because otherwise a nearly full disk could never write the snapshots that free it.
-    fn has_room_for(self, bytes: u64, size: u64) -> bool {
-        let margin = (self.reserve / 2).min(size.saturating_mul(4));
-        self.free >= bytes.saturating_add(margin)
+    /// Returns the space that is missing to write `bytes` more bytes to a file, which then has `size`
+    /// bytes.
+    fn missing_for(self, bytes: u64, size: u64, margin: Margin) -> u64 {
+        let margin = match margin {
+            Margin::HalfReserve => (self.reserve / 2).min(size.saturating_mul(4)),
+            Margin::Reserve => self.needed(true).min(self.reserve.saturating_add(size)),
+        };
+        bytes.saturating_add(margin).saturating_sub(self.free)
     }
+}
+
+/// The free space that a file must leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Margin {
+    /// Half of the reserve. A small file needs a smaller margin, because otherwise a nearly full disk
+    /// could never write the snapshots that free it.
+    HalfReserve,
+    /// The whole reserve, and some room for the writes that arrive while the file exists.
+    Reserve,
 }
 
 impl Debug for DiskWatch {
@@ -147,6 +161,7 @@ impl DiskWatch {
             is_low: watch::Sender::new(false),
             snapshot_errors: SnapshotErrors::default(),
             meters: Meters::default(),
+            copies: AllCopies::default(),
             state: Mutex::default(),
         }))
     }
@@ -170,6 +185,48 @@ impl DiskWatch {
 
     pub(crate) fn meters(&self) -> &Meters {
         &self.0.meters
+    }
+
+    pub(crate) fn all_copies(&self) -> &AllCopies {
+        &self.0.copies
+    }
+
+    /// Returns the number of bytes that each [state machine](crate::Machine) on this disk lacks to
+    /// write or receive a copy of its state. Groups that lack nothing are left out.
+    ///
+    /// The result is an estimate from the latest [update](Self::update). Copies that are running do
+    /// not count as used space, because their files are deleted afterwards.
+    pub fn missing_for_copies(&self) -> BTreeMap<GroupId, u64> {
+        let Some(mut level) = self.level() else {
+            return BTreeMap::new();
+        };
+        let mut needs = Vec::new();
+        self.0.copies.for_each(|group, copies| {
+            let size = *copies.size();
+            if size.is_durable && !size.is_refused && copies.is_active() {
+                level.free = level.free.saturating_add(size.of_snapshot());
+            } else if size.to_copy() > 0 {
+                needs.push((group, size.to_copy(), size.is_durable));
+            }
+        });
+        let missing = needs.into_iter().map(|(group, bytes, is_durable)| {
+            (
+                group,
+                level.missing_for(bytes, bytes, self.margin_for(is_durable)),
+            )
+        });
+        missing.filter(|&(_, bytes)| bytes > 0).collect()
+    }
+
+    /// Returns the margin for the snapshot of a state.
+    ///
+    /// The snapshot of a durable state releases no space, so it must not make the disk low. On a disk
+    /// that is low anyway, a backup or a move to another node may be the way out.
+    pub(crate) fn margin_for(&self, is_durable: bool) -> Margin {
+        match is_durable && !self.is_low() {
+            true => Margin::Reserve,
+            false => Margin::HalfReserve,
+        }
     }
 
     /// Counts a write buffer against the free space. `bytes` returns the disk space that the
@@ -218,9 +275,14 @@ impl DiskWatch {
     ///
     /// This method is cancel safe.
     pub async fn claim(&self, bytes: u64) -> Option<SpaceClaim> {
+        self.claim_leaving(Margin::HalfReserve, bytes).await
+    }
+
+    /// Works like [`Self::claim`] with the given `margin`.
+    pub(crate) async fn claim_leaving(&self, margin: Margin, bytes: u64) -> Option<SpaceClaim> {
         // A file that is completed during the measurement may be missing from the result.
         let claimed = lock(&self.0.state).claimed;
-        self.claim_in(self.measure().await, claimed, bytes, bytes)
+        self.claim_in(self.measure().await, claimed, bytes, bytes, margin)
     }
 
     /// Claims `bytes` bytes for the end of a file that will have `size` bytes. `claimed` is the
@@ -231,6 +293,7 @@ impl DiskWatch {
         claimed: u64,
         bytes: u64,
         size: u64,
+        margin: Margin,
     ) -> Option<SpaceClaim> {
         let free = space.map_or(u64::MAX, |space| space.free);
         let mut state = lock(&self.0.state);
@@ -238,10 +301,15 @@ impl DiskWatch {
             free: free.saturating_sub(claimed.max(state.claimed)),
             reserve: state.level.map_or(0, |level| level.reserve),
         };
-        level.has_room_for(bytes, size).then(|| {
+        (level.missing_for(bytes, size, margin) == 0).then(|| {
             state.claimed += bytes;
             let disk = self.clone();
-            SpaceClaim { disk, bytes, size }
+            SpaceClaim {
+                disk,
+                bytes,
+                size,
+                margin,
+            }
         })
     }
 
@@ -308,6 +376,7 @@ pub struct SpaceClaim {
     bytes: u64,
     /// The size up to which the file may grow.
     size: u64,
+    margin: Margin,
 }
 
 impl SpaceClaim {
@@ -325,7 +394,7 @@ impl SpaceClaim {
         drop(state);
         let claim = self
             .disk
-            .claim_in(self.disk.0.space(), claimed, bytes, size);
+            .claim_in(self.disk.0.space(), claimed, bytes, size, self.margin);
         claim.map(|claim| *self = claim).is_some()
     }
 }
@@ -344,7 +413,7 @@ pub trait LogSizes: Debug + Send + Sync {
     fn bytes(&self, indexes: Range<u64>) -> u64;
 
     /// Returns the disk that holds the log. While that disk is low on space, every entry that a
-    /// snapshot covers is purged.
+    /// snapshot covers is purged, except for some that a running copy needs.
     fn disk(&self) -> &DiskWatch;
 
     /// Frees the memory of any entries that the log has cached. The manager calls this once the group
@@ -393,6 +462,28 @@ mod tests {
         free.store(50, Ordering::Relaxed);
         assert!(disk.claim(11).await.is_none());
         assert!(disk.claim(10).await.is_some(), "a small file still fits");
+    }
+
+    #[tokio::test]
+    async fn copy_of_a_durable_state_leaves_the_reserve_unless_the_disk_is_low_anyway() {
+        let (disk, free) = disk(1_100);
+        let (group, claim) = (GroupId::new(7), |it| {
+            disk.claim_leaving(disk.margin_for(true), it)
+        });
+        let copies = disk.all_copies().add(group);
+        copies.size().is_durable = true;
+        for (free_bytes, most) in [(1_100, 200), (799, 399)] {
+            free.store(free_bytes, Ordering::Relaxed);
+            disk.update(None).await.unwrap();
+            copies.size().set_files(most);
+            assert!(claim(most).await.is_some());
+            assert_eq!(disk.missing_for_copies(), BTreeMap::new());
+            copies.size().set_files(most + 5);
+            assert!(claim(most + 1).await.is_none());
+            assert_eq!(disk.missing_for_copies(), [(group, 5)].into());
+        }
+        drop(copies);
+        assert_eq!(disk.missing_for_copies(), BTreeMap::new());
     }
 
     #[tokio::test]

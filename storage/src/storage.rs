@@ -172,7 +172,7 @@ impl Storage {
         C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
     {
         let (mut log, snapshots) = (self.log.group::<C>(id)?, self.snapshots.group(id));
-        snapshots.copies().set_durable();
+        snapshots.copies().size().is_durable = true;
         let store = async {
             let (mut sink, mut left) = (snapshots.receive(length).await?, length);
             while left > 0 {

@@ -143,6 +143,8 @@ pub mod fuzzing;
 mod group;
 mod handle;
 mod incarnation;
+#[doc(hidden)]
+pub mod large_buffer;
 pub mod limits;
 pub mod link;
 pub mod openraft_010;

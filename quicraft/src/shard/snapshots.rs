@@ -28,7 +28,7 @@ const SHRINK_BYTES_MIN: u64 = 1 << 20;
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
 
 /// The number of snapshots that are taken concurrently when all shards need one, after a release
-/// switch and during a shutdown. Each needs memory for two more copies of its state.
+/// switch and during a shutdown. The storage also limits the memory that they use.
 pub(super) const CONCURRENT_SNAPSHOTS_MAX: usize = 4;
 
 /// The settings that determine how eagerly a node releases disk space.

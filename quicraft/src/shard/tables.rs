@@ -9,6 +9,7 @@ use std::io::{self, Read, Write};
 
 use quicraft_manager::{Delivery, SessionLimits, SessionTable};
 use quicraft_storage::Checkpoint;
+use quicraft_transport::large_buffer::LargeBuffer;
 use quicraft_transport::openraft_010::LargeValue;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -200,7 +201,7 @@ fn read_length(input: &mut dyn Read) -> io::Result<u64> {
 }
 
 fn read_value<T: Serialize + DeserializeOwned>(length: u64, input: &mut dyn Read) -> io::Result<T> {
-    let mut bytes = Vec::new();
-    input.take(length).read_to_end(&mut bytes)?;
+    let mut bytes = LargeBuffer::default();
+    io::copy(&mut input.take(length), &mut bytes)?;
     LargeValue::decode_all(&bytes, |_| false).map_err(io::Error::other)
 }

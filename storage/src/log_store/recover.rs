@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quicraft_transport::GroupId;
+use quicraft_transport::large_buffer;
 
 use super::error::LogStoreError;
 use super::format::{Ended, HEADER_BYTES, Header, NoHeader, Position, scan, to_u32, to_usize};
@@ -107,7 +108,7 @@ impl Recovered {
         let read = || -> io::Result<Bytes> {
             // No valid segment is longer than this, so any excess is ignored.
             let size = u32::try_from(segment.file.size()?).unwrap_or(u32::MAX);
-            let mut bytes = vec![0; to_usize(sealed.unwrap_or(u32::MAX).min(size))];
+            let mut bytes = large_buffer::zeroed(to_usize(sealed.unwrap_or(u32::MAX).min(size)));
             segment.file.read(0, &mut bytes)?;
             Ok(Bytes::from(bytes))
         };

@@ -8,10 +8,12 @@ use openraft::type_config::TypeConfigExt as _;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
 
 use super::{Machine, State, encode};
 use crate::limits::REBUILD_PAUSE;
-use crate::snapshot::{Draft, OnUnreadable};
+use crate::lock::lock;
+use crate::snapshot::{OnUnreadable, lacks_room};
 use crate::{CopyStage, SimulatedWork, SnapshotData, StorageError};
 
 /// A writer that discards a limited number of bytes. It holds the number that it still accepts, or
@@ -45,13 +47,26 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         if self.0.durability.is_some() {
             return self.check().is_ok();
         }
+        self.measure(bytes).await.is_ok()
+    }
+
+    /// Runs `save` once no other snapshot of this state is being built or installed, and the node has
+    /// the memory for it.
+    async fn in_turn<F: Future>(&self, save: impl FnOnce(OwnedMutexGuard<()>) -> F) -> F::Output {
         let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
-        let measured = self.measure(Arc::new(turn), bytes).await;
-        measured.is_ok()
+        let save = Box::pin(save(turn));
+        match self.0.may_block {
+            true => save.await,
+            false => self.0.snapshots.in_memory_turn(save).await,
+        }
     }
 
     /// Returns the size of a snapshot of the current state, or an error if that exceeds `bytes_max`.
-    async fn measure(&self, turn: Arc<OwnedMutexGuard<()>>, bytes_max: u64) -> io::Result<u64> {
+    async fn measure(&self, bytes_max: u64) -> io::Result<u64> {
+        self.in_turn(|turn| self.measure_in(turn, bytes_max)).await
+    }
+
+    async fn measure_in(&self, turn: OwnedMutexGuard<()>, bytes_max: u64) -> io::Result<u64> {
         let applied = Arc::clone(&self.0.applied).read_owned().await;
         self.check()?;
         let measure = move || {
@@ -66,8 +81,31 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
 
     /// Writes a snapshot file, and records and logs any error.
     pub(super) async fn build(&self) -> Result<SnapshotOf<C, SnapshotData>, StorageError> {
-        let built = self.write_snapshot().await;
-        self.report(built.map_err(StorageError::io("write", self.0.snapshots.path())))
+        let failed = StorageError::io("write", self.0.snapshots.path());
+        if self.0.durability.is_none() {
+            return self.report(self.write_snapshot().await.map_err(failed));
+        }
+        let built = self.write_copy().await;
+        let is_refused = lacks_room(&built);
+        self.0.snapshots.copies().size().is_refused = is_refused;
+        match is_refused {
+            // The log does not grow because of this, and the disk watch reports the missing space.
+            true => built.map_err(failed),
+            false => self.report(built.map_err(failed)),
+        }
+    }
+
+    /// Writes the snapshot of a durable state, unless it does not fit.
+    async fn write_copy(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
+        let (written, copies) = (self.write_snapshot().await, self.0.snapshots.copies());
+        if !lacks_room(&written) || !copies.size().may_measure() {
+            return written;
+        }
+        // The snapshot may be much smaller or larger than the files.
+        let began = Instant::now();
+        let bytes = self.measure(u64::MAX).await?;
+        copies.size().set_measured(bytes, began.elapsed());
+        self.write_snapshot().await
     }
 
     fn report<T>(&self, built: Result<T, StorageError>) -> Result<T, StorageError> {
@@ -82,29 +120,22 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         built
     }
 
-    /// Starts a snapshot. The snapshot of a durable state releases no space, so it is refused in
-    /// advance if it does not fit.
-    async fn draft(&self, turn: &Arc<OwnedMutexGuard<()>>) -> io::Result<Draft> {
-        let snapshots = &self.0.snapshots;
-        let expected = snapshots.copies().state_bytes();
-        if self.0.durability.is_none() {
-            return snapshots.growing_draft(expected).await;
-        }
-        match snapshots.draft(expected).await {
-            // The snapshot may be much smaller than the files.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                let bytes = self.measure(Arc::clone(turn), u64::MAX).await?;
-                snapshots.draft(bytes).await
-            }
-            draft => draft,
-        }
+    async fn write_snapshot(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
+        self.in_turn(|turn| self.write_snapshot_in(turn)).await
     }
 
-    async fn write_snapshot(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
-        let turn = Arc::new(Arc::clone(&self.0.snapshot_turn).lock_owned().await);
-        let expected = self.0.snapshots.copies().state_bytes();
-        let meter = self.0.snapshots.meter(CopyStage::Saving, expected);
-        let mut draft = self.draft(&turn).await?;
+    async fn write_snapshot_in(
+        &self,
+        turn: OwnedMutexGuard<()>,
+    ) -> io::Result<SnapshotOf<C, SnapshotData>> {
+        let snapshots = &self.0.snapshots;
+        let expected = snapshots.copies().size().of_snapshot();
+        let meter = snapshots.meter(CopyStage::Saving, expected);
+        // The snapshot of a durable state releases no space, so it is refused in advance.
+        let mut draft = match self.0.durability {
+            Some(_) => snapshots.draft(expected).await?,
+            None => snapshots.growing_draft(expected).await?,
+        };
         let applied = Arc::clone(&self.0.applied).read_owned().await;
         self.check()?;
         let (this, runner) = (self.clone(), self.0.snapshots.runner());
@@ -115,7 +146,12 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             let _turn = turn;
             checkpoint(&mut meter.wrap(draft.data()))?;
             let contents = draft.commit(&encode::<C>(&meta)?, |_| Ok(()))?;
-            this.set_snapshot_bytes(contents.length());
+            *lock(&this.0.snapshot_bytes) = Some(contents.length());
+            this.0
+                .snapshots
+                .copies()
+                .size()
+                .set_written(contents.length());
             this.on_file_written(&meta);
             let next_index = meta.last_log_id.next_index();
             let snapshot = SnapshotData::stored(contents, next_index, this.on_unreadable());

@@ -16,7 +16,7 @@ use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{ValueForm, decode_value};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Applied, Durable, Machine, State, encode};
@@ -26,6 +26,10 @@ use crate::log_store::{GroupLog, LogProgress};
 use crate::snapshot::{Contents, Holder, StorageId};
 use crate::{SnapshotData, Snapshots, StorageError};
 
+/// The size of the files is updated after a commit, unless less time has passed than the last update
+/// took times this value.
+const SIZE_PAUSE_FACTOR: u32 = 100;
+
 /// The parts of a machine that only a durable state needs.
 pub(super) struct Durability<C: RaftTypeConfig> {
     storage: StorageId,
@@ -34,6 +38,8 @@ pub(super) struct Durability<C: RaftTypeConfig> {
     current: Mutex<SnapshotMetaOf<C>>,
     /// The number of snapshot files that have been written.
     files: AtomicU64,
+    /// The time from which a commit updates the size of the files.
+    size_due: Mutex<Instant>,
     /// The task that deletes the snapshot file.
     expiry: Mutex<Option<AbortOnDropHandle<()>>>,
 }
@@ -133,9 +139,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             log: log.progress(),
             current: Mutex::default(),
             files: AtomicU64::new(0),
+            size_due: Mutex::new(Instant::now()),
             expiry: Mutex::default(),
         };
-        snapshots.copies().set_durable();
+        snapshots.copies().size().is_durable = true;
         let machine = Self::with(group, state, snapshots, Some(Box::new(durability)));
         let reopened = machine.on_files("open", |state| state.reopen()).await?.1;
         let position = match reopened.as_deref().and_then(Stored::<C>::decode) {
@@ -229,7 +236,15 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let storage = self.0.durability.as_ref().map(|it| it.storage);
         let position = encode::<C>(&applied.position)?;
         let flag = [u8::from(is_installed)];
-        state.commit(&[&storage.unwrap_or_default()[..], &flag, &position].concat())
+        state.commit(&[&storage.unwrap_or_default()[..], &flag, &position].concat())?;
+        // A few short commands can make the files too large for a copy, long before the next sync.
+        let (durability, began) = (self.0.durability.as_ref(), Instant::now());
+        if let Some(durability) = durability.filter(|it| *lock(&it.size_due) <= began) {
+            let bytes = state.size();
+            self.0.snapshots.copies().size().set_files(bytes);
+            *lock(&durability.size_due) = began + began.elapsed() * SIZE_PAUSE_FACTOR;
+        }
+        Ok(())
     }
 
     /// Makes everything that has been applied durable, and returns the position of the snapshot
@@ -258,7 +273,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let sync = |state: &mut dyn Durable| state.sync().map(|()| state.size());
         let (position, bytes) = self.on_files("sync", sync).await?;
         durability.set_current(position);
-        self.0.snapshots.copies().set_state_bytes(bytes);
+        self.0.snapshots.copies().size().set_files(bytes);
         let failed = StorageError::io("delete", self.0.snapshots.path());
         *lock(&self.0.snapshot_bytes) = None;
         self.snapshots().delete().await.map_err(failed)

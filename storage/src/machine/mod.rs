@@ -218,12 +218,6 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.0.snapshots.copies().clone()
     }
 
-    /// Records the size of a new current snapshot.
-    fn set_snapshot_bytes(&self, bytes: u64) {
-        *lock(&self.0.snapshot_bytes) = Some(bytes);
-        self.0.snapshots.copies().set_state_bytes(bytes);
-    }
-
     /// Returns the size in bytes of the current snapshot, or 0 if there is none.
     pub fn snapshot_bytes(&self) -> u64 {
         lock(&self.0.snapshot_bytes).unwrap_or(0)
@@ -288,7 +282,12 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                     .meter(CopyStage::Loading, contents.length());
                 let mut input = meter.wrap(contents.reader());
                 let restored = applied.state.restore(&mut input);
-                this.set_snapshot_bytes(contents.length());
+                *lock(&this.0.snapshot_bytes) = Some(contents.length());
+                this.0
+                    .snapshots
+                    .copies()
+                    .size()
+                    .set_loaded(contents.length());
                 // The state machine may have ignored or replaced an error, or stopped reading early.
                 io::copy(&mut input, &mut io::sink()).and(restored)
             };

@@ -98,7 +98,8 @@ pub trait Durable {
     fn sync(&mut self) -> io::Result<()>;
 
     /// Returns the approximate size of the files in bytes. More of the log is kept for a larger state,
-    /// because copying it costs more. Defaults to 0.
+    /// because copying it costs more, and a node warns if a copy would not fit on its disk. Defaults
+    /// to 0.
     fn size(&self) -> u64 {
         0
     }

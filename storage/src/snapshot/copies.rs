@@ -4,15 +4,16 @@
 //! All of them read a snapshot through [`Snapshots`](super::Snapshots).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use quicraft_transport::NodeId;
+use quicraft_transport::{GroupId, NodeId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::size::StateSize;
 use crate::lock::lock;
 
 /// The cost of copying one group's state, and the copies that are in progress, from
@@ -23,8 +24,7 @@ pub struct Copies(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    state_bytes: AtomicU64,
-    is_durable: AtomicBool,
+    size: Mutex<StateSize>,
     readers: AtomicU64,
     holds: Mutex<BTreeMap<Holder, Hold>>,
     released: Notify,
@@ -63,7 +63,13 @@ impl Copies {
     /// Returns the number of bytes that a copy is expected to have. That is the size of the files of a
     /// [durable](crate::Durable) state, and the size of the latest snapshot of any other state.
     pub fn state_bytes(&self) -> u64 {
-        self.0.state_bytes.load(Ordering::Relaxed)
+        self.size().bytes
+    }
+
+    /// Returns whether this node has refused to write its latest copy of a durable state, because the
+    /// disk [lacked the space](crate::DiskWatch::missing_for_copies).
+    pub fn is_refused(&self) -> bool {
+        self.size().is_refused
     }
 
     /// Returns whether a copy is running or may resume. Replacing the snapshot does not harm a running
@@ -105,20 +111,8 @@ impl Copies {
         holds.map(|(_, hold)| hold.next_index).min()
     }
 
-    pub(crate) fn set_state_bytes(&self, bytes: u64) {
-        self.0.state_bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    pub(crate) fn set_durable(&self) {
-        self.0.is_durable.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns the disk space that is needed to receive and load a snapshot of `length` bytes.
-    pub(super) fn space_to_receive(&self, length: u64) -> u64 {
-        match self.0.is_durable.load(Ordering::Relaxed) {
-            true => length.saturating_add(length.saturating_sub(self.state_bytes())),
-            false => length,
-        }
+    pub(crate) fn size(&self) -> MutexGuard<'_, StateSize> {
+        lock(&self.0.size)
     }
 
     pub(super) fn new_reader(&self) -> Holder {
@@ -177,6 +171,27 @@ impl Copies {
     }
 }
 
+/// The [`Copies`] of the groups on one disk.
+#[derive(Debug, Default)]
+pub(crate) struct AllCopies(Mutex<BTreeMap<GroupId, Weak<Shared>>>);
+
+impl AllCopies {
+    /// Returns new `Copies` for `group`, which are listed until they are dropped or replaced.
+    pub(crate) fn add(&self, group: GroupId) -> Copies {
+        let copies = Copies::default();
+        lock(&self.0).insert(group, Arc::downgrade(&copies.0));
+        copies
+    }
+
+    /// Calls `visit` for each group.
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(GroupId, Copies)) {
+        lock(&self.0).retain(|&group, shared| {
+            let visited = shared.upgrade().map(|it| visit(group, Copies(it)));
+            visited.is_some()
+        });
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::{sleep, timeout};
@@ -215,14 +230,5 @@ mod tests {
         }
         copies.ended().await;
         assert_eq!(began.elapsed(), 10 * MINUTE);
-    }
-
-    #[test]
-    fn durable_state_needs_room_for_the_snapshot_and_for_its_own_growth() {
-        let copies = Copies::default();
-        copies.set_state_bytes(30);
-        assert_eq!(copies.space_to_receive(100), 100);
-        copies.set_durable();
-        assert_eq!([10, 100].map(|it| copies.space_to_receive(it)), [10, 170]);
     }
 }

@@ -11,6 +11,7 @@ use quicraft_transport::folder_lock::FolderLock;
 use tokio::sync::OwnedMutexGuard;
 
 use super::file::{Contents, FileWriter, no_room};
+use super::memory::MemoryTurns;
 use crate::disk::Disk;
 use crate::lock::lock;
 use crate::progress::Meter;
@@ -34,6 +35,7 @@ pub(crate) struct SnapshotDirectory {
     owners: Mutex<Owners>,
     /// Held while a snapshot is written whose expected size does not fit on the disk.
     low_space_turn: Arc<tokio::sync::Mutex<()>>,
+    memory_turns: MemoryTurns,
     id: Mutex<Option<StorageId>>,
 }
 
@@ -68,6 +70,7 @@ impl SnapshotDirectory {
             runner,
             owners,
             low_space_turn: Arc::default(),
+            memory_turns: MemoryTurns::default(),
             id: Mutex::default(),
         }
     }
@@ -98,7 +101,7 @@ impl SnapshotDirectory {
             directory: Arc::clone(self),
             group,
             owner: Some(owner),
-            copies: Copies::default(),
+            copies: self.watch.all_copies().add(group),
             suspicion: Suspicion::default(),
         }
     }
@@ -236,9 +239,25 @@ impl Snapshots {
         self.runner().run(load).await
     }
 
+    /// Runs `save`, which saves the group's state in memory, once the node has the memory for that.
+    pub(crate) async fn in_memory_turn<T>(&self, save: impl Future<Output = T>) -> T {
+        let total = || {
+            let (all, mut total) = (self.directory.watch.all_copies(), 0);
+            all.for_each(|_, copies| {
+                let size = copies.size();
+                total += if size.is_durable { 0 } else { size.bytes };
+            });
+            total
+        };
+        let (turns, bytes) = (&self.directory.memory_turns, self.copies.state_bytes());
+        turns.run(bytes, total, save).await
+    }
+
     /// Starts a new snapshot of `bytes` bytes.
     pub(crate) async fn draft(&self, bytes: u64) -> io::Result<Draft> {
-        let claim = self.directory.watch.claim(bytes).await;
+        let watch = &self.directory.watch;
+        let margin = watch.margin_for(self.copies.size().is_durable);
+        let claim = watch.claim_leaving(margin, bytes).await;
         self.create(claim.ok_or_else(|| no_room(bytes))?, None)
             .await
     }

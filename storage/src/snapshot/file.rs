@@ -45,6 +45,11 @@ pub(super) fn no_room(bytes: u64) -> io::Error {
     io::Error::new(io::ErrorKind::StorageFull, message)
 }
 
+/// Returns whether `result` is an error such as [`no_room`].
+pub(crate) fn lacks_room<T>(result: &io::Result<T>) -> bool {
+    matches!(result, Err(error) if error.kind() == io::ErrorKind::StorageFull)
+}
+
 /// Writes the data of a snapshot to an empty file.
 #[derive(Debug)]
 pub(super) struct FileWriter {

@@ -21,12 +21,14 @@
 mod copies;
 mod directory;
 mod file;
+mod memory;
+mod size;
 mod transfer;
 
 pub use copies::Copies;
-pub(crate) use copies::Holder;
+pub(crate) use copies::{AllCopies, Holder};
 pub use directory::Snapshots;
 pub(crate) use directory::{Draft, SnapshotDirectory, StorageId, Suspicion};
-pub(crate) use file::Contents;
+pub(crate) use file::{Contents, lacks_room};
 pub(crate) use transfer::OnUnreadable;
 pub use transfer::{IncomingSnapshot, SnapshotData};

@@ -12,7 +12,7 @@ use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use super::{Contents, Copies, Draft, Holder, Snapshots};
+use super::{Contents, Copies, Draft, Holder, Snapshots, lacks_room};
 use crate::CopyStage;
 use crate::error::Damage;
 use crate::limits::DEFERRED_SNAPSHOT_LIFETIME;
@@ -236,8 +236,11 @@ impl SnapshotIo for Snapshots {
     }
 
     async fn receive(&self, length: u64) -> io::Result<IncomingSnapshot> {
+        let space = self.copies().size().to_receive(length);
+        let draft = self.draft(space).await;
+        self.copies().size().refused_incoming = if lacks_room(&draft) { length } else { 0 };
         Ok(IncomingSnapshot {
-            draft: Some(self.draft(self.copies().space_to_receive(length)).await?),
+            draft: Some(draft?),
             meter: self.meter(CopyStage::Receiving, length),
             runner: self.runner().clone(),
         })

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::digest::{digest, has_digest};
 use super::{ignored, named};
+use crate::large_buffer::LargeBuffer;
 use crate::raft_common::codec::CodecError;
 use crate::raft_limits::SERIALIZE_DEPTH_MAX;
 
@@ -18,7 +19,7 @@ use crate::raft_limits::SERIALIZE_DEPTH_MAX;
 /// Verification takes several times as long as encoding. It is a separate step so that it can run
 /// after the caller has released its lock on the value.
 pub struct LargeValue<T> {
-    bytes: BytesMut,
+    bytes: LargeBuffer,
     digest: u64,
     value: PhantomData<fn() -> T>,
 }
@@ -38,13 +39,18 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     /// could overflow the stack.
     pub fn encode(value: &T) -> Result<Self, CodecError> {
         let digest = digest(value, SERIALIZE_DEPTH_MAX).map_err(named::with_depth_limit)?;
-        let mut bytes = BytesMut::new();
-        named::encode(value, BytesMode::Normal, &mut bytes)?;
         Ok(Self {
-            bytes,
+            bytes: encode(value)?,
             digest,
             value: PhantomData,
         })
+    }
+
+    /// Returns the bytes, which must not be relied on until they are [verified](Self::verify). This
+    /// function is public only so that Quicraft's other crates can use it.
+    #[doc(hidden)]
+    pub fn unverified(&self) -> &[u8] {
+        &self.bytes
     }
 
     /// Checks that the bytes decode to the original value, and returns them.
@@ -66,7 +72,7 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     ) -> Result<Bytes, CodecError> {
         let reason = match decode(&self.bytes) {
             Ok(value) if has_digest(&value, self.digest) => {
-                return Ok(self.bytes.freeze());
+                return Ok(self.bytes.into_vec().into());
             }
             Ok(_) => "it decodes to a different value".to_owned(),
             Err(error) if named::is_too_deep(&error) => return Err(named::TOO_DEEP),
@@ -96,10 +102,14 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     /// Returns [`CodecError::IgnoredField`] if data would be lost, and otherwise the errors of
     /// [`LargeValue::decode`].
     pub fn decode_all(bytes: &[u8], may_ignore: fn(&str) -> bool) -> Result<T, CodecError> {
-        let (value, mut kept) = (Self::decode(bytes)?, BytesMut::with_capacity(bytes.len()));
-        named::encode(&value, BytesMode::Normal, &mut kept)?;
-        ignored::check(bytes, &kept, may_ignore).map(|()| value)
+        let value = Self::decode(bytes)?;
+        ignored::check(bytes, &encode(&value)?, may_ignore).map(|()| value)
     }
+}
+
+fn encode<T: Serialize>(value: &T) -> Result<LargeBuffer, CodecError> {
+    let mut bytes = LargeBuffer::default();
+    named::write(value, BytesMode::Normal, &mut bytes).map(|()| bytes)
 }
 
 #[cfg(test)]

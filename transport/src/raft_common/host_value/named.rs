@@ -28,7 +28,17 @@ pub(super) fn encode<T: Serialize + ?Sized>(
     bytes_mode: BytesMode,
     into: &mut BytesMut,
 ) -> Result<(), CodecError> {
-    let mut serializer = Serializer::new(Appended(into))
+    write(value, bytes_mode, Appended(into))
+}
+
+/// Works like [`encode`] for any output.
+#[inline]
+pub(super) fn write<T: Serialize + ?Sized>(
+    value: &T,
+    bytes_mode: BytesMode,
+    output: impl io::Write,
+) -> Result<(), CodecError> {
+    let mut serializer = Serializer::new(output)
         .with_struct_map()
         .with_human_readable()
         .with_bytes(bytes_mode);

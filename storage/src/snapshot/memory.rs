@@ -1,0 +1,88 @@
+//! Limits the memory that the snapshots of all groups use at the same time.
+//!
+//! Saving a state in memory usually takes two more copies of it. Groups that are written evenly are
+//! due for their snapshots together, so a node would briefly need three times the size of all states.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+/// The size below which a snapshot never waits.
+const SMALL_BYTES: u64 = 1 << 20;
+
+/// The snapshots in progress may cover the total size of the states divided by this value. A larger
+/// snapshot runs alone.
+const TOTAL_DIVISOR: u64 = 4;
+
+/// The number of permits that stand for the whole limit.
+const PERMITS: u32 = 1_024;
+
+/// How long one snapshot may hold up others. A slow state must not stop the snapshots of other groups.
+const TURN_MAX: Duration = Duration::from_secs(2);
+
+/// The turns of one node's snapshots.
+#[derive(Debug)]
+pub(crate) struct MemoryTurns(Semaphore);
+
+impl Default for MemoryTurns {
+    fn default() -> Self {
+        Self(Semaphore::new(PERMITS as usize))
+    }
+}
+
+impl MemoryTurns {
+    /// Runs `save`, which saves a state of about `bytes` bytes, when its turn has come. `total` returns
+    /// the size of all states.
+    pub(crate) async fn run<T>(
+        &self,
+        bytes: u64,
+        total: impl FnOnce() -> u64,
+        save: impl Future<Output = T>,
+    ) -> T {
+        let mut save = pin!(save);
+        if bytes >= SMALL_BYTES {
+            let _turn = self.0.acquire_many(permits(bytes, total())).await;
+            if let Ok(saved) = timeout(TURN_MAX, &mut save).await {
+                return saved;
+            }
+        }
+        save.await
+    }
+}
+
+fn permits(bytes: u64, total: u64) -> u32 {
+    let share = bytes.saturating_mul(TOTAL_DIVISOR * u64::from(PERMITS)) / total.max(1);
+    u32::try_from(share).map_or(PERMITS, |it| it.clamp(1, PERMITS))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// Saves states with these sizes in MiB and durations in seconds, and returns when each one ends.
+    async fn ends<const N: usize>(states: [(u64, u64); N]) -> Vec<u64> {
+        let (turns, began) = (MemoryTurns::default(), Instant::now());
+        let total = || states.iter().map(|it| it.0 << 20).sum();
+        let save = async |(mib, seconds): (u64, u64)| {
+            let work = async { sleep(Duration::from_secs(seconds)).await };
+            turns.run(mib << 20, total, work).await;
+            began.elapsed().as_secs()
+        };
+        join_all(states.map(save)).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quarter_of_the_states_is_saved_at_a_time() {
+        assert_eq!(ends([(10, 1); 8]).await, [1, 1, 2, 2, 3, 3, 4, 4]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_state_delays_large_ones_briefly_and_small_ones_not_at_all() {
+        assert_eq!(ends([(10, 60), (10, 1), (0, 1)]).await, [60, 3, 1]);
+    }
+}
