@@ -41,6 +41,15 @@ groups:
           summary: "{{ $labels.instance }} will soon refuse new data: {{ $value | humanize1024 }}B are free."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
+      - alert: QuicraftNoRoomForCopy
+        expr: quicraft_health_reason{reason="no_room_for_copy"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has too little disk space to copy or back up a shard."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
       - alert: QuicraftClockWrong
         expr: quicraft_health_reason{reason="wrong_clock"} == 1
         for: 5m

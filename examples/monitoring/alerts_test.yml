@@ -324,6 +324,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="no_room_for_copy"}'
+        values: 0 1x10
+    alert_rule_test:
+      - alertname: QuicraftNoRoomForCopy
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuicraftNoRoomForCopy
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: no_room_for_copy, severity: warning }
+            exp_annotations:
+              summary: "a has too little disk space to copy or back up a shard."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
       - series: 'quicraft_health_reason{instance="a",reason="snapshot_failed"}'
         values: 0 1x10
     alert_rule_test:

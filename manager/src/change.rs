@@ -191,6 +191,18 @@ pub enum GroupRefusal {
     /// The voters have changed since a joint change was planned, so it has to be planned again.
     #[error("its voters have changed")]
     VotersChanged,
+    /// The node needs a copy of the state, which does not fit on the leader's disk.
+    #[error(
+        "the disk of node {leader} needs {} MiB more for a copy of the state; the change continues \
+         once it has that space (see docs/runbook/full-disk.md)",
+        missing.div_ceil(1 << 20)
+    )]
+    NoRoomForCopy {
+        /// The leader's node ID.
+        leader: u64,
+        /// The free space that is missing, in bytes.
+        missing: u64,
+    },
 }
 
 fn behind(entries: &Option<u64>) -> String {
@@ -212,7 +224,10 @@ impl GroupRefusal {
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Lagging { .. } | Self::NotTransferred { .. } | Self::VotersChanged => true,
-            Self::LastVoter { .. } | Self::NotVoter { .. } | Self::InvalidNode { .. } => false,
+            Self::LastVoter { .. }
+            | Self::NotVoter { .. }
+            | Self::InvalidNode { .. }
+            | Self::NoRoomForCopy { .. } => false,
         }
     }
 }

@@ -688,6 +688,13 @@ fn steps_refusals_and_actions_have_golden_bytes() {
         (kept, "03 03 01 02 05 06"),
         (invalid, "04 01 61"),
         (GroupRefusal::VotersChanged, "05"),
+        (
+            GroupRefusal::NoRoomForCopy {
+                leader: 1,
+                missing: 9,
+            },
+            "06 01 09",
+        ),
     ]);
     all_variants(&[(GroupRole::Voter, "00"), (GroupRole::Learner, "01")]);
     all_variants(&[

@@ -33,7 +33,7 @@ pub type Inspect<'a> = &'a mut (dyn FnMut(BackupProgress<'_>, &[u8]) -> io::Resu
 #[non_exhaustive]
 pub enum FileError {
     /// The backup cannot be read, or does not pass verification.
-    #[error("cannot use {}{}", name_of(path, "standard input"), advice(source))]
+    #[error("cannot use {}", name_of(path, "standard input"))]
     Input {
         /// The backup's path.
         path: PathBuf,
@@ -109,16 +109,6 @@ pub fn describe(summary: &BackupSummary) -> String {
         summary.bytes,
         began.unwrap_or_default()
     )
-}
-
-/// Returns the cause together with advice, for the errors that have a common remedy.
-fn advice(error: &BackupError) -> String {
-    match error {
-        BackupError::NotABackup => {
-            format!(": {error}; if it was compressed, for example with gzip, decompress it first")
-        }
-        _ => String::new(),
-    }
 }
 
 /// Describes the groups in a backup as a table, with one line for each.

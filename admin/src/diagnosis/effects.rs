@@ -25,6 +25,7 @@ pub(super) enum Effect {
     MayNotRestart,
     Expiring,
     Filling,
+    Uncopyable,
     Growing,
     Lagging,
     Unsettled,
@@ -56,6 +57,7 @@ impl Effect {
             Self::MayNotRestart => ["may be unable to restart"; 2],
             Self::Expiring => ["will soon be unable to restart or reconnect"; 2],
             Self::Filling => ["may run out of disk space"; 2],
+            Self::Uncopyable => ["may be impossible to copy or back up"; 2],
             Self::Growing => [
                 "has a log that keeps growing",
                 "have logs that keep growing",

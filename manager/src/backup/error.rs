@@ -27,7 +27,10 @@ pub enum BackupError {
     #[error("cannot read the backup")]
     Read(#[source] io::Error),
     /// The input does not start like a backup.
-    #[error("the file is not a Quicraft backup")]
+    #[error(
+        "the file is not a Quicraft backup; if it was compressed, for example with gzip, \
+         decompress it first"
+    )]
     NotABackup,
     /// The backup has a format that this version of Quicraft cannot read.
     #[error(

@@ -152,6 +152,13 @@ where
             step => step,
         };
         let (mut leader, mut changed) = (view.me, None);
+        if step == GroupStep::AddLearner && !goal.dry {
+            raft.prefer_copy().await;
+        } else if matches!(step, GroupStep::AwaitLag { .. })
+            && let Some(missing) = raft.missing_for_copy_to(&id)
+        {
+            return Err(GroupRefusal::NoRoomForCopy { leader, missing }.into());
+        }
         let change = change_of(step, id, votes, node).filter(|_| !goal.dry);
         if let Some((members, retain)) = change {
             changed = self.write(members, retain, metrics).await?;

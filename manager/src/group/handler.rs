@@ -94,7 +94,9 @@ where
             method::CHANGE => {
                 let goal = decoded(&body)?;
                 let change = self.membership.change(&self.reader, goal, deadline).boxed();
-                or_refusal(change.await).encode()
+                let changed = change.await;
+                or_refusal(changed.map_err(|it| super::first_copy::for_version(it, version)))
+                    .encode()
             }
             method::SET_VOTERS => {
                 let change = self.membership.set_voters(decoded(&body)?, deadline);

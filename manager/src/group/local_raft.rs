@@ -16,7 +16,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{LogIdOf, VoteOf, WatchReceiverOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ServerState};
-use quicraft_storage::SnapshotErrors;
+use quicraft_storage::LogSizes;
 use quicraft_transport::openraft_010::compat::{MembershipTypes, StandardMembership};
 use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
@@ -51,8 +51,8 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) commit_waiters: CommitWaiters,
     /// The entries that wait for the state machine, if the log reports its sizes.
     pub(super) backlog: Option<Arc<Backlog>>,
-    /// The errors of the state machines on this group's disk, if the application has named it.
-    pub(super) snapshot_errors: Option<SnapshotErrors>,
+    /// The sizes of the log's entries and its disk, if the log reports them.
+    pub(super) log_sizes: Option<Arc<dyn LogSizes>>,
     /// The copies of the replica, if its storage reports them.
     pub(super) copies: Option<quicraft_storage::Copies>,
 }
@@ -169,10 +169,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         &self,
         work: impl Future<Output = Result<T, MemberError>>,
     ) -> Result<T, MemberError> {
-        let Some(errors) = &self.snapshot_errors else {
+        let Some(sizes) = &self.log_sizes else {
             return work.await;
         };
-        let failure = errors.next(self.origin.id);
+        let failure = sizes.disk().snapshot_errors().next(self.origin.id);
         tokio::select! {
             biased;
             result = work => result,

@@ -28,7 +28,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without an applied entry after which a group's cached entries are released.
 const CACHE_IDLE: Duration = Duration::from_secs(10);
 
-/// The entries that are kept after a snapshot may use `log_bytes_max` divided by this value.
+/// The entries that are kept after a snapshot may use `log_bytes_max` divided by this value. On a low
+/// disk, those that a running copy needs may use the free space divided by this value.
 const KEPT_DIVISOR: u64 = 4;
 
 /// Configures openraft to keep at least `most` log entries that a snapshot already covers. Returns
@@ -170,19 +171,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         let Some(sizes) = &self.sizes else {
             return purgeable(first, recent, lagging);
         };
-        if sizes.disk().is_low() {
-            return purgeable(first, snapshot_end, None);
-        }
         let within = |from: u64, bytes_max| {
             first_within(from.max(first)..snapshot_end, bytes_max, |it| {
                 sizes.bytes(it)
             })
         };
         let (config, copies) = (&raft.origin.config, raft.copies.as_ref());
-        let room = sizes
-            .disk()
-            .level()
-            .map(|it| it.free.saturating_sub(it.needed(true)));
+        let level = sizes.disk().level();
+        if sizes.disk().is_low() {
+            // A copy whose entries are purged would start again, and use even more space.
+            let kept = level.map_or(0, |it| it.free / KEPT_DIVISOR);
+            let needed = copies.and_then(Copies::needed_by_running);
+            return purgeable(first, snapshot_end, needed.map(|from| within(from, kept)));
+        }
+        let room = level.map(|it| it.free.saturating_sub(it.needed(true)));
         let state_bytes = copies.map_or(0, Copies::state_bytes);
         let cheaper = within(
             first,

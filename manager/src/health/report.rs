@@ -194,6 +194,14 @@ pub enum Reason {
         /// Whether the clock is ahead of the others, as opposed to behind them.
         is_ahead: bool,
     },
+    /// This node's disk has too little free space for a copy of some groups. They keep serving, but
+    /// this node cannot back them up, or exchange a copy with a new or lagging replica.
+    NoRoomForCopy {
+        /// The groups whose copies would not fit.
+        groups: Vec<GroupName>,
+        /// The free space that is missing for the largest of them, in bytes.
+        missing: u64,
+    },
 }
 
 impl Reason {
@@ -215,7 +223,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(crate) const LABELS: [&str; 14] = [
+    pub(crate) const LABELS: [&str; 15] = [
         "starting",
         "stopping",
         "excluded",
@@ -230,6 +238,7 @@ impl Reason {
         "other_cluster",
         "restored",
         "wrong_clock",
+        "no_room_for_copy",
     ];
 
     /// Returns a short, stable name for use in metrics and logs.
@@ -249,6 +258,7 @@ impl Reason {
             Self::OtherCluster { .. } => 11,
             Self::Restored => 12,
             Self::WrongClock { .. } => 13,
+            Self::NoRoomForCopy { .. } => 14,
         }]
     }
 
@@ -259,6 +269,7 @@ impl Reason {
             | Self::NoQuorum { groups, .. }
             | Self::CatchingUp { groups }
             | Self::SnapshotFailed { groups, .. }
+            | Self::NoRoomForCopy { groups, .. }
             | Self::ReplicasDiffer { groups, .. } => groups,
             _ => &[],
         }
@@ -278,6 +289,7 @@ impl Reason {
                 let side = if *is_ahead { "ahead of" } else { "behind" };
                 format!("{} {side} most nodes", approximately(*difference))
             }
+            Self::NoRoomForCopy { missing, .. } => format!("{} MiB", missing.div_ceil(1 << 20)),
             _ => String::new(),
         }
     }
@@ -310,6 +322,7 @@ impl Reason {
             | Self::PeersLowOnSpace { .. }
             | Self::SnapshotFailed { .. }
             | Self::WrongClock { .. }
+            | Self::NoRoomForCopy { .. }
             | Self::Restored => false,
             Self::ReplicasDiffer { is_outvoted, .. } => *is_outvoted,
             _ => true,
@@ -411,6 +424,12 @@ impl fmt::Display for Reason {
                 f,
                 "the node's clock is {}, so it may refuse valid certificates; correct the clock",
                 self.detail()
+            ),
+            Self::NoRoomForCopy { groups, .. } => write!(
+                f,
+                "the disk needs {} more to copy or back up {}; see docs/runbook/full-disk.md",
+                self.detail(),
+                named(groups)
             ),
         }
     }

@@ -7,6 +7,7 @@ mod links;
 mod other_cluster;
 mod probe;
 mod quorum;
+mod snapshots;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -276,21 +277,6 @@ impl Monitor {
         self.assess()
     }
 
-    /// Returns the reason that lists the running groups whose latest snapshot has failed.
-    fn failed_snapshots(&self) -> Option<Reason> {
-        let of_disk = |disk: &DiskWatch| disk.snapshot_errors().all();
-        let errors: BTreeMap<_, _> = lock(&self.state).disks.iter().flat_map(of_disk).collect();
-        if errors.is_empty() {
-            return None;
-        }
-        let running = self.local().running().into_iter();
-        let failed = running.filter_map(|it| Some((it.name().clone(), errors.get(&it.id())?)));
-        let failed: BTreeMap<_, _> = failed.collect();
-        let error = failed.values().next()?.in_full();
-        let groups = failed.into_keys().collect();
-        Some(Reason::SnapshotFailed { groups, error })
-    }
-
     /// Builds a new report, and updates the gauges and the log from it.
     fn assess(&self) -> Health {
         let (local, table) = (self.local(), &self.local().table);
@@ -309,7 +295,8 @@ impl Monitor {
         let samples = groups.into_iter().map(|group| group.sample());
         let samples = samples.filter(|it| it.status.failure.is_some() || has_clients(it));
         let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
-        let (counts, failed_snapshots) = (table.counts(), self.failed_snapshots());
+        let disks = lock(&self.state).disks.clone();
+        let (counts, of_snapshots) = (table.counts(), snapshots::reasons(local, &disks));
         let (of_node, is_out) = self.reason_of_node(samples.len() + counts.resting);
         let other_cluster = other_cluster::reason(&self.directory);
         let restored = self.directory.cluster().filter(|it| it.is_behind());
@@ -345,7 +332,7 @@ impl Monitor {
             of_node => {
                 reasons.extend(other_cluster.into_iter().chain(restored).chain(of_node));
                 reasons.extend(state.reasons_of(&groups, &local.transport));
-                reasons.extend(failed_snapshots.into_iter().chain(local.findings.reason()));
+                reasons.extend(of_snapshots.chain(local.findings.reason()));
             }
         }
         reasons.extend(self.update_low_peers(&state));

@@ -20,6 +20,8 @@ const STATE_BYTES: u64 = 4 << 20;
 struct Probe {
     saves: AtomicU64,
     loads: AtomicU64,
+    /// The bytes that the state has in addition to [`STATE_BYTES`].
+    growth: AtomicU64,
     blocked: Mutex<Option<CopyStage>>,
     changed: Condvar,
 }
@@ -38,6 +40,10 @@ impl Probe {
         );
     }
 
+    fn state_bytes(&self) -> u64 {
+        STATE_BYTES + self.growth.load(Ordering::Relaxed)
+    }
+
     fn counts(&self) -> [u64; 2] {
         [&self.saves, &self.loads].map(|it| it.load(Ordering::Relaxed))
     }
@@ -45,6 +51,7 @@ impl Probe {
 
 /// A state that only takes up space.
 struct Ballast {
+    file: File,
     path: PathBuf,
     bookmarks: Vec<Vec<u8>>,
     probe: Arc<Probe>,
@@ -56,7 +63,7 @@ impl StreamingStateMachine for Ballast {
     type Checkpoint = Arc<Probe>;
 
     fn apply(&mut self, (): ()) -> io::Result<()> {
-        Ok(())
+        self.file.set_len(self.probe.state_bytes())
     }
 
     fn checkpoint(&self) -> io::Result<Arc<Probe>> {
@@ -65,7 +72,8 @@ impl StreamingStateMachine for Ballast {
 
     fn save(probe: Arc<Probe>, output: &mut dyn Write) -> io::Result<()> {
         probe.saves.fetch_add(1, Ordering::Relaxed);
-        io::copy(&mut io::repeat(0).take(STATE_BYTES), output)?;
+        let block = vec![0; 1 << 20];
+        (0..probe.state_bytes() >> 20).try_for_each(|_| output.write_all(&block))?;
         probe.pass(CopyStage::Saving);
         Ok(())
     }
@@ -81,7 +89,8 @@ impl DurableStateMachine for Ballast {
     type Settings = Arc<Probe>;
 
     fn open(directory: &Path, probe: &Arc<Probe>) -> io::Result<Self> {
-        File::create(directory.join("ballast"))?.set_len(STATE_BYTES)?;
+        let file = File::create(directory.join("ballast"))?;
+        file.set_len(STATE_BYTES)?;
         let (path, probe) = (directory.join("bookmarks"), Arc::clone(probe));
         let decode = |bytes: Vec<u8>| {
             bincode::decode_from_slice(&bytes, bincode::config::standard())
@@ -90,6 +99,7 @@ impl DurableStateMachine for Ballast {
         };
         let bookmarks = fs::read(&path).map(decode).unwrap_or_default();
         Ok(Self {
+            file,
             path,
             bookmarks,
             probe,
@@ -156,15 +166,20 @@ async fn files_are_deleted(cluster: &TestCluster) {
     eventually(|| !cluster.nodes().any(exists)).await;
 }
 
+/// Writes until every node has synced its state after the entry at `index`.
+async fn write_past(cluster: &TestCluster, index: u64) {
+    let operations = |node: &Node| node.manager().operations(shard(node).name()).unwrap();
+    let has_synced = |node: &Node| operations(node).status().snapshot_index > Some(index);
+    while !cluster.nodes().all(has_synced) {
+        write(cluster.node(1)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_was_down_catches_up_from_the_retained_log() {
     let (mut cluster, probe) = start(u64::MAX).await;
     cluster.stop(3).await.unwrap();
-    let operations = |node: &Node| node.manager().operations(shard(node).name()).unwrap();
-    let has_synced = |node: &Node| operations(node).status().snapshot_index > Some(1_500);
-    while !cluster.nodes().all(has_synced) {
-        write(cluster.node(1)).await;
-    }
+    write_past(&cluster, 1_500).await;
     cluster.restart(3).await.unwrap();
     shard(cluster.node(3)).read(|_| ()).await.unwrap();
     assert_eq!(probe.counts(), [0, 0]);
@@ -219,5 +234,54 @@ async fn lost_files_and_a_backup_each_cause_one_save_whose_file_is_deleted() {
     snapshot(cluster.node(2)).await;
     files_are_deleted(&cluster).await;
     assert_eq!(probe.counts(), [2, 1]);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_node_replays_a_short_log_but_gets_a_copy_instead_of_a_long_one() {
+    let (mut cluster, probe) = start(u64::MAX).await;
+    for (entries, copies) in [(100, 0), (2_500, 1)] {
+        write_past(&cluster, entries).await;
+        let added = cluster.add_node().await.unwrap();
+        shard(cluster.node(added)).read(|_| ()).await.unwrap();
+        assert_eq!(probe.counts(), [copies; 2]);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+/// The state is a sparse file that is larger than the free space.
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_that_does_not_fit_is_announced_and_refused_until_it_fits() {
+    use quicraft::manager::health::{DiskWatch, Reason};
+
+    let (mut cluster, probe) = start(0).await;
+    let (first, disk) = (
+        cluster.node(1).clone(),
+        DiskWatch::new(cluster.directory(1)),
+    );
+    disk.update(None).await.unwrap();
+    let free = disk.level().unwrap().free;
+    probe.growth.store(2 * free, Ordering::Relaxed);
+    write(&first).await;
+    purge_logs(&cluster, shard, 0).await;
+    let missing = || {
+        first.health().reasons.iter().find_map(|it| match it {
+            Reason::NoRoomForCopy { missing, .. } => Some(*missing),
+            _ => None,
+        })
+    };
+    eventually(|| missing() > Some(free / 2)).await;
+    assert!(first.health().is_ready());
+    assert_eq!(probe.counts(), [0, 0]);
+
+    let error = format!("{:#}", cluster.add_node().await.unwrap_err());
+    assert!(error.contains("MiB more for a copy"), "{error}");
+    assert_eq!(probe.counts(), [1, 0], "the leader measures its state");
+    assert!(first.snapshot_errors().is_empty());
+
+    probe.growth.store(0, Ordering::Relaxed);
+    write(&first).await;
+    eventually(|| missing().is_none() && probe.counts() == [2, 1]).await;
     cluster.shutdown().await.unwrap();
 }

@@ -153,6 +153,11 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
             "fix the cause; the node tries again by itself",
             Effect::Growing,
         ),
+        "no_room_for_copy" => (
+            format!("{have} too little disk space for a copy, and {detail} are missing"),
+            "delete data or enlarge the disk; see docs/runbook/full-disk.md",
+            Effect::Uncopyable,
+        ),
         "catching_up" => (
             format!("{are} catching up"),
             "wait; if this lasts, check the node's disk and network, and the speed of `apply`",

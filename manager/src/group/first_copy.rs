@@ -1,0 +1,94 @@
+//! Decides how a new member of a group gets its state: from the whole log, or from a copy.
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::storage::RaftStateMachine;
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+
+use super::local_raft::{LocalRaft, matched};
+use crate::change::GroupRefusal;
+use crate::forward::MemberError;
+
+/// The first protocol version that knows [`GroupRefusal::NoRoomForCopy`].
+const REFUSAL_SINCE: u16 = 8;
+
+/// The number of bytes that can be copied in the time that it takes to replay an entry, apart from
+/// the entry's own bytes.
+const ENTRY_COST_BYTES: u64 = 4 << 10;
+
+/// The cost in bytes of a copy, apart from the state's own bytes.
+const COPY_COST_BYTES: u64 = 4 << 20;
+
+/// Returns whether copying a state costs less than replaying the `entries` that have led to it.
+const fn is_copy_cheaper(state_bytes: u64, entries: u64, log_bytes: u64) -> bool {
+    let replay = log_bytes.saturating_add(entries.saturating_mul(ENTRY_COST_BYTES));
+    state_bytes.saturating_add(COPY_COST_BYTES) < replay
+}
+
+/// Returns `error` in a form that a caller with the protocol version `version` can decode.
+pub(super) fn for_version(error: MemberError, version: u16) -> MemberError {
+    match error {
+        MemberError::Refused(GroupRefusal::NoRoomForCopy { .. }) if version < REFUSAL_SINCE => {
+            MemberError::NotNow(error.to_string())
+        }
+        error => error,
+    }
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
+    /// Makes this leader send a copy to members without any state, if that is cheaper and fits on its
+    /// disk. openraft sends one only if it lacks an entry, so this purges the first entry.
+    pub(super) async fn prefer_copy(&self) {
+        let (Some(sizes), Some(copies)) = (&self.log_sizes, &self.copies) else {
+            return;
+        };
+        let entries = {
+            let metrics = self.now.borrow_watched();
+            match metrics.purged {
+                None => metrics.snapshot.next_index(),
+                Some(_) => return,
+            }
+        };
+        if is_copy_cheaper(copies.state_bytes(), entries, sizes.bytes(0..entries))
+            && self.missing_for_copy().is_none()
+        {
+            // If the Raft has stopped, the change that follows reports that.
+            drop(Box::pin(self.trigger().purge_log(0)).await);
+        }
+    }
+
+    /// Returns the space that is missing, if `member` waits for a copy that this leader has refused.
+    pub(super) fn missing_for_copy_to(&self, member: &C::NodeId) -> Option<u64> {
+        let is_refused = self.copies.as_ref()?.is_refused() && {
+            let metrics = self.now.borrow_watched();
+            matched(&metrics, member) < metrics.purged.index()
+        };
+        is_refused.then(|| self.missing_for_copy())?
+    }
+
+    fn missing_for_copy(&self) -> Option<u64> {
+        let disk = self.log_sizes.as_ref()?.disk();
+        disk.missing_for_copies().remove(&self.origin.id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn many_small_entries_are_copied_but_few_entries_are_replayed() {
+        assert!(is_copy_cheaper(8 * MIB, 40_000, 4 * MIB));
+        assert!(!is_copy_cheaper(100 * MIB, 1_000, 90 * MIB));
+        assert!(!is_copy_cheaper(0, 500, MIB));
+    }
+
+    #[test]
+    fn older_caller_is_told_to_try_again() {
+        let (leader, missing) = (1, MIB);
+        let refusal = || GroupRefusal::NoRoomForCopy { leader, missing }.into();
+        assert!(matches!(for_version(refusal(), 7), MemberError::NotNow(_)));
+        assert!(matches!(for_version(refusal(), 8), MemberError::Refused(_)));
+    }
+}
