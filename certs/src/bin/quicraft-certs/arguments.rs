@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Parser, Subcommand};
 
 use crate::commands::{
-    bundle, ca_adopt, ca_init, crl, doctor, fingerprint, inspect, needs_renewal, node_csr,
+    bundle, ca_adopt, ca_init, crl, doctor, fingerprint, init, inspect, needs_renewal, node_csr,
     node_issue, node_sign, refresh, renew, revoke, verify,
 };
 use crate::failure::Failure;
@@ -32,6 +32,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    Init(init::Init),
     /// Create or adopt a cluster's certificate authority (CA)
     #[command(subcommand)]
     Ca(Ca),
@@ -66,6 +67,7 @@ enum Node {
 impl Arguments {
     pub(crate) fn run(self) -> Result<Report, Failure> {
         match self.command {
+            Command::Init(command) => command.run(),
             Command::Ca(Ca::Init(command)) => command.run(),
             Command::Ca(Ca::Adopt(command)) => command.run(),
             Command::Node(Node::Issue(command)) => command.run(),

@@ -45,6 +45,11 @@ impl Failure {
         }
     }
 
+    /// Adds another clause to the message.
+    pub(crate) fn append(&mut self, clause: &str) {
+        self.text = format!("{}; {clause}", self.text);
+    }
+
     /// Overrides the exit code.
     pub(crate) const fn exiting_with(mut self, code: u8) -> Self {
         self.exit = code;

@@ -70,6 +70,11 @@ impl Report {
         self.fields.insert(name.to_owned(), value.into());
     }
 
+    /// Returns the text of a field, which is empty if the report has no such text.
+    pub(crate) fn text(&self, name: &str) -> &str {
+        self.fields.get(name).and_then(Value::as_str).unwrap_or("")
+    }
+
     pub(crate) fn print(self, command: &str, json: bool) -> ExitCode {
         if json {
             let mut object = Map::new();

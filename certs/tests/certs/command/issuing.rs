@@ -280,7 +280,8 @@ fn command_fails_while_the_ca_is_locked() {
     fs4::FileExt::lock(&lock).unwrap();
     dir.fails(&issue, 1, "try again when it has finished");
     assert!(!dir.path("one").exists());
-    drop(lock);
+    // Closing the file is not enough, because a process that another test is spawning shares it.
+    fs4::FileExt::unlock(&lock).unwrap();
     dir.ok(&issue);
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod ca_init;
 pub(crate) mod crl;
 pub(crate) mod doctor;
 pub(crate) mod fingerprint;
+pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod needs_renewal;
 pub(crate) mod node_csr;

@@ -1,0 +1,219 @@
+//! The `init` command, which creates everything that a new cluster needs.
+//!
+//! It runs `ca init`, `crl` and `node issue` with their default options, in directories that it has
+//! created itself. After an error, it can therefore remove those directories without losing data.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+#[cfg(unix)]
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Command};
+use quicraft_certs::{Audience, ClusterName, Overwrite, StagedFiles};
+use serde_json::json;
+
+use super::{ca_init, crl, node_issue};
+use crate::failure::Failure;
+use crate::folder::{CRL_FILE, folder_of};
+use crate::report::Report;
+use crate::values::cluster_name;
+
+/// The largest number of nodes in a cluster.
+const NODES_MAX: u64 = 1_024;
+
+const DETAILS: &str = "\
+Creates these directories, none of which may exist:
+  safe    the CA's key and its record of issued certificates; keep it off the nodes
+  certs   the CA's certificate and its CRL
+  node-N  ca.crt, crl.pem, node-N.crt and node-N.key for node N
+
+The validity periods are the defaults of `ca init`, `crl` and `node issue`. Use those commands to
+choose other periods, paths or node IDs. After an error, the new directories are removed.";
+
+/// Set up a new cluster: create a CA, an empty CRL and a directory for each node
+#[derive(Debug, Args)]
+#[command(after_help = DETAILS)]
+pub(crate) struct Init {
+    /// The cluster name, such as prod.example
+    #[arg(long, value_name = "NAME", value_parser = cluster_name)]
+    cluster: ClusterName,
+    /// The number of nodes, which get the IDs 1 to N
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
+    nodes: u64,
+    /// Parent of the new directories, created if needed [default: the current directory]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+impl Init {
+    pub(crate) fn run(self) -> Result<Report, Failure> {
+        let parent = self.out.unwrap_or_default();
+        let nodes = (1..=self.nodes).map(|id| parent.join(format!("node-{id}")));
+        let layout = Layout {
+            safe: parent.join("safe"),
+            ca: parent.join("certs"),
+            nodes: nodes.collect(),
+        };
+        let mut created = Created::default();
+        created
+            .create(&parent, &layout)
+            .and_then(|()| layout.fill(&self.cluster))
+            .map_err(|failure| created.remove_after(failure))
+    }
+}
+
+/// The directories of a new cluster.
+struct Layout {
+    safe: PathBuf,
+    ca: PathBuf,
+    /// The directories of the nodes, starting with node 1.
+    nodes: Vec<PathBuf>,
+}
+
+impl Layout {
+    /// Writes the CA, the CRL and the nodes' files into the empty directories.
+    fn fill(&self, cluster: &ClusterName) -> Result<Report, Failure> {
+        let key = self.safe.join("ca.key");
+        let name = ("cluster", OsStr::new(cluster.as_str()));
+        let (ca, ca_key) = (("ca", self.ca.as_os_str()), ("ca-key", key.as_os_str()));
+        let authority = parse::<ca_init::Init>(&[name, ("out", ca.1), ca_key])?.run()?;
+        let list = parse::<crl::Crl>(&[ca, ca_key])?.run()?;
+        let path = self.ca.join(CRL_FILE);
+        let text = fs::read_to_string(&path)
+            .map_err(|error| Failure::at("read", &path, format!("cannot be read: {error}")))?;
+
+        let mut report = Report::done();
+        let (safe, certs) = (self.safe.display(), self.ca.display());
+        let (not_after, next_update) = (authority.text("not_after"), list.text("next_update"));
+        report.line(format!(
+            "{safe}: the key of the CA of {cluster}; back it up, and keep it off the nodes"
+        ));
+        report.line(format!(
+            "{certs}: the CA's certificate, and a CRL whose next update is due {next_update}"
+        ));
+        let mut nodes = Vec::new();
+        for (id, directory) in (1_u64..).zip(&self.nodes) {
+            // Copy the CRL first, so that `node issue` validates the certificate against it.
+            let mut files = StagedFiles::new(Overwrite::Never);
+            files.add(&directory.join(CRL_FILE), &text, Audience::Everybody)?;
+            files.commit()?;
+            let (number, out) = (id.to_string(), ("out", directory.as_os_str()));
+            let options = [name, ("id", OsStr::new(&number)), ca, ca_key, out];
+            let node = parse::<node_issue::Issue>(&options)?.run()?;
+            let (directory, not_after) = (directory.display().to_string(), node.text("not_after"));
+            report.line(format!(
+                "{directory}: the credentials of node {id}, valid until {not_after}"
+            ));
+            nodes.push(json!({
+                "node": id,
+                "directory": directory,
+                "serial": node.text("serial"),
+                "not_after": not_after,
+                "key_hash": node.text("key_hash"),
+            }));
+            report.take_warnings(node);
+        }
+        report.line("run `quicraft-certs refresh` every day to renew the CRL and the certificates");
+        report.field("cluster", cluster.as_str());
+        report.field("ca", certs.to_string());
+        report.field("ca_key", authority.text("ca_key"));
+        report.field("record", authority.text("record"));
+        report.field("not_after", not_after);
+        report.field("next_update", next_update);
+        report.field("nodes", nodes);
+        report.take_warnings(authority);
+        report.take_warnings(list);
+        Ok(report)
+    }
+}
+
+/// Builds another command from the names and values of its options, so that its defaults apply.
+fn parse<T: Args>(options: &[(&str, &OsStr)]) -> Result<T, Failure> {
+    let words = options.iter().map(|(name, value)| {
+        // With `=`, a path may start with a hyphen.
+        let mut word = OsString::from(format!("--{name}="));
+        word.push(value);
+        word
+    });
+    T::augment_args(Command::new("init").no_binary_name(true))
+        .try_get_matches_from(words)
+        .and_then(|matches| T::from_arg_matches(&matches))
+        .map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// The directories that this process has created, in order.
+#[derive(Default)]
+struct Created {
+    /// `--out` and its ancestors. Another process may put files there too.
+    parents: Vec<PathBuf>,
+    own: Vec<PathBuf>,
+}
+
+impl Created {
+    /// Creates the directories of `layout` in `parent`, and fails if one of them exists. Of two
+    /// concurrent commands, only one can create the first directory.
+    fn create(&mut self, parent: &Path, layout: &Layout) -> Result<(), Failure> {
+        let failed = |path: &Path, error: io::Error| {
+            let what = format!("cannot be created: {error}; use a different --out");
+            Failure::at("write", path, what)
+        };
+        let ancestors: Vec<&Path> = parent.ancestors().collect();
+        for path in ancestors.into_iter().rev() {
+            if !path.as_os_str().is_empty() && !path.is_dir() {
+                create_private(path).map_err(|error| failed(path, error))?;
+                self.parents.push(path.to_path_buf());
+            }
+        }
+        for path in [&layout.safe, &layout.ca].into_iter().chain(&layout.nodes) {
+            create_private(path).map_err(|error| match error.kind() {
+                io::ErrorKind::AlreadyExists => Failure::at(
+                    "path_exists",
+                    path,
+                    "exists; use a different --out, or add a node to an existing cluster with \
+                     `quicraft-certs node issue`; if an earlier init was interrupted, delete the \
+                     safe, certs and node-N directories that it left",
+                ),
+                _ => failed(path, error),
+            })?;
+            self.own.push(path.clone());
+        }
+        // The steps sync their files, but not the names of directories that already exist.
+        if cfg!(unix) {
+            for path in self.parents.iter().chain([&layout.safe]) {
+                let synced = File::open(folder_of(path)).and_then(|it| it.sync_all());
+                synced.map_err(|error| failed(path, error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the directories, and adds any that cannot be removed to the message of `failure`.
+    fn remove_after(&self, mut failure: Failure) -> Failure {
+        let own = self.own.iter().rev().map(|it| (it, fs::remove_dir_all(it)));
+        let parents = self.parents.iter().rev().map(|it| (it, fs::remove_dir(it)));
+        for (path, removed) in own.chain(parents) {
+            match removed {
+                Err(error) if self.own.contains(path) => failure.append(&format!(
+                    "{} is incomplete and cannot be removed ({error}), so delete it before you \
+                     try again",
+                    path.display()
+                )),
+                // A parent that remains does not prevent another attempt.
+                _ => {}
+            }
+        }
+        failure
+    }
+}
+
+/// Creates a directory that only its owner can access. Fails if the path exists.
+fn create_private(path: &Path) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    builder.recursive(false);
+    #[cfg(unix)]
+    builder.mode(0o700);
+    builder.create(path)
+}
