@@ -115,7 +115,7 @@ fn rows(document: &str) -> impl Iterator<Item = Vec<&str>> {
     })
 }
 
-/// Protocol rules C1, C2: PROTOCOL.md and the operations guide list every close code with its
+/// Protocol rules C1, C2: PROTOCOL.md and docs/close-codes.md list every close code with its
 /// class, in numeric order.
 #[test]
 fn close_code_tables_match_the_code() {
@@ -136,12 +136,16 @@ fn close_code_tables_match_the_code() {
         .map(|row| (row[0].to_owned(), row[1], row[2]));
     assert_eq!(documented.collect::<Vec<_>>(), codes, "PROTOCOL.md");
 
-    let guide = read("docs/operating.md").text;
+    let guide = read("docs/close-codes.md").text;
     let classes: Vec<_> = codes.iter().map(|code| (code.1, code.2)).collect();
     let documented = rows(&guide)
         .filter(|row| classes.iter().any(|(label, _)| *label == row[0]))
         .map(|row| (row[0], row[1]));
-    assert_eq!(documented.collect::<Vec<_>>(), classes, "docs/operating.md");
+    assert_eq!(
+        documented.collect::<Vec<_>>(),
+        classes,
+        "docs/close-codes.md"
+    );
 }
 
 /// R1, R2: the table of refusal codes matches the code, and unlisted codes decode as `Internal`.
