@@ -37,11 +37,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .admin_http(([127, 0, 0, 1], 8000 + id.parse::<u16>()?))
         .start_or_run(task)
         .await?;
+    eprintln!("node {id} is running as process {}", std::process::id());
 
     let counters = node.shards::<Counters>("counters")?;
-    for name in std::io::stdin().lines() {
-        let name = name?;
-        match counters.for_key(&name).propose(name.clone()).await {
+    for line in std::io::stdin().lines() {
+        let line = line?;
+        let name = line.strip_prefix("get ").unwrap_or(&line);
+        let shard = counters.for_key(name);
+        let result = if line.starts_with("get ") {
+            let count = |state: &Counters| state.0.get(name).copied().unwrap_or(0);
+            shard.read(count).await
+        } else {
+            shard.propose(name.to_owned()).await
+        };
+        match result {
             Ok(count) => println!("{name} = {count}"),
             Err(error) => eprintln!("{error:#}"),
         }

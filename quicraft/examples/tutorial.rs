@@ -36,6 +36,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .shards::<Counters>("counters", 16)
         .start()
         .await?;
+    eprintln!("node {id} is running as process {}", std::process::id());
 
     for line in std::io::stdin().lines() {
         match run(&node, &line?).await {

@@ -62,10 +62,16 @@ pub(crate) fn program(name: &str) -> PathBuf {
 /// if they are missing, as when only this crate is tested.
 #[cfg(unix)]
 pub(crate) fn search_path() -> std::ffi::OsString {
-    let others = ["quicraft-certs", "quicraft", "examples/notes"];
+    let others = [
+        "quicraft-certs",
+        "quicraft",
+        "examples/notes",
+        "examples/hello",
+    ];
     if !others.iter().all(|name| program(name).exists()) {
         let mut cargo = Command::new(env!("CARGO"));
-        cargo.args("build --bin quicraft-certs --bin quicraft --example notes".split(' '));
+        cargo.args("build --bin quicraft-certs --bin quicraft".split(' '));
+        cargo.args("--example notes --example hello".split(' '));
         assert!(cargo.current_dir(top("")).status().unwrap().success());
     }
     let system = std::env::var_os("PATH").unwrap();

@@ -23,15 +23,46 @@ pub(crate) struct Options {
 }
 
 /// The README's table. `{NAME/PATH}` stands for the number at `PATH` in the JSON of benchmark `NAME`.
+/// The number is rounded to an integer, or to `N` decimals with `{NAME/PATH:N}`.
 const HEADLINES: &str = "\
 | Benchmark | Quicraft | Compared with |
 | --- | ---: | --- |
 | Durable writes per second with `notes`, 64 clients, 1 shard \
-| {etcd/medians/notes_1/writes_64/per_second} | {etcd/medians/etcd/writes_64/per_second} with etcd |
-| The same with 16 shards | {etcd/medians/notes_16/writes_64/per_second} \
+| {etcd/medians/notes_1/writes_64/per_second} \
 | {etcd/medians/etcd/writes_64/per_second} with etcd |
-| The same with 256 shards | {etcd/medians/notes_256/writes_64/per_second} \
+| Writes with 16 shards \
+| {etcd/medians/notes_16/writes_64/per_second} \
 | {etcd/medians/etcd/writes_64/per_second} with etcd |
+| Writes with 256 shards \
+| {etcd/medians/notes_256/writes_64/per_second} \
+| {etcd/medians/etcd/writes_64/per_second} with etcd |
+| Linearizable reads per second with `notes`, 64 clients, 1 shard \
+| {etcd/medians/notes_1/reads_64/per_second} \
+| {etcd/medians/etcd/reads_64/per_second} with etcd |
+| Reads with 16 shards \
+| {etcd/medians/notes_16/reads_64/per_second} \
+| {etcd/medians/etcd/reads_64/per_second} with etcd |
+| Reads with 256 shards \
+| {etcd/medians/notes_256/reads_64/per_second} \
+| {etcd/medians/etcd/reads_64/per_second} with etcd |
+| Failover after `kill -9` of one `kv` node, 16 groups \
+| {groups/medians/16/failover_s:2} s \
+| Not measured |
+| Failover with 1,000 groups, 30 of them in use \
+| {groups/medians/1000/failover_s:2} s \
+| Not measured |
+| First write after `kill -9` of all `notes` nodes, 16 shards \
+| {etcd/medians/notes_16/restart_s:1} s \
+| {etcd/medians/etcd/restart_s:1} s with etcd |
+| CPU use of three `kv` nodes with 1,000 idle groups \
+| {groups/medians/1000/idle_cores:2} cores \
+| {groups/medians/etcd/idle_cores:2} cores with etcd |
+| Traffic with 1,000 idle groups \
+| {groups/medians/1000/idle_kb_per_s} KB/s \
+| {groups/medians/etcd/idle_kb_per_s} KB/s with etcd |
+| Memory per node with 1,000 idle groups \
+| {groups/medians/1000/memory_mib} MiB \
+| {groups/medians/etcd/memory_mib} MiB with etcd |
 | `Group::propose` calls per second, 64 clients, 1 in-memory group \
 | {cluster/medians/propose/64/1/writes_per_second} \
 | {cluster/medians/tonic/64/1/writes_per_second} with openraft over gRPC |
@@ -105,13 +136,14 @@ fn headlines(results: &Results) -> Option<String> {
     let mut table = parts.next()?.to_owned();
     for part in parts {
         let (figure, rest) = part.split_once('}')?;
+        let (figure, decimals) = figure.split_once(':').unwrap_or((figure, "0"));
         let (name, path) = figure.split_at(figure.find('/')?);
         let value = results
             .get(name)?
             .figures
             .pointer(path)
             .and_then(Value::as_f64)?;
-        table += &(number(value, 0) + rest);
+        table += &(number(value, decimals.parse().ok()?) + rest);
     }
     Some(table)
 }

@@ -122,3 +122,16 @@ async fn a_failing_command_in_a_hidden_block_fails_the_page() {
     let page = format!("{page}<!-- test\nfalse | cat\ntrue\n-->\n");
     assert!(run(&script(&page)).await.is_err());
 }
+
+/// The repository's README has a session in several terminals, which `tests/readme/follow` types. The
+/// page is part of the script, so that its ports are changed too.
+#[tokio::test]
+async fn readme_leads_to_a_cluster_that_survives_a_kill() {
+    let page = fs::read_to_string(top("README.md")).unwrap();
+    let follow = top("tests/readme/follow");
+    let follow = follow.display();
+    let script = format!("cat >page <<'END_OF_PAGE'\n{page}END_OF_PAGE\n'{follow}' page\n");
+    if let Err(error) = run(&script).await {
+        panic!("{error}");
+    }
+}
