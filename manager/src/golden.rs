@@ -20,20 +20,20 @@ use quicraft_transport::openraft_010::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::change::{Changed, GroupProgress, JointChange, Transferred};
 use crate::cluster::GroupActed;
-use crate::cluster::broadcast::Act;
-use crate::compare::Step;
-use crate::control::{CONTROL, Close, Identity, Links, Neighbours, Seated};
-use crate::forward::Answer;
+use crate::cluster::inspection::broadcast::Act;
+use crate::data::change::{Changed, GroupProgress, JointChange, Transferred};
+use crate::data::meta::{GroupRecord, NodeEntry};
+use crate::data::operations::{Intent, Operation, OperationCommand, Operations, Outcome, Stage};
+use crate::data::replication::{MoveStage, MoveStep, ReplicaMove, Replication, ReplicationCommand};
+use crate::data::zones::{GroupZones, SpreadRole, ZoneCommand, ZonePolicy, Zones};
 use crate::group::ActionOutcome;
-use crate::meta::{GroupRecord, NodeEntry};
-use crate::operations::{Intent, Operation, OperationCommand, Operations, Outcome, Stage};
-use crate::peers::{Condition, Trouble};
+use crate::node::watch::{FollowerReport, GroupReport, HostFacts, LinkReport, NodeReport};
+use crate::observation::compare::Step;
+use crate::observation::peers::{Condition, Trouble};
 use crate::raft_config::{TimingWarning, UnsafeTiming};
-use crate::replication::{MoveStage, MoveStep, ReplicaMove, Replication, ReplicationCommand};
-use crate::watch::{FollowerReport, GroupReport, HostFacts, LinkReport, NodeReport};
-use crate::zones::{GroupZones, SpreadRole, ZoneCommand, ZonePolicy, Zones};
+use crate::requests::control::{CONTROL, Close, Identity, Links, Neighbours, Seated};
+use crate::requests::forward::Answer;
 use crate::{
     CommandId, Comparison, FormationStage, GroupAction, GroupGoal, GroupName, GroupRefusal,
     GroupRole, GroupSelection, GroupStatus, GroupStep, LinkStanding, Liveness, MetaCommand,
@@ -189,7 +189,7 @@ fn rows_of_groups() -> Vec<Row> {
             "READ_POINT",
             0x101,
             (
-                crate::forward::policy_body(&openraft::ReadPolicy::LeaseRead).to_vec(),
+                crate::requests::forward::policy_body(&openraft::ReadPolicy::LeaseRead).to_vec(),
                 "01",
             ),
             (done(log_id), "00 030107"),
@@ -370,7 +370,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             "SNAPSHOT",
             7,
             (
-                encoded(&crate::cluster::exports::Request::Read { token: 9 }),
+                encoded(&crate::cluster::inspection::exports::Request::Read { token: 9 }),
                 "01 09",
             ),
             (
@@ -389,7 +389,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             9,
             (encoded(&()), ""),
             (
-                encoded(&crate::clock::Reading {
+                encoded(&crate::observation::clock::Reading {
                     wall: 5,
                     agreed: Some(6),
                 }),
@@ -407,7 +407,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             16,
             (encoded(&()), ""),
             (
-                encoded(&crate::monitor::PeerReport::default()),
+                encoded(&crate::node::monitor::PeerReport::default()),
                 "00 00 00 00",
             ),
         ),
@@ -416,7 +416,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             17,
             (encoded(&()), ""),
             (
-                encoded(&(crate::monitor::PeerReport::default(), condition)),
+                encoded(&(crate::node::monitor::PeerReport::default(), condition)),
                 "00 00 00 00 01 01 03 01 07 01 01 02 01 61 01 01 05 01 07 03 08 09 02 00",
             ),
         ),
@@ -426,7 +426,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
 
 /// Protocol rule M19: the vitals of a node have a fixed encoding.
 fn row_of_vitals() -> Row {
-    use crate::health::{CredentialExpiry, CrlInUse, Symptom, Vitals};
+    use crate::data::health::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 
     let vitals = Vitals {
         is_ready: Some(false),
@@ -468,21 +468,21 @@ fn row_of_vitals() -> Row {
     ("VITALS", 18, (encoded(&()), ""), (current, bytes))
 }
 
-fn copy_progress() -> crate::health::CopyProgress {
-    use crate::health::{CopyProgress, CopyStage};
+fn copy_progress() -> crate::data::health::CopyProgress {
+    use crate::data::health::{CopyProgress, CopyStage};
 
     CopyProgress::new(7, CopyStage::Loading, (8, 9), Duration::from_secs(2))
 }
 
 fn row_of_outcome() -> Row {
-    let parked = crate::forward::parked(9);
+    let parked = crate::requests::forward::parked(9);
     assert_eq!(hex(&parked), "050900000000000000");
     let ticket = (parked[1..].to_vec(), "0900000000000000");
     ("OUTCOME", 0x10c, ticket, (done(7_u64), "00 07"))
 }
 
 fn row_of_batch() -> Row {
-    use crate::forward::batch::{Commands, put_response};
+    use crate::requests::forward::batch::{Commands, put_response};
 
     let command = (Duration::from_millis(258), value(&"a".to_owned()).into());
     let batch = Commands {
@@ -490,7 +490,7 @@ fn row_of_batch() -> Row {
         commands: vec![command; 2],
     };
     let mut reply = BytesMut::new();
-    put_response(&mut reply, Ok(&crate::forward::parked(9)));
+    put_response(&mut reply, Ok(&crate::requests::forward::parked(9)));
     let refusal = quicraft_transport::Refusal::new(quicraft_transport::RefusalCode::TooLarge, "b");
     put_response(&mut reply, Err(&refusal));
     (
@@ -520,7 +520,7 @@ fn additions_to_the_messages_of_a_repair() {
 }
 
 fn rows_of_repairs() -> [Row; 3] {
-    use crate::cluster::repair::messages::{Inspect, Inspection, TakeOver};
+    use crate::cluster::operations::repair::messages::{Inspect, Inspection, TakeOver};
 
     let position = || bytes::Bytes::from_static(&[8]);
     let inspect = Inspect {
@@ -539,7 +539,7 @@ fn rows_of_repairs() -> [Row; 3] {
         connected: None,
         replicas: [(7, Ok((state, vec![0])))].into(),
     };
-    let heads = vec![crate::backup::GroupHead::empty(
+    let heads = vec![crate::data::backup::GroupHead::empty(
         name("a/1"),
         GroupId::new(7),
     )];
@@ -601,7 +601,7 @@ fn every_method_of_a_group_has_golden_bytes() {
         vec![row_of_outcome(), row_of_batch()],
     ]
     .concat();
-    check(&rows, include_str!("forward/wire.rs"));
+    check(&rows, include_str!("requests/forward/wire.rs"));
     let dry_run = GroupGoal::new(node(), None).dry();
     has_bytes(&dry_run, "04 01 03 613a31 00 00 00 01");
     let answers = [
@@ -625,7 +625,7 @@ fn every_method_of_a_node_has_golden_bytes() {
     rows.extend(rows_of_nodes_since_version_5());
     rows.extend(rows_of_repairs());
     rows.sort_by_key(|row| row.1);
-    check(&rows, include_str!("control.rs"));
+    check(&rows, include_str!("requests/control.rs"));
     assert_eq!(CONTROL.get(), u64::MAX);
     all_variants(&[
         (
@@ -945,7 +945,7 @@ fn operations_have_golden_bytes() {
             ended: [(operation, Outcome::Done)].into(),
             repaired: [(
                 9,
-                crate::operations::Repaired {
+                crate::data::operations::Repaired {
                     operation: 6,
                     source: 2,
                 },
@@ -1210,10 +1210,10 @@ fn states_have_golden_bytes() {
 #[test]
 fn later_requests_for_snapshots_have_golden_bytes() {
     let (token, group, id) = (9, name("a/1"), 4);
-    let request = crate::cluster::exports::Request::OpenLocal { token, group, id };
+    let request = crate::cluster::inspection::exports::Request::OpenLocal { token, group, id };
     assert_eq!(*encoded(&request), *b"\x02\x09\x03a/1\x04");
     let offset = 5;
-    let request = crate::cluster::exports::Request::ReadAt { token, offset };
+    let request = crate::cluster::inspection::exports::Request::ReadAt { token, offset };
     assert_eq!(*encoded(&request), [3, 9, 5]);
 }
 

@@ -126,100 +126,73 @@
 //!
 //! The features of `quicraft-transport` select the cryptography provider.
 
-pub mod backup;
-mod change;
-mod clock;
+mod api;
 mod cluster;
-mod compare;
-mod config;
-mod control;
-mod data_loss;
-mod directory;
-mod error;
-mod forward;
+mod data;
 mod group;
-mod group_name;
-mod group_table;
-pub mod health;
-mod leaders;
-mod local_groups;
 mod lock;
-mod manager;
-mod many;
-mod meta;
-mod monitor;
-pub mod operations;
-mod peers;
+mod node;
+mod observation;
 mod plan;
 pub mod recovery;
-pub mod replication;
-mod sessions;
-mod shard_family;
-mod shard_hash;
-#[cfg(feature = "log-store")]
-mod state_copy;
-#[cfg(feature = "log-store")]
-mod stored_group;
-mod timing;
-mod watch;
-mod wide_id;
-pub mod zones;
+mod requests;
 
 #[cfg(test)]
 mod golden;
 
-pub use change::{ChangePoint, ChangeStep, GroupProgress, GroupRefusal, Transferred};
-pub use clock::{ClockReading, ClusterClock, Stamper};
+pub use data::{backup, health, operations, replication, zones};
+
+#[doc(hidden)]
+pub use api::manager::inspector::{Inspector, Internals};
+#[expect(deprecated, reason = "this exports the deprecated name")]
+#[doc(hidden)]
+pub use api::manager::renamed::FarGroup;
+pub use api::manager::{GroupFactory, GroupStopped, RaftManager, group_factory};
+pub use api::sessions::{
+    ClientSession, CommandId, Delivery, Reservation, SessionLimits, SessionTable, StaleCommand,
+};
+#[cfg(feature = "log-store")]
+pub use api::state_copy::StateNotCopied;
+#[cfg(feature = "log-store")]
+pub use api::stored_group::{MetaTypes, StoredGroup};
 pub use cluster::{
     ChangeObserver, ChangeOptions, ChangeReport, ClusterSpec, GroupActed, GroupChange, NodeActed,
 };
-pub use compare::{Comparison, ReplicaDigest};
-pub use config::{InvalidConfig, RaftManagerConfig, Timing};
-pub use error::{
+pub use data::change::{ChangePoint, ChangeStep, GroupProgress, GroupRefusal, Transferred};
+pub use data::config::{InvalidConfig, RaftManagerConfig, Timing};
+pub use data::error::{
     ClusterError, FactoryError, NodeAt, OperationError, RequestError, StartGroupError,
 };
-pub use forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
-pub use group::{
-    ActionOutcome, Group, GroupAction, GroupOperations, GroupSpec, GroupStatus, PromptCommits,
-    Queries,
-};
-pub use group_name::{GroupName, InvalidGroupName};
-pub use leaders::LeaderMove;
-#[doc(hidden)]
-pub use manager::inspector::{Inspector, Internals};
-#[expect(deprecated, reason = "this exports the deprecated name")]
-#[doc(hidden)]
-pub use manager::renamed::FarGroup;
-pub use manager::{GroupFactory, GroupStopped, RaftManager, group_factory};
-pub use many::GroupResult;
-pub use meta::{
+pub use data::group_name::{GroupName, InvalidGroupName};
+pub use data::meta::{
     ClusterNode, DATA_BYTES_MAX, GroupRecord, GroupRole, GroupSelection, InvalidNode,
     META_VOTERS_MAX, Meta, MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry,
     NodeRecord, NodeStanding, ReleaseCommand, ReleaseState,
 };
-pub use peers::{GroupVerdict, Voter, VoterState};
-#[cfg(feature = "log-store")]
-pub use quicraft_storage::{self as storage, log_store};
-pub use quicraft_transport::openraft_010::raft_config;
-pub use sessions::{
-    ClientSession, CommandId, Delivery, Reservation, SessionLimits, SessionTable, StaleCommand,
+pub use data::shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
+pub use data::shard_hash::shard_hash;
+pub use group::{
+    ActionOutcome, Group, GroupAction, GroupOperations, GroupSpec, GroupStatus, PromptCommits,
+    Queries,
 };
-pub use shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
-pub use shard_hash::shard_hash;
-#[cfg(feature = "log-store")]
-pub use state_copy::StateNotCopied;
-#[cfg(feature = "log-store")]
-pub use stored_group::{MetaTypes, StoredGroup};
-pub use watch::{
+pub use node::leaders::LeaderMove;
+pub use node::many::GroupResult;
+pub use node::watch::{
     ClusterStatus, EVENTS_KEPT_MAX, Event, FollowerReport, FormationReport, FormationStage,
     FormationState, GroupHealth, GroupReport, GroupView, HostFacts, LinkReport, LinkStanding,
     Liveness, MemberView, NodeReport, NodeView, Problem, Reach,
 };
+pub use observation::clock::{ClockReading, ClusterClock, Stamper};
+pub use observation::compare::{Comparison, ReplicaDigest};
+pub use observation::peers::{GroupVerdict, Voter, VoterState};
+#[cfg(feature = "log-store")]
+pub use quicraft_storage::{self as storage, log_store};
+pub use quicraft_transport::openraft_010::raft_config;
+pub use requests::forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
 // The manager plans changes and assembles reports with these. Applications call `RaftManager` instead.
 #[doc(hidden)]
 pub use {
-    change::{Changed, GroupGoal, GroupStep},
-    error::handshake_advice,
-    group::{FollowerSample, GroupSample},
-    watch::assemble,
+    data::change::Changed, data::change::GroupGoal, data::change::GroupStep,
+    data::error::handshake_advice, group::FollowerSample, group::GroupSample,
+    node::watch::assemble,
 };

@@ -6,8 +6,8 @@ use openraft::storage::RaftStateMachine;
 use openraft::{RaftTypeConfig, ReadPolicy};
 use tokio::time::Instant;
 
+use crate::data::meta::{ClusterNode, MetaCommand, MetaReply};
 use crate::group::Group;
-use crate::meta::{ClusterNode, MetaCommand, MetaReply};
 use crate::{GroupOperations, NodeAt, RequestError, RequestOptions};
 
 /// This node's replica of the `meta` group.

@@ -7,33 +7,32 @@ use openraft::storage::RaftStateMachine;
 use quicraft_transport::service::Service;
 use quicraft_transport::{GroupId, Registration};
 
-use super::catch_up::{CatchUp, in_cluster};
-use super::comparisons::compare_periodically;
 use super::controller::Controller;
-use super::formation::Formation;
-use super::inventory::Inventory;
-use super::join::{MetaStartup, join};
-use super::membership::Membership;
-use super::own_address::announce_address;
-use super::placement::Placement;
-use super::planner::Planner;
-use super::releases::Switches;
-use super::repair::RepairService;
-use super::replicas::Replicas;
-use super::restore::finish_restore;
-use super::roster::RosterSync;
-use super::zones::announce_zone;
-use super::{
-    Cluster, ClusterSpec, ReplicaFactory, releases, removal, removed_peers, second_cluster,
-};
-use crate::control::CONTROL;
-use crate::directory::{Directory, Phase};
-use crate::error::ClusterError;
+use super::inspection::comparisons::compare_periodically;
+use super::join::{MetaStartup, join, second_cluster};
+use super::members::formation::Formation;
+use super::members::own_address::announce_address;
+use super::members::removed_peers;
+use super::members::roster::RosterSync;
+use super::operations::membership::Membership;
+use super::operations::planner::Planner;
+use super::operations::repair::RepairService;
+use super::records::inventory::Inventory;
+use super::replicas::catch_up::{CatchUp, in_cluster};
+use super::replicas::placement::Placement;
+use super::replicas::restore::finish_restore;
+use super::replicas::{Replicas, removal};
+use super::settings::releases::{self, Switches};
+use super::settings::zones::announce_zone;
+use super::{Cluster, ClusterSpec, ReplicaFactory};
+use crate::data::error::ClusterError;
 use crate::group::{Group, InCluster};
-use crate::leaders::steer_leaders;
 use crate::lock::lock;
-use crate::monitor::Monitor;
-use crate::watch::Watched;
+use crate::node::directory::{Directory, Phase};
+use crate::node::leaders::steer_leaders;
+use crate::node::monitor::Monitor;
+use crate::node::watch::Watched;
+use crate::requests::control::CONTROL;
 use crate::{GroupName, Meta};
 
 /// Everything that the manager provides to its cluster.

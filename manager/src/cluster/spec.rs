@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_transport::GroupId;
 
-use super::identity::is_bootstrap_node;
+use super::join::identity::is_bootstrap_node;
 use crate::GroupName;
-use crate::error::ClusterError;
-use crate::meta::{MetaCommand, MetaRefusal, MetaState, NUMBERS_END, NewGroup, NodeRecord};
-use crate::replication::ReplicationCommand;
-use crate::zones::Zone;
+use crate::data::error::ClusterError;
+use crate::data::meta::{MetaCommand, MetaRefusal, MetaState, NUMBERS_END, NewGroup, NodeRecord};
+use crate::data::replication::ReplicationCommand;
+use crate::data::zones::Zone;
 
 /// The cluster configuration of a node. It is the same on all nodes, except for `me` and `zone`.
 ///
@@ -201,7 +201,7 @@ pub(super) fn check_group_id(group: &NewGroup) -> Result<(), MetaRefusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::meta::InvalidNode;
+    use crate::data::meta::InvalidNode;
 
     fn node(id: u64) -> NodeRecord {
         NodeRecord::new(id, [format!("10.0.0.{id}:4000")])

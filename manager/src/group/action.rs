@@ -8,8 +8,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
 use super::transfer::Transfer;
-use crate::change::GroupRefusal;
-use crate::forward::MemberError;
+use crate::data::change::GroupRefusal;
+use crate::requests::forward::MemberError;
 
 /// An action that runs on the node that receives it, rather than on the group's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

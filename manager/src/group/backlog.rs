@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use quicraft_transport::GroupId;
 
-use crate::health::LogSizes;
+use crate::data::health::LogSizes;
 use crate::lock::lock;
 
 /// The number of recent entries whose size is never cached. A log reports the size of an entry only
@@ -109,7 +109,7 @@ impl Drop for Backlog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::DiskWatch;
+    use crate::data::health::DiskWatch;
 
     /// A log whose entries have one byte each.
     #[derive(Debug)]

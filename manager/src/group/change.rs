@@ -21,9 +21,9 @@ use super::local_raft::{LocalRaft, matched};
 use super::plan::{Aim, View, joint_step, next_step};
 use super::reads::Reader;
 use super::transfer::Transfer;
-use crate::change::{Changed, GroupGoal, GroupRefusal, GroupStep, JointChange};
-use crate::forward::MemberError;
-use crate::meta::ClusterNode;
+use crate::data::change::{Changed, GroupGoal, GroupRefusal, GroupStep, JointChange};
+use crate::data::meta::ClusterNode;
+use crate::requests::forward::MemberError;
 
 /// How long one step of a membership change waits for members to reach the end of the leader's
 /// log. A healthy member needs one round trip and one disk write. It needs a few of each if it is

@@ -9,8 +9,8 @@ use quicraft_transport::NodeId;
 
 use super::LocalRaft;
 use crate::RequestError;
-use crate::forward::MemberError;
 use crate::raft_config::TimingWarning;
+use crate::requests::forward::MemberError;
 
 /// Converts an openraft write error to a `MemberError`, which distinguishes a rejected write
 /// from a write whose outcome is unknown.

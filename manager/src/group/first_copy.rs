@@ -5,8 +5,8 @@ use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 
 use super::local_raft::{LocalRaft, matched};
-use crate::change::GroupRefusal;
-use crate::forward::MemberError;
+use crate::data::change::GroupRefusal;
+use crate::requests::forward::MemberError;
 
 /// The first protocol version that knows [`GroupRefusal::NoRoomForCopy`].
 const REFUSAL_SINCE: u16 = 8;

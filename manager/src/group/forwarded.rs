@@ -21,8 +21,8 @@ use super::LocalRaft;
 use super::handler::undecodable;
 use super::parked::Parked;
 use super::writes::Writer;
-use crate::forward::batch::{Commands, ITEM_BYTES, put_response};
-use crate::forward::{
+use crate::requests::forward::batch::{Commands, ITEM_BYTES, put_response};
+use crate::requests::forward::{
     Answer, Checked, LAST_WORD, MemberError, Outcome, Submission, Written, answer_bytes_max,
     fits_log, parked,
 };

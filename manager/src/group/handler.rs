@@ -21,10 +21,10 @@ use super::reads::Reader;
 use super::transfer::Transfer;
 use super::writes::{Cycles, Writer};
 use super::{LocalRaft, Queries, errors, leases};
-use crate::change::GroupRefusal;
-use crate::clock::Stamping;
-use crate::forward::batch::Commands;
-use crate::forward::{Answer, Guide, MemberError, encoded, method};
+use crate::data::change::GroupRefusal;
+use crate::observation::clock::Stamping;
+use crate::requests::forward::batch::Commands;
+use crate::requests::forward::{Answer, Guide, MemberError, encoded, method};
 use crate::{ClusterNode, Comparison};
 
 /// Decodes each request, passes it to the type that is responsible, and encodes the response.

@@ -8,9 +8,9 @@ use openraft::storage::RaftStateMachine;
 use super::LocalRaft;
 use super::plan::View;
 use crate::FollowerSample;
-use crate::change::GroupProgress;
-use crate::forward::{MemberError, reaches};
+use crate::data::change::GroupProgress;
 use crate::plan::rank::Rank;
+use crate::requests::forward::{MemberError, reaches};
 
 /// A copy of the Raft metrics from a moment at which this node was the leader.
 pub(super) struct LeaderState<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> {

@@ -26,9 +26,9 @@ use super::backlog::Backlog;
 use super::commits::CommitWaiters;
 use super::returning::Restrictions;
 use super::timers::Timers;
-use crate::compare::Participant;
-use crate::forward::{MemberError, Origin};
-use crate::peers::Peers;
+use crate::observation::compare::Participant;
+use crate::observation::peers::Peers;
+use crate::requests::forward::{MemberError, Origin};
 use crate::{FollowerSample, GroupStatus};
 
 /// The local member of a group. It reports the state of the Raft, and decides whose messages the

@@ -18,10 +18,10 @@ use super::{
     ActionOutcome, Group, GroupAction, GroupInner, GroupSample, GroupStatus, LocalRaft, action,
     bootstrap,
 };
-use crate::backup::GroupSnapshot;
-use crate::change::{Changed, GroupGoal, GroupProgress, Transferred};
-use crate::forward::MemberError;
+use crate::data::backup::GroupSnapshot;
+use crate::data::change::{Changed, GroupGoal, GroupProgress, Transferred};
 use crate::lock::lock;
+use crate::requests::forward::MemberError;
 use crate::{ClusterNode, GroupName, NodeRecord, OperationError};
 
 /// A type-erased group, for code that operates on groups with different type configs.

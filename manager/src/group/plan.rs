@@ -13,11 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::change::{GroupRefusal, GroupStep, JointChange};
-use crate::forward::MemberError;
-use crate::meta::GroupRole;
+use crate::data::change::{GroupRefusal, GroupStep, JointChange};
+use crate::data::meta::GroupRole;
 use crate::plan::leaders::successor;
 use crate::plan::rank::Rank;
+use crate::requests::forward::MemberError;
 
 /// The leader's view of its group.
 #[derive(Clone, Debug)]
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn successor_is_the_fittest_voter_that_has_caught_up() {
         let mut view = view(&[1, 2, 3], &[]);
-        let fitness = crate::peers::Fitness::Lagging;
+        let fitness = crate::observation::peers::Fitness::Lagging;
         view.ranks.insert(
             2,
             Rank {

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::LocalRaft;
 use super::retention::{Retention, Share, first_within};
-use crate::health::LogSizes;
+use crate::data::health::LogSizes;
 
 /// How often to check whether entries retained for a follower can be purged, and whether a growing
 /// log needs a snapshot.

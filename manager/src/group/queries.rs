@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::LocalRaft;
 use super::reads::Reader;
-use crate::forward::MemberError;
+use crate::requests::forward::MemberError;
 
 type Respond = dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync;
 

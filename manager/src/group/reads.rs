@@ -10,7 +10,7 @@ use openraft::{Config, RaftTypeConfig, ReadPolicy};
 
 use super::leases::Leases;
 use super::{LocalRaft, errors};
-use crate::forward::MemberError;
+use crate::requests::forward::MemberError;
 
 /// Serves the leader's part of a linearizable read.
 pub(super) struct Reader<C: RaftTypeConfig, SM: RaftStateMachine<C>> {

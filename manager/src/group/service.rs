@@ -25,8 +25,8 @@ use tokio::sync::Semaphore;
 use super::LocalRaft;
 use super::handler::{RequestHandler, policy_of};
 use crate::ClusterNode;
-use crate::forward::batch::Commands;
-use crate::forward::method;
+use crate::requests::forward::batch::Commands;
+use crate::requests::forward::method;
 
 /// The service through which peers reach one group on this node.
 pub(super) struct GroupService<C: RaftTypeConfig, SM: RaftStateMachine<C>> {

@@ -17,7 +17,7 @@ use quicraft_transport::openraft_010::SnapshotIo;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Group, LocalRaft};
-use crate::backup::{GroupSnapshot, LEADER_WAIT, RaftHead, SNAPSHOT_RETRY};
+use crate::data::backup::{GroupSnapshot, LEADER_WAIT, RaftHead, SNAPSHOT_RETRY};
 use crate::{FactoryError, OperationError};
 
 type Opening = BoxFuture<'static, Result<GroupSnapshot, OperationError>>;

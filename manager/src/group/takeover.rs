@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{LocalRaft, snapshot};
-use crate::backup::{FileReader, GroupHead, RaftHead, decode, encode};
+use crate::data::backup::{FileReader, GroupHead, RaftHead, decode, encode};
 use crate::plan::repair::ReplicaState;
 use crate::{ClusterNode, FactoryError, NodeRecord};
 

@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout_at};
 use super::LocalRaft;
 use super::leader::LeaderState;
 use super::plan::View;
-use crate::change::{GroupRefusal, Transferred};
-use crate::forward::{MemberError, reaches};
+use crate::data::change::{GroupRefusal, Transferred};
+use crate::requests::forward::{MemberError, reaches};
 
 /// One attempt to transfer this node's leadership before a deadline.
 pub(super) struct Transfer<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> {

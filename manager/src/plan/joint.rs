@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use super::schedule::needed_again;
 use super::voters::{Inputs, will_resize};
 use crate::GroupName;
-use crate::meta::{MetaState, NodeStanding};
-use crate::peers::Table;
+use crate::data::meta::{MetaState, NodeStanding};
+use crate::observation::peers::Table;
 
 /// A node whose vote is about to be given or taken, and the actual membership of its group.
 #[derive(Clone, Copy, Debug)]

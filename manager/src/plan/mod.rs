@@ -1,5 +1,5 @@
 //! Decides where leaders and voters go, from the cluster state and the [table of
-//! observations](crate::peers::Table). Nothing in this module does I/O, and nothing outside it
+//! observations](crate::observation::peers::Table). Nothing in this module does I/O, and nothing outside it
 //! chooses a leader or a voter.
 //!
 //! - `rank` orders the voters of a group as leaders, and `leaders` assigns the groups to them.

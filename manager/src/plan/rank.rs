@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quicraft_transport::GroupId;
 
-use crate::peers::{Fitness, Table};
+use crate::observation::peers::{Fitness, Table};
 use crate::{GroupName, MetaState};
 
 /// How long a link must be up before it counts as evidence that a node is running. A node that has
@@ -90,7 +90,7 @@ pub(crate) fn should_move(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::Links;
+    use crate::requests::control::Links;
 
     const OLD: Option<Duration> = Some(STABLE);
     const MOMENT: Duration = Duration::from_millis(1);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::data_loss::GroupCopy;
+use crate::data::data_loss::GroupCopy;
 
 /// The Raft state of one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

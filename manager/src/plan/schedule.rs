@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::voters::Planned;
 use crate::GroupName;
-use crate::meta::MetaState;
-use crate::peers::{Table, Trouble};
-use crate::replication::{MoveStage, MoveStep, ReplicaMove};
+use crate::data::meta::MetaState;
+use crate::data::replication::{MoveStage, MoveStep, ReplicaMove};
+use crate::observation::peers::{Table, Trouble};
 
 /// How many more replicas a node may delete concurrently than it may receive, because deleting
 /// copies no data.
@@ -156,11 +156,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::meta::{Meta, MetaCommand, MetaReply};
-    use crate::peers::Disk;
+    use crate::data::meta::{Meta, MetaCommand, MetaReply};
+    use crate::data::replication::ReplicationCommand;
+    use crate::observation::peers::Disk;
     use crate::plan::voters::factor_tests::cluster;
     use crate::plan::voters::{Inputs, plan};
-    use crate::replication::ReplicationCommand;
 
     const MINUTE: Duration = Duration::from_secs(60);
 

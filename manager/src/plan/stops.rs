@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::GroupName;
-use crate::meta::{MetaState, NodeStanding};
-use crate::operations::Intent;
-use crate::peers::{GroupVerdict, Voter, VoterState};
+use crate::data::meta::{MetaState, NodeStanding};
+use crate::data::operations::Intent;
+use crate::observation::peers::{GroupVerdict, Voter, VoterState};
 
 /// The nodes that may be stopped at any moment, and the operations that may take a vote meanwhile.
 #[derive(Clone)]
@@ -100,8 +100,8 @@ impl<'a> Stops<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::meta::GroupRole;
-    use crate::peers::Table;
+    use crate::data::meta::GroupRole;
+    use crate::observation::peers::Table;
     use crate::plan::voters::factor_tests::cluster;
 
     fn group() -> GroupName {

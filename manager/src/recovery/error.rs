@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use quicraft_transport::IncarnationError;
 
-use crate::backup::BackupError;
 use crate::cluster::FileError;
+use crate::data::backup::BackupError;
 use crate::{FactoryError, GroupName};
 
 /// An error from restoring, recovering or exporting a stopped node.

@@ -59,6 +59,6 @@ pub use plan::{RecoveryAction, RecoveryPlan, RecoveryStep};
 pub use replica::StoppedGroup;
 pub use scratch::{RecoveryStorage, ScratchGroup};
 
-pub use crate::data_loss::{
+pub use crate::data::data_loss::{
     DataLoss, DeletedCopy, GroupCopy, GroupRecovery, RecoveryReport, RepairReport,
 };

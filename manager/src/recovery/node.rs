@@ -16,8 +16,10 @@ use quicraft_transport::{GroupId, StoppedIncarnation, chance};
 use tokio::io::AsyncWrite;
 
 use super::{RecoveryError, RecoveryStorage, StoppedGroup};
-use crate::backup::{BackupHeader, BackupKind, BackupSummary, GroupHead, GroupSnapshot, Writer};
 use crate::cluster::{Journal, stored_groups};
+use crate::data::backup::{
+    BackupHeader, BackupKind, BackupSummary, GroupHead, GroupSnapshot, Writer,
+};
 use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, Meta, MetaCommand};
 
 type Opening = BoxFuture<'static, Result<StoppedGroup, FactoryError>>;

@@ -9,9 +9,9 @@ use super::{
     DeletedCopy, GroupCopy, GroupRecovery, RecoveryError, RecoveryReport, ScratchGroup,
     StoppedNode, state,
 };
-use crate::backup::{BackupFile, BackupKind, GroupHead};
 use crate::cluster::{Journal, reset_inventory};
-use crate::data_loss::data_loss;
+use crate::data::backup::{BackupFile, BackupKind, GroupHead};
+use crate::data::data_loss::data_loss;
 use crate::{ClusterSpec, GroupName, MetaCommand};
 
 /// The copies of each group. A copy has the position of its file, unless it is the node's own.

@@ -21,8 +21,8 @@ use quicraft_transport::openraft_010::{NodeIds, SnapshotIo, SnapshotSink as _};
 use quicraft_transport::{GroupId, NodeId};
 
 use super::RecoveryAction as Action;
-use crate::backup::{FileReader, GroupHead, GroupSnapshot, RaftHead, Writer, decode, encode};
-use crate::health::LogSizes;
+use crate::data::backup::{FileReader, GroupHead, GroupSnapshot, RaftHead, Writer, decode, encode};
+use crate::data::health::LogSizes;
 use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, MetaCommand, NodeRecord};
 
 /// The number of entries that are read, appended or applied at a time. openraft replays a log in

@@ -17,7 +17,7 @@ use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink as _};
 use tokio::io::{AsyncRead, duplex};
 
 use super::replica::{BATCH_ENTRIES, Outcome, Replica, Work, newest};
-use crate::backup::{BackupError, BackupHeader, GroupHead, RaftHead, Reader, Writer, decode};
+use crate::data::backup::{BackupError, BackupHeader, GroupHead, RaftHead, Reader, Writer, decode};
 use crate::{FactoryError, GroupName};
 
 /// The size in bytes of the pipe through which a node's own copy is passed.

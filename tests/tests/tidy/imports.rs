@@ -1,6 +1,6 @@
 //! Checks that the top-level modules of each library form no import cycle, so that each module can
 //! be understood without the modules that are built on it. The same goes for the modules in
-//! `quicraft/src/shard`, which hold most of that crate.
+//! `quicraft/src/shard`, which hold most of that crate, and for those in the manager's layers.
 //!
 //! A module imports another if its code, apart from tests, names that module through `crate::` or
 //! `super::`, or names an item that `lib.rs` re-exports from it.
@@ -13,6 +13,11 @@ use crate::assert_none;
 use crate::source::{LIBRARIES, Source, tree};
 
 const SHARD: &str = "quicraft/src/shard/";
+
+const MANAGER: &str = "manager/src/";
+
+/// The directories of the manager that only group other modules.
+const LAYERS: [&str; 5] = ["api", "data", "node", "observation", "requests"];
 
 /// The modules that each module imports, with one example of each import.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
@@ -157,6 +162,26 @@ fn modules_form_no_import_cycle() {
         .chain([&SHARD])
         .flat_map(|root| cycles(tree(), root));
     assert_none(found.filter(|cycle| !is_known(cycle)));
+}
+
+/// Returns a file of the manager as it would be if the modules in its layers were at the top level.
+fn without_layers(source: &Source) -> Option<Source> {
+    let (mut path, mut text) = (source.path.clone(), source.text.clone());
+    for layer in LAYERS {
+        path = path.replace(&format!("{MANAGER}{layer}/"), MANAGER);
+        for prefix in ["crate::", "use ", "    "] {
+            text = text.replace(&format!("{prefix}{layer}::"), prefix);
+        }
+    }
+    let is_module = path.starts_with(MANAGER) && path != format!("{MANAGER}mod.rs");
+    is_module.then(|| Source::new(&path, &text))
+}
+
+#[test]
+fn modules_in_the_layers_of_the_manager_form_no_import_cycle() {
+    let files = tree().iter().filter(|it| !it.is_test);
+    let files = Vec::from_iter(files.filter_map(without_layers));
+    assert_none(cycles(&files, MANAGER));
 }
 
 #[test]

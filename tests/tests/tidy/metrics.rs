@@ -110,7 +110,7 @@ fn event_tables_match_the_code() {
     let mut all = BTreeSet::new();
     for (code, heading) in [
         (
-            "manager/src/watch/event.rs",
+            "manager/src/node/watch/event.rs",
             "Events of groups and the cluster",
         ),
         ("transport/src/event.rs", "Events of links"),

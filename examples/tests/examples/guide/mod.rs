@@ -140,8 +140,8 @@ fn the_errors_page_lists_every_error() {
         .filter(|line| line.starts_with("| `"))
         .collect();
     for (file, name) in [
-        ("../manager/src/error/cluster.rs", "ClusterError"),
-        ("../manager/src/error/mod.rs", "RequestError"),
+        ("../manager/src/data/error/cluster.rs", "ClusterError"),
+        ("../manager/src/data/error/mod.rs", "RequestError"),
     ] {
         let variants = variants(file, name);
         assert!(variants.len() >= 7, "{name}: {variants:?}");

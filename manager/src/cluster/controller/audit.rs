@@ -7,9 +7,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Controller;
 use crate::cluster::ChangeOptions;
-use crate::cluster::change::match_record;
-use crate::many::{each_group, scan_interval};
-use crate::operations::Outcome;
+use crate::cluster::operations::change::match_record;
+use crate::data::operations::Outcome;
+use crate::node::many::{each_group, scan_interval};
 use crate::{GroupName, GroupRecord, MetaState};
 
 /// The longest pause between two audits.

@@ -11,7 +11,7 @@ use quicraft_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::Controller;
-use crate::leaders::{Leaders, MayMove, Rest};
+use crate::node::leaders::{Leaders, MayMove, Rest};
 use crate::{LeaderMove, MetaState};
 
 /// The longest pause between two passes, and the timeout of a pass.

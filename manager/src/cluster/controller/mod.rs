@@ -16,9 +16,10 @@ use std::sync::Arc;
 use futures_util::future::join5;
 use tokio::time::sleep;
 
-use super::planner::Planner;
+use super::operations::planner::Planner;
 use super::replicas::Replicas;
-use super::{Cluster, Membership, MetaGroup, factors};
+use super::settings::factors;
+use super::{Cluster, Membership, MetaGroup};
 
 /// Moves replicas and leaders between the nodes, and finishes operations.
 pub(super) struct Controller {

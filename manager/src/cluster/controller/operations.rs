@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Controller;
 use crate::cluster::ChangeOptions;
-use crate::health::limits::PROBE_INTERVAL;
-use crate::operations::{Intent, Operation};
+use crate::data::health::limits::PROBE_INTERVAL;
+use crate::data::operations::{Intent, Operation};
 
 /// How long no node may report that it carries out an operation before this node does. A wrong guess
 /// only makes two nodes ask for the same steps.

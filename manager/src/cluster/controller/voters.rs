@@ -11,16 +11,16 @@ use tokio::time::{Instant, sleep};
 
 use super::Controller;
 use crate::cluster::ChangeOptions;
-use crate::cluster::change::match_record;
-use crate::error::ClusterError;
-use crate::health::CopyStage;
-use crate::many::{Scan, pause_after_scan, scan_interval};
-use crate::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
-use crate::peers::Table;
+use crate::cluster::operations::change::match_record;
+use crate::data::error::ClusterError;
+use crate::data::health::CopyStage;
+use crate::data::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
+use crate::data::replication::{MoveStage, MoveStep, ReplicaMove, ReplicationCommand};
+use crate::data::zones::{SpreadRole, ZoneCommand};
+use crate::node::many::{Scan, pause_after_scan, scan_interval};
+use crate::observation::peers::Table;
 use crate::plan::schedule::{self, Hopeless, Stall};
 use crate::plan::voters::assignments;
-use crate::replication::{MoveStage, MoveStep, ReplicaMove, ReplicationCommand};
-use crate::zones::{SpreadRole, ZoneCommand};
 use crate::{GroupName, GroupProgress};
 
 /// How long a plan is kept while nothing changes but the free space of the disks.

@@ -1,4 +1,4 @@
-//! Applies [adaptive timing](crate::timing) to one group. [`Timers`] holds the group's timing
+//! Applies [adaptive timing](crate::observation::timing) to one group. [`Timers`] holds the group's timing
 //! state, and `task` sends its heartbeats and starts its elections.
 
 mod task;
@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 pub(super) use task::run;
 
-use crate::forward::{MemberError, encoded};
 use crate::lock::lock;
+use crate::observation::timing::{HEARTBEAT_INTERVAL, Probes, Signals, Tenure, without_timers};
+use crate::requests::forward::{MemberError, encoded};
 use crate::shard_hash;
-use crate::timing::{HEARTBEAT_INTERVAL, Probes, Signals, Tenure, without_timers};
 
 /// The timing state of one group. It is empty with fixed timing, which uses openraft's timers.
 pub(super) struct Timers(Option<Arc<AdaptiveTimers>>);

@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{AdaptiveTimers, hash};
 use crate::group::local_raft::{LocalRaft, matched, since_acked};
 use crate::lock::lock;
-use crate::shard_hash;
-use crate::timing::{
+use crate::observation::timing::{
     Campaign, ElectionClock, FOLLOWER_TIMER_MAX, Follower, Following, HEARTBEAT_INTERVAL, Leading,
     PeerProbe, Replication, Role, Surroundings, Tenure, URGENT_FOR, is_quorum, slowest_of_quorum,
 };
+use crate::shard_hash;
 
 /// The last log index, the last applied index, the time of the last request, and the number of
 /// changes in peers.

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
-use crate::forward::{MemberError, Outcome};
+use crate::requests::forward::{MemberError, Outcome};
 
 /// Returns the error for a command whose channel was dropped.
 pub(super) fn abandoned() -> MemberError {

@@ -12,9 +12,9 @@ use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use tokio::time::{Instant, sleep};
 
-use crate::forward::BEHIND_RESERVE;
 use crate::group::LocalRaft;
 use crate::lock::lock;
+use crate::requests::forward::BEHIND_RESERVE;
 
 /// The interval at which proposals without an outcome are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

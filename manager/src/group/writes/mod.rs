@@ -32,9 +32,11 @@ use self::lag::{Applied, EntryTime, until_parked};
 use self::patience::{Patience, is_near};
 use self::queue::{Batch, WriteQueue};
 use super::{LocalRaft, errors};
-use crate::clock::{ClockReading, ClusterClock, Stamping};
-use crate::forward::{MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written};
 use crate::lock::lock;
+use crate::observation::clock::{ClockReading, ClusterClock, Stamping};
+use crate::requests::forward::{
+    MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written,
+};
 
 pub(crate) use self::cycle::Cycles;
 

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::callers::{Caller, Callers};
-use crate::forward::Outcome;
+use crate::requests::forward::Outcome;
 
 /// The maximum total size in bytes of a batch with more than one caller. This limits how long
 /// appending a batch can delay a vote.

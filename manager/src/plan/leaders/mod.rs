@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::rank::Rank;
 use crate::GroupName;
-use crate::peers::Fitness;
+use crate::observation::peers::Fitness;
 
 /// The planner's view of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]

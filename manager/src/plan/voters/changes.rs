@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::Planned;
 use super::model::{Change, Group, Kind, Model, Node};
-use crate::peers::Disk;
+use crate::observation::peers::Disk;
 
 impl Model<'_> {
     /// Returns the next change that replaces a departing voter, or adds a missing one.

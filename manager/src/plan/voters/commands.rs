@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use super::Planned;
 use crate::GroupName;
-use crate::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
-use crate::zones::{SpreadRole, ZoneCommand};
+use crate::data::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
+use crate::data::zones::{SpreadRole, ZoneCommand};
 
 /// Returns the commands that record the `planned` changes of each group without a factor.
 pub(crate) fn assignments(

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::{Inputs, place, plan};
-use crate::operations::{Intent, Operation, Stage};
-use crate::peers::{Disk, Link, Row, Table};
+use crate::data::operations::{Intent, Operation, Stage};
+use crate::data::replication::{MoveStep, ReplicaMove, ReplicationCommand};
+use crate::data::zones::{ZoneCommand, ZonePolicy};
+use crate::observation::peers::{Disk, Link, Row, Table};
 use crate::plan::joint::{VoteChange, Way, choose};
-use crate::replication::{MoveStep, ReplicaMove, ReplicationCommand};
-use crate::zones::{ZoneCommand, ZonePolicy};
 use crate::{
     GroupName, GroupRole, GroupSelection, Meta, MetaCommand, MetaReply, MetaState, NewGroup,
     NodeRecord, ShardFamily,

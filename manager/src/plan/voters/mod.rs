@@ -27,8 +27,8 @@ pub(crate) use self::commands::assignments;
 use self::model::{Kind, Model};
 pub(crate) use self::new_groups::place;
 use crate::GroupName;
-use crate::meta::{MetaState, NodeStanding};
-use crate::peers::Table;
+use crate::data::meta::{MetaState, NodeStanding};
+use crate::observation::peers::Table;
 
 /// The inputs of the planner.
 #[derive(Clone, Copy)]

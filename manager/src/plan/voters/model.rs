@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Inputs, Planned, awaits_zone, is_eligible, paused};
 use crate::GroupName;
-use crate::meta::{GroupRecord, META_VOTERS_MAX, MetaState, NodeStanding};
-use crate::peers::{Table, Trouble};
-use crate::replication::MoveStage;
-use crate::zones::{GroupZones, Zone};
+use crate::data::meta::{GroupRecord, META_VOTERS_MAX, MetaState, NodeStanding};
+use crate::data::replication::MoveStage;
+use crate::data::zones::{GroupZones, Zone};
+use crate::observation::peers::{Table, Trouble};
 
 /// The free space that a new replica needs, as a multiple of its size. The replica keeps its first
 /// copy until it has written its next snapshot.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::Inputs;
 use super::model::Model;
-use crate::meta::{NUMBERS_END, NodeStanding};
-use crate::peers::Disk;
+use crate::data::meta::{NUMBERS_END, NodeStanding};
+use crate::observation::peers::Disk;
 use crate::{GroupName, NewGroup};
 
 /// Describes a group for each of `names`. A group with a factor goes to that many nodes, which are

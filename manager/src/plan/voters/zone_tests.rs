@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::{Inputs, Paused, assignments, paused, plan};
-use crate::peers::Table;
+use crate::data::zones::*;
+use crate::observation::peers::Table;
 use crate::plan::joint::{VoteChange, Way, choose};
-use crate::zones::*;
 use crate::{
     GroupName, GroupRole, GroupSelection, Meta, MetaCommand, MetaReply, NewGroup, NodeRecord,
 };

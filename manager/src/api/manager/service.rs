@@ -1,0 +1,163 @@
+//! Serves control requests from other nodes. The service holds only weak references, so leaving the
+//! service registered does not keep the manager or the cluster alive.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::service::{CallContext, Service};
+use quicraft_transport::{Refusal, RefusalCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::{RaftManager, Shared};
+use crate::cluster::ClusterRuntime;
+use crate::cluster::inspection::broadcast::{self, Act};
+use crate::cluster::inspection::exports::Exports;
+use crate::cluster::join::admission;
+use crate::cluster::operations::repair::RepairService;
+use crate::data::meta::operations::FINAL_REPAIRS_SINCE;
+use crate::requests::control::{Close, method};
+use crate::requests::forward;
+
+/// The control service of this node.
+pub(super) struct ControlService {
+    manager: Weak<Shared>,
+    runtime: Weak<ClusterRuntime>,
+    exports: Arc<Exports>,
+}
+
+impl ControlService {
+    pub(super) fn new(manager: &RaftManager, runtime: Weak<ClusterRuntime>) -> Self {
+        Self {
+            manager: Arc::downgrade(&manager.shared),
+            runtime,
+            exports: Arc::default(),
+        }
+    }
+}
+
+impl Service for ControlService {
+    fn call(
+        &self,
+        context: CallContext,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let (runtime, exports) = (self.runtime.upgrade(), Arc::clone(&self.exports));
+        let manager = self.manager.upgrade().map(|shared| RaftManager { shared });
+        async move {
+            let stopped =
+                || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
+            let (manager, runtime) = manager.zip(runtime).ok_or_else(stopped)?;
+            let (cluster, deadline) = (&runtime.cluster, context.deadline);
+            let from = context.from.node().get();
+            if matches!(context.method, method::IDENTITY | method::SEAT) {
+                let checked = admission::check_version(cluster, from, context.version);
+                checked.map_err(not_now)?;
+            }
+            match context.method {
+                method::IDENTITY => encoded(&admission::identify(cluster, from, deadline).await),
+                method::SEAT => {
+                    let registered = admission::register(cluster, from, deadline).await;
+                    encoded(&registered.map_err(not_now)?)
+                }
+                method::CLOSE => {
+                    let close: Close = decoded(&body)?;
+                    let closed = runtime.replicas.close(&close, deadline).await;
+                    encoded(&closed.map_err(not_now)?)
+                }
+                method::ACT => {
+                    let act: Act = decoded(&body)?;
+                    let acted =
+                        broadcast::act_locally(&cluster.local, &act.groups, act.action, deadline);
+                    encoded(&acted.await)
+                }
+                method::NEIGHBOURS => {
+                    let starting =
+                        || Refusal::new(RefusalCode::Busy, "the meta group is not running");
+                    encoded(&runtime.roster.neighbours().ok_or_else(starting)?)
+                }
+                method::STATUS => encoded(&manager.report()),
+                method::SNAPSHOT => {
+                    let request = decoded(&body)?;
+                    encoded(&exports.serve(&cluster.local, from, request, deadline).await)
+                }
+                method::LINKS => {
+                    let doubted = decoded(&body)?;
+                    encoded(&manager.monitor().checked_links(&doubted, deadline).await)
+                }
+                method::CLOCK => encoded(&manager.clock().reading()),
+                method::SIZES => encoded(&runtime.replicas.sizes().await),
+                method::INSPECT | method::BACKUP_CONTENTS | method::TAKE_OVER => {
+                    serve_repair(&runtime.membership.repairs, &context, &body).await
+                }
+                method::CONDITION => {
+                    let condition = cluster.peers().own_condition();
+                    encoded(&(manager.monitor().peer_report(), condition))
+                }
+                method::VITALS => vitals(&manager, context.version, deadline).await,
+                method::HEALTH => encoded(&manager.monitor().peer_report()),
+                other => Err(Refusal::new(
+                    RefusalCode::UnknownMethod,
+                    format!("the control service has no method {other}"),
+                )),
+            }
+        }
+        .boxed()
+    }
+}
+
+async fn vitals(manager: &RaftManager, version: u16, deadline: Instant) -> Result<Bytes, Refusal> {
+    let mut vitals = manager.monitor().vitals();
+    vitals.data_bytes = manager.data_bytes(deadline).await;
+    encoded(&vitals.for_version(version))
+}
+
+/// Serves one of the three requests of a repair.
+async fn serve_repair(
+    repairs: &Arc<RepairService>,
+    context: &CallContext,
+    body: &[u8],
+) -> Result<Bytes, Refusal> {
+    let has_old_messages = context.version < FINAL_REPAIRS_SINCE;
+    match context.method {
+        method::INSPECT => {
+            let inspected = repairs.inspect(&decoded(body)?, context.deadline).await;
+            let inspection = inspected.map_err(not_now)?;
+            match has_old_messages {
+                true => encoded(&inspection),
+                false => encoded(&(&inspection, inspection.outvoted())),
+            }
+        }
+        method::BACKUP_CONTENTS => {
+            let contents = repairs
+                .backup_contents(decoded(body)?, context.deadline)
+                .await;
+            encoded(&contents.map_err(not_now)?)
+        }
+        _ => {
+            let (request, newest) = match has_old_messages {
+                true => (decoded(body)?, BTreeMap::new()),
+                false => decoded(body)?,
+            };
+            encoded(&repairs.take_over(request, newest).await.map_err(not_now)?)
+        }
+    }
+}
+
+fn not_now(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new(RefusalCode::Busy, why.to_string())
+}
+
+fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
+    RaftCodec::decode(body)
+        .map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()))
+}
+
+fn encoded(answer: &impl Serialize) -> Result<Bytes, Refusal> {
+    forward::encoded(answer).map_err(|error| Refusal::new(RefusalCode::Internal, error.to_string()))
+}

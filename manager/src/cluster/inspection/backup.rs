@@ -1,0 +1,136 @@
+//! Takes a backup of a running cluster, one group at a time.
+//!
+//! Building one snapshot at a time keeps the extra load on the disks low. A group that this node
+//! does not host is read from one of the group's members.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::{GroupId, chance};
+use tokio::io::AsyncWrite;
+use tokio::time::Instant;
+
+use super::exports;
+use crate::cluster::Cluster;
+use crate::data::backup::{
+    BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupHead, GroupSnapshot,
+    LEADER_WAIT, Writer,
+};
+use crate::observation::peers::Fitness;
+use crate::{ClusterError, GroupName, GroupRecord};
+
+/// Writes a backup of the whole cluster to `output`. If `is_partial` is `true`, a group that no
+/// member can provide is left out, unless it is the meta group.
+pub(crate) fn write_backup<'a>(
+    cluster: &'a Cluster,
+    mut output: &'a mut (dyn AsyncWrite + Send + Unpin),
+    step_timeout: Duration,
+    is_partial: bool,
+    mut progress: &'a mut (dyn FnMut(BackupProgress<'_>) + Send),
+) -> BoxFuture<'a, Result<BackupSummary, BackupError>> {
+    Box::pin(async move {
+        let limit = step_timeout.min(WAIT_MAX);
+        let unavailable = |error: ClusterError| BackupError::Cluster(Box::new(error));
+        let credentials = cluster.transport().credentials();
+        let began = credentials.now().as_secs();
+        let state = cluster.current_state(Instant::now() + LEADER_WAIT).await;
+        let state = state.map_err(unavailable)?;
+        if state.uid == 0 {
+            return Err(unavailable(crate::MetaRefusal::NotFounded.into()));
+        }
+        let header = BackupHeader {
+            id: chance::random(),
+            kind: BackupKind::Online,
+            cluster: credentials.identity().cluster().to_string(),
+            uid: state.uid,
+            node: cluster.me(),
+            began: Some(began),
+            groups: state.groups.len(),
+        };
+        let mut groups: Vec<_> = state.groups.iter().collect();
+        groups.sort_by_key(|(name, _)| Some(*name) != state.meta.as_ref());
+        let mut writer = Writer::start(&mut output, header, limit).await?;
+        for (name, record) in groups {
+            let written = match snapshot(cluster, (name, record), limit, is_partial).await {
+                Ok(snapshot) => writer.group(snapshot, &mut progress).await,
+                // The meta group's snapshot may still list the group. It is then restored empty.
+                Err(_) if cluster.meta.state().retired.contains(&record.id) => Ok(()),
+                Err(BackupError::Group { group, reason })
+                    if is_partial && Some(name) != state.meta.as_ref() =>
+                {
+                    let head = GroupHead::empty(group, GroupId::new(record.id));
+                    writer.leave_out(head, reason).await
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = written {
+                if !matches!(error, BackupError::Write(_)) {
+                    // The first error is the one to report.
+                    drop(writer.fail(&error.to_string()).await);
+                }
+                return Err(error);
+            }
+        }
+        writer.finish().await
+    })
+}
+
+/// Opens an up-to-date snapshot of a group on the first member that can provide one. Among the
+/// members that work, this node is tried first.
+async fn snapshot(
+    cluster: &Cluster,
+    (name, record): (&GroupName, &GroupRecord),
+    limit: Duration,
+    is_partial: bool,
+) -> Result<GroupSnapshot, BackupError> {
+    // The group may have moved since the backup began.
+    let state = cluster.meta.state();
+    let now = state.groups.get(name).filter(|now| now.id == record.id);
+    let record = now.unwrap_or(record);
+    let mut members: Vec<_> = record.voters.union(&record.learners).copied().collect();
+    let table = cluster.peers().table();
+    let voters = record.voters.iter();
+    let down = voters.filter(|&&it| !table.is_up(it) && table.is_reported_down(it));
+    // Each member would wait for a leader first, and many groups may be in the same situation.
+    if is_partial && down.count() * 2 > record.voters.len() {
+        let (group, reason) = (name.clone(), "most of its voters are down".to_owned());
+        return Err(BackupError::Group { group, reason });
+    }
+    let findings = &cluster.local.findings;
+    let differing = findings.differing_in(GroupId::new(record.id));
+    members.sort_by_key(|&node| {
+        // Each of these replicas would hold the request until its timeout.
+        let is_late = !table.is_up(node) || table.fitness(node, record.id) >= Fitness::Lagging;
+        (
+            differing.contains(&node),
+            is_late,
+            state.is_arriving(name, node),
+            // A replica that is being moved may still be empty, or may soon be deleted.
+            state.is_moving(name, node),
+            node != cluster.me(),
+        )
+    });
+    let mut errors = Vec::new();
+    for node in members {
+        let local = &cluster.local;
+        let open = |deadline| async move {
+            match node == cluster.me() {
+                true => exports::open_here(local, name, record.id, deadline).await,
+                false => exports::open(&local.transport, node, name, record.id, deadline).await,
+            }
+        };
+        let opened = exports::while_saving(&local.peers, (node, record.id), (limit, limit), open);
+        let opened = opened.await;
+        let opened =
+            opened.unwrap_or_else(|| Err(format!("its snapshot made no progress for {limit:?}")));
+        match opened {
+            Ok(snapshot) => return Ok(snapshot),
+            Err(error) => errors.push(format!("node {node}: {error}")),
+        }
+    }
+    Err(BackupError::Group {
+        group: name.clone(),
+        reason: errors.join("; "),
+    })
+}

@@ -1,0 +1,61 @@
+//! Compares the replicas of this node's groups in the background, one group at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quicraft_transport::GroupId;
+use tokio::time::{Instant, sleep};
+
+use crate::GroupClient;
+use crate::node::local_groups::LocalGroups;
+use crate::observation::compare;
+use crate::shard_hash;
+
+/// The pause before the first comparison. It doubles until it reaches the configured interval. Most
+/// differences arise when a node loads its state, so they should be looked for soon after a start.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The additional pause, as a multiple of the time that this node has spent on digests.
+const PAUSE_FACTOR: u32 = 100;
+
+/// The timeout of a comparison in the background. It is enough to read hundreds of gigabytes.
+const TIMEOUT: Duration = Duration::from_secs(60 * 60);
+
+/// Compares one of this node's groups after another, if the configuration asks for that.
+pub(in crate::cluster) async fn compare_periodically(local: Arc<LocalGroups>) {
+    let (mut pause, mut rechecks) = (FIRST_PAUSE, false);
+    while let Some(interval) = local.config.compare_interval {
+        pause = pause.min(interval);
+        sleep(pause).await;
+        pause *= 2;
+        sleep(local.findings.take_spent() * PAUSE_FACTOR).await;
+        // A wrong verdict should end soon, but a right one must not displace the other groups.
+        rechecks = !rechecks;
+        let Some((id, group)) = next_group(&local, rechecks) else {
+            continue;
+        };
+        local.findings.record_attempt(id);
+        if let Err(error) = compare::request(&group, Instant::now() + TIMEOUT).await {
+            // The health report shows why the group cannot serve.
+            tracing::debug!(target: "quicraft::cluster", %error, "cannot compare replicas");
+        }
+    }
+}
+
+/// Returns the group that has waited longest, among those that have changed since they last
+/// matched. If `rechecks` is `true`, those in which this node is outvoted come first.
+fn next_group(local: &LocalGroups, rechecks: bool) -> Option<(GroupId, GroupClient)> {
+    let (mut replicas, cluster) = (local.findings.replicas(), local.peers.cluster());
+    // Each node breaks ties in its own way, so that the nodes start with different groups.
+    let order = |id: GroupId| shard_hash(&[id.get(), local.me()].map(u64::to_le_bytes).concat());
+    let is_urgent = |id| rechecks && local.findings.outvoted_in(id).contains(&local.me());
+    replicas.sort_by_cached_key(|(id, replica)| (!is_urgent(*id), replica.tried, order(*id)));
+    replicas.into_iter().find_map(|(id, replica)| {
+        let (group, client) = local.hosted(&replica.name).ok()?;
+        let status = group.status();
+        let is_due = status.failure.is_none() && status.applied_index > replica.matched;
+        // A verdict could keep the source of a rebuild from sending its state.
+        let is_rebuilding = cluster.operations.rebuild_in(&replica.name).is_some();
+        (is_due && !is_rebuilding).then_some((id, client))
+    })
+}

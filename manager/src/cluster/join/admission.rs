@@ -1,0 +1,73 @@
+//! Responds to the requests that another node sends while it [joins](crate::cluster::join) the cluster.
+
+use tokio::time::Instant;
+
+use crate::RequestError;
+use crate::cluster::Cluster;
+use crate::cluster::settings::releases;
+use crate::data::error::ClusterError;
+use crate::data::meta::zones::ZONES_SINCE;
+use crate::data::meta::{MetaCommand, MetaReply};
+use crate::requests::control::{Identity, Seated};
+
+/// Checks that a node that speaks the protocol version `version` can read the meta group's log, and
+/// does not run an older release than the active one.
+pub(crate) fn check_version(
+    cluster: &Cluster,
+    node: u64,
+    version: u16,
+) -> Result<(), ClusterError> {
+    if version < ZONES_SINCE && cluster.meta.state().zones.is_some() {
+        let version = Some(version);
+        return Err(ClusterError::UpgradeNeeded { node, version });
+    }
+    releases::check_joiner(cluster, node)
+}
+
+/// Builds the response to an identity request from the node `from`.
+pub(crate) async fn identify(cluster: &Cluster, from: u64, deadline: Instant) -> Identity {
+    let uid = cluster.transport().cluster_uid();
+    let Some(group) = cluster.group() else {
+        let configured = cluster.spec.configured();
+        return match uid {
+            0 => Identity::Empty {
+                configured,
+                forced: cluster.spec.force_found,
+            },
+            uid => Identity::Starting { uid },
+        };
+    };
+    let current = group.read(cluster.reply_deadline(deadline)).await.is_ok();
+    let state = cluster.meta.state();
+    let entry = state.nodes.get(&from);
+    let seated = entry.is_some_and(|entry| entry.seated);
+    // A possibly stale state is reliable on one point only: a node that registered stays
+    // registered.
+    if state.uid == 0 || !(current || seated) {
+        return Identity::Starting { uid };
+    }
+    Identity::Cluster {
+        uid: state.uid,
+        standing: entry.map(|entry| entry.standing),
+        seated,
+    }
+}
+
+/// Records in the meta group that `node` has stored the cluster ID, which registers the node.
+pub(crate) async fn register(
+    cluster: &Cluster,
+    node: u64,
+    deadline: Instant,
+) -> Result<Seated, RequestError> {
+    let deadline = cluster.reply_deadline(deadline);
+    let command = MetaCommand::Seat { node };
+    match cluster.group() {
+        Some(group) => Ok(match group.record(command, deadline).await? {
+            (floor, MetaReply::Done) => Seated::Done { floor },
+            (_, MetaReply::Refused(refusal)) => Seated::Refused(refusal),
+        }),
+        None => Err(RequestError::Stopped {
+            group: cluster.meta_name.clone(),
+        }),
+    }
+}

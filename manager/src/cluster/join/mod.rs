@@ -1,0 +1,140 @@
+//! Joins this node to its cluster. The node asks its peers what they know about it, stores the
+//! cluster ID, and starts the meta group. The `identity` module interprets the peers' responses.
+//!
+//! The cluster ID on disk distinguishes a new node from a node that lost its disk. A node stores
+//! the ID before the cluster records the node as registered, and starts no group before that. A
+//! peer reports a node as unregistered only if the peer's state is up to date, because a stale
+//! state could admit a voter with an empty disk.
+
+pub(crate) mod admission;
+pub(super) mod identity;
+pub(super) mod second_cluster;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use quicraft_transport::close::CloseCode;
+use quicraft_transport::{NodeId, chance};
+
+use self::identity::{Disk, Verdict, decide};
+use super::records::journal::last_recovery;
+use super::{Cluster, MetaGroup};
+use crate::StartGroupError;
+use crate::data::error::ClusterError;
+use crate::node::directory::Phase;
+use crate::requests::control::{Seated, method};
+use crate::requests::forward::reaches;
+
+/// The reason why a node with an empty disk waits for a peer that remembers its earlier data.
+const LOST_DATA: &str = "it remembers that this node had data; check that the data directory is the \
+                         right one and is mounted, or else replace this node under a new ID \
+                         (docs/runbook/replace-node.md)";
+
+/// The local state of the meta group at startup.
+pub(crate) struct MetaStartup {
+    /// Whether the meta group's log and state are empty.
+    pub(crate) blank: bool,
+    /// The index of the last entry in the meta group's log.
+    pub(crate) last_log_index: Option<u64>,
+    /// A future that starts the meta group. It is boxed because only the application knows the
+    /// group's types.
+    pub(crate) start: BoxFuture<'static, Result<Arc<dyn MetaGroup>, StartGroupError>>,
+}
+
+/// Starts the meta group as soon as this node is allowed to. Returns the group and the log
+/// index that must be applied before the local state counts as current.
+pub(super) async fn join(
+    cluster: &Cluster,
+    startup: MetaStartup,
+) -> Result<(Arc<dyn MetaGroup>, u64), ClusterError> {
+    if last_recovery(cluster.transport())?.is_some_and(|it| it.finished.is_none()) {
+        return Err(ClusterError::RecoveryUnfinished { node: cluster.me() });
+    }
+    second_cluster::check(cluster)?;
+    let mut disk = Disk {
+        me: cluster.me(),
+        uid: cluster.transport().cluster_uid(),
+        blank: startup.blank,
+        configured: cluster.spec.configured(),
+        force_found: cluster.spec.force_found,
+    };
+    let mut floor = startup.last_log_index.unwrap_or(0);
+    let bootstraps = loop {
+        let asked = disk.configured.iter().copied().filter(|_| disk.blank);
+        let responses = cluster.ask_all(asked, method::IDENTITY, &(), cluster.ask_deadline());
+        match decide(&disk, &responses.await)? {
+            Verdict::Restart => break false,
+            Verdict::Bootstrap { uid } => {
+                store_uid(cluster, if uid == 0 { random_uid() } else { uid })?;
+                break true;
+            }
+            Verdict::Register { uid, via } => {
+                store_uid(cluster, uid)?;
+                disk.uid = uid;
+                if let Some(index) = register(cluster, via).await? {
+                    floor = index;
+                    break false;
+                }
+            }
+            Verdict::Wait(mut why) => {
+                for (_, why) in why.iter_mut().filter(|it| has_seen_more(cluster, *it.0)) {
+                    LOST_DATA.clone_into(why);
+                }
+                cluster.set_phase(Phase::Asking(why));
+            }
+        }
+        cluster.pause().await;
+    };
+    if disk.blank {
+        // The peers have confirmed that this node is new, so it has nothing to catch up on.
+        cluster.transport().finish_restore();
+    }
+    let group = startup.start.await;
+    let group = group.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
+    if bootstraps {
+        // The group starts with this node alone. All other nodes are added like any later node.
+        let initialized = group
+            .bootstrap(cluster.spec.own().cloned().into_iter().collect())
+            .await;
+        initialized.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
+    }
+    Ok((group, floor))
+}
+
+/// Returns whether `peer` refuses this node because it knows a later incarnation of it.
+fn has_seen_more(cluster: &Cluster, peer: u64) -> bool {
+    let refusal = NodeId::new(peer)
+        .ok()
+        .and_then(|it| cluster.transport().peer(it).status().last_refusal);
+    !reaches(cluster.transport(), peer)
+        && refusal.is_some_and(|it| it.by_peer && it.reason == CloseCode::StaleIncarnation.label())
+}
+
+/// Registers this node with the cluster, trying each peer in `via` until one reaches the leader
+/// of the meta group. A peer that has been removed from the cluster cannot reach that leader.
+///
+/// Returns the log index of the registration, or `None` if no peer succeeded.
+async fn register(cluster: &Cluster, via: Vec<u64>) -> Result<Option<u64>, ClusterError> {
+    let mut why = BTreeMap::new();
+    for peer in via {
+        let response = cluster.ask(peer, method::SEAT, &(), cluster.ask_deadline());
+        match response.await {
+            Ok(Seated::Done { floor }) => return Ok(Some(floor)),
+            Ok(Seated::Refused(refusal)) => return Err(refusal.into()),
+            Err(error) => drop(why.insert(peer, error)),
+        }
+    }
+    cluster.set_phase(Phase::Asking(why));
+    Ok(None)
+}
+
+fn store_uid(cluster: &Cluster, uid: u128) -> Result<(), ClusterError> {
+    let kept = cluster.transport().set_cluster_uid(uid);
+    kept.map_err(|error| ClusterError::Uid(error.to_string()))
+}
+
+/// Returns a random cluster ID. It is never 0, which means "no cluster".
+fn random_uid() -> u128 {
+    chance::random::<u128>().max(1)
+}

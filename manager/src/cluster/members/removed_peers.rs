@@ -1,0 +1,81 @@
+//! Bans the nodes that the cluster has removed, from the moment this node starts.
+//!
+//! After a crash, the meta state may lack a removal that this node had already applied, until a
+//! leader confirms the end of the log. The removed nodes are therefore also stored in a file.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quicraft_transport::NodeId;
+
+use crate::cluster::Cluster;
+use crate::cluster::records::files::{REMOVED, keep};
+use crate::data::meta::{MetaState, NodeStanding};
+
+/// Bans the nodes that are known to be removed, and returns the task that bans and stores those that
+/// are removed later. Call this before any node is added to the roster.
+pub(in crate::cluster) fn ban(cluster: Arc<Cluster>) -> impl Future<Output = ()> {
+    let transport = cluster.transport();
+    // The meta group's log repairs a file that is missing or damaged.
+    let text = transport.kept(REMOVED).ok().flatten().unwrap_or_default();
+    let mut stored = parse(&text, transport.cluster_uid());
+    ban_all(&cluster, stored.iter().copied());
+    ban_all(&cluster, removed_in(&cluster.meta.state()));
+    async move {
+        let mut changes = cluster.meta.changes();
+        loop {
+            let has_more = changes.wait_for(|it| removed_in(it).any(|it| !stored.contains(&it)));
+            let Ok(state) = has_more.await.map(|it| Arc::clone(&it)) else {
+                return;
+            };
+            let removed = removed_in(&state).chain(stored.iter().copied()).collect();
+            ban_all(&cluster, &removed - &stored);
+            let text = text_of(state.uid, &removed);
+            if let Err(error) = keep(cluster.transport(), REMOVED, text).await {
+                tracing::warn!(
+                    target: "quicraft::cluster",
+                    node = cluster.me(), error, "cannot store which nodes were removed"
+                );
+            }
+            stored = removed;
+        }
+    }
+}
+
+fn removed_in(state: &MetaState) -> impl Iterator<Item = u64> {
+    let nodes = state.nodes.iter();
+    nodes.filter_map(|(&node, it)| (it.standing == NodeStanding::Removed).then_some(node))
+}
+
+fn ban_all(cluster: &Cluster, nodes: impl IntoIterator<Item = u64>) {
+    let peers = nodes.into_iter().filter(|&node| node != cluster.me());
+    for peer in peers.filter_map(|node| NodeId::new(node).ok()) {
+        cluster.transport().roster().remove(peer);
+    }
+}
+
+fn text_of(uid: u128, nodes: &BTreeSet<u64>) -> String {
+    let lines = nodes.iter().map(|node| format!("{node}\n"));
+    format!("{uid:032x}\n{}", String::from_iter(lines))
+}
+
+/// Returns the nodes in `text`, unless a restore or a recovery has since replaced their cluster.
+fn parse(text: &str, uid: u128) -> BTreeSet<u64> {
+    let mut lines = text.lines();
+    let is_current = lines.next() == Some(&format!("{uid:032x}"));
+    let nodes = lines.filter_map(|line| line.parse().ok());
+    nodes.filter(|_| is_current).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removed_nodes_are_banned_only_in_the_cluster_that_removed_them() {
+        let removed = BTreeSet::from([4, 17]);
+        assert_eq!(parse(&text_of(7, &removed), 7), removed);
+        assert_eq!(parse(&text_of(7, &removed), 8), BTreeSet::new());
+        assert_eq!(parse("", 0), BTreeSet::new());
+    }
+}

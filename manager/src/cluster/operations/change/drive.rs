@@ -1,0 +1,545 @@
+//! Changes the membership of each group until it matches the membership recorded in the meta group.
+//! Each group's leader is asked for one step at a time, and the leader chooses the step.
+//!
+//! A node can be added to the meta group as a learner without ever responding. The node therefore
+//! stays in the joining state until it has received its first log entry, because a full member with
+//! an empty disk is assumed to have lost its data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::stream::{self, StreamExt as _};
+use quicraft_transport::chance;
+use quicraft_transport::connection_state::Backoff;
+use tokio::time::{Instant, sleep};
+
+use super::{ChangeOptions, ChangeReport, GroupChange};
+use crate::cluster::Cluster;
+use crate::cluster::operations::joining;
+use crate::cluster::replicas::Replicas;
+use crate::cluster::settings::releases;
+use crate::data::change::{ChangePoint, ChangeStep, Changed, GroupGoal, GroupStep, JointChange};
+use crate::data::error::{ClusterError, cause};
+use crate::data::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
+use crate::plan::joint::{VoteChange, Way, choose};
+use crate::requests::control::{Close, at_most, is_outdated, method};
+use crate::{Event, GroupName, OperationError};
+
+/// The role that a membership change should give a node in each of its groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// The role recorded in the meta group. A vote may stay as it is until it can change together
+    /// with another one.
+    Recorded,
+    /// Like `Recorded`, but no vote is deferred.
+    Requested,
+    /// Like `Recorded`, but the change also waits until the node has received part of the group's log.
+    /// A joining node cannot become a full member before that.
+    Replicating,
+    /// The learner role in every group that the node belongs to, regardless of the recorded role.
+    NoVote,
+}
+
+/// An in-progress membership change of one node, and the steps taken so far.
+pub(in crate::cluster) struct Change<'a> {
+    pub(in crate::cluster) cluster: &'a Cluster,
+    /// Used when this node removes itself from a group.
+    pub(super) replicas: &'a Arc<Replicas>,
+    pub(in crate::cluster) node: u64,
+    pub(in crate::cluster) options: &'a ChangeOptions,
+    /// The ID of the recorded operation that the change belongs to, if any.
+    pub(in crate::cluster) operation: Option<u64>,
+    pub(in crate::cluster) started: Instant,
+    groups: BTreeMap<GroupName, GroupChange>,
+}
+
+/// The result of asking a group's leader for a step.
+enum Next {
+    Took(ChangeStep),
+    Done,
+    /// The node's vote has to change, but [not yet](Way::Later).
+    Deferred,
+}
+
+impl<'a> Change<'a> {
+    pub(in crate::cluster) fn new(
+        cluster: &'a Cluster,
+        replicas: &'a Arc<Replicas>,
+        node: u64,
+        options: &'a ChangeOptions,
+    ) -> Self {
+        Self {
+            cluster,
+            replicas,
+            node,
+            options,
+            operation: None,
+            started: Instant::now(),
+            groups: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the report of a change that has completed in every group.
+    pub(in crate::cluster) fn into_report(self) -> ChangeReport {
+        ChangeReport {
+            node: self.node,
+            groups: self.groups,
+            took: self.started.elapsed(),
+        }
+    }
+
+    /// Returns an up-to-date meta state.
+    pub(in crate::cluster) async fn current_state(&self) -> Result<Arc<MetaState>, ClusterError> {
+        self.cluster.current_state(self.options.deadline).await
+    }
+
+    /// Notifies the observer that a step is starting or done, and emits an event for a completed
+    /// step.
+    pub(super) async fn at(&self, group: Option<&GroupName>, step: ChangeStep, done: bool) {
+        let (node, group) = (self.node, group.cloned());
+        if done && step != ChangeStep::AwaitLag {
+            let group = group.clone();
+            self.cluster
+                .local
+                .raise(Event::StepTaken { node, group, step });
+        }
+        if let Some(observer) = &self.options.observer {
+            let point = ChangePoint {
+                node,
+                group,
+                step,
+                done,
+            };
+            observer.at(point).await;
+        }
+    }
+
+    /// Adds an admitted node to all of its groups, starting with the meta group.
+    pub(in crate::cluster) async fn add_to_groups(&mut self) -> Result<(), ClusterError> {
+        let (cluster, node) = (self.cluster, self.node);
+        // Read the current state first. If the local meta group has failed, its state is stale.
+        cluster.current_state(self.options.deadline).await?;
+        self.await_registration().await?;
+        let is_meta = |name: &GroupName| *name == cluster.meta_name;
+        self.drive(Target::Replicating, |name, _| is_meta(name))
+            .await?;
+        let is_own = |_: &GroupName, group: &GroupRecord| group.role(node).is_some();
+        self.settle(|name, group| !is_meta(name) && is_own(name, group))
+            .await?;
+        if cluster.meta.state().standing(node) == Some(NodeStanding::Joining) {
+            let joined = MetaCommand::Joined { node };
+            self.record(ChangeStep::NoteMember, joined).await?;
+            let took = self.started.elapsed();
+            cluster.local.raise(Event::NodeAdded { node, took });
+            // Votes may have been deferred while the node was joining.
+            if cluster.meta.state().zones.is_some() {
+                self.settle(is_own).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a leaving node from all of its groups. The node is removed from the meta group last.
+    pub(in crate::cluster) async fn remove_from_groups(&mut self) -> Result<(), ClusterError> {
+        let (cluster, node) = (self.cluster, self.node);
+        self.settle(|name, _| *name != cluster.meta_name).await?;
+        self.settle(|name, _| *name == cluster.meta_name).await?;
+        let again = cluster.meta.state().standing(node) == Some(NodeStanding::Removed);
+        tokio::select! {
+            biased;
+            // This node no longer receives the log, so learning that it is excluded is its
+            // confirmation.
+            result = cluster.excluded(), if node == cluster.me() => match result {
+                ClusterError::Gone { .. } => {}
+                other => return Err(other),
+            },
+            recorded = self.record(ChangeStep::NoteRemoved, MetaCommand::Left { node }) => recorded?,
+        }
+        if !again {
+            let took = self.started.elapsed();
+            cluster.local.raise(Event::NodeRemoved { node, took });
+        }
+        Ok(())
+    }
+
+    /// Waits until the joining node has registered, which means that it has stored the cluster ID.
+    /// The node cannot join any group before that.
+    async fn await_registration(&self) -> Result<(), ClusterError> {
+        let (node, started) = (self.node, Instant::now());
+        self.at(None, ChangeStep::AwaitSeat, false).await;
+        let is_registered = |state: &MetaState| state.nodes.get(&node).is_some_and(|it| it.seated);
+        let registered = tokio::select! {
+            biased;
+            state = self.cluster.wait_until(self.options.deadline, is_registered) => state,
+            error = releases::refusal_of(self.cluster, node) => return Err(error),
+            never = async {
+                loop {
+                    self.report(format_args!("{}", joining::obstacle(self.cluster, node)));
+                    sleep(self.cluster.config().watch_interval).await;
+                }
+            } => never,
+        };
+        let waited = started.elapsed();
+        registered.ok_or_else(|| {
+            joining::refusal(self.cluster, node).unwrap_or(ClusterError::NotSeated { node, waited })
+        })?;
+        self.at(None, ChangeStep::AwaitSeat, true).await;
+        Ok(())
+    }
+
+    /// Gives the node the role that the meta group records for it, in each group that `chosen`
+    /// selects.
+    pub(in crate::cluster) async fn settle(
+        &mut self,
+        chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
+    ) -> Result<(), ClusterError> {
+        self.drive(Target::Recorded, chosen).await
+    }
+
+    /// Works like [`settle`](Self::settle) for a role that an operator has asked for.
+    pub(in crate::cluster) async fn settle_now(
+        &mut self,
+        chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
+    ) -> Result<(), ClusterError> {
+        self.drive(Target::Requested, chosen).await
+    }
+
+    /// Makes the node a learner of `group`, whichever role is recorded for it.
+    pub(in crate::cluster) async fn add_as_learner(
+        &mut self,
+        group: &GroupName,
+    ) -> Result<(), ClusterError> {
+        self.drive(Target::NoVote, |name, _| name == group).await
+    }
+
+    /// Gives the node the role that `target` describes, in each group that `chosen` selects.
+    /// Several groups are changed concurrently.
+    pub(super) async fn drive(
+        &mut self,
+        target: Target,
+        chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
+    ) -> Result<(), ClusterError> {
+        let state = self.cluster.meta.state();
+        let groups = state
+            .groups
+            .iter()
+            .filter(|(name, group)| chosen(name, group));
+        let groups = groups.map(|(name, _)| name.clone()).collect();
+        drop(state);
+        self.drive_groups(target, groups).await
+    }
+
+    async fn drive_groups(
+        &mut self,
+        target: Target,
+        groups: Vec<GroupName>,
+    ) -> Result<(), ClusterError> {
+        let total = groups.len();
+        let parallelism = self.options.concurrency(self.cluster.config());
+        let (change, done) = (&*self, &AtomicUsize::new(0));
+        let report = &|waiting: &str| {
+            let done = done.load(Ordering::Relaxed);
+            let verb = if target == Target::NoVote {
+                "demoted"
+            } else {
+                "changed"
+            };
+            change.report(format_args!(
+                "node {} is {verb} in {done} of {total} groups{waiting}",
+                change.node
+            ));
+        };
+        report("");
+        let all = stream::iter(groups).map(|group| async move {
+            let waits = |last: &str| report(&format!("; in {group}, {last}"));
+            let changed = change.drive_group(target, &group, waits).await;
+            done.fetch_add(changed.is_ok().into(), Ordering::Relaxed);
+            report("");
+            (group, changed)
+        });
+        let all: Vec<_> = all.buffer_unordered(parallelism).collect().await;
+        let mut failed = BTreeMap::new();
+        for (group, changed) in all {
+            match changed {
+                Ok(change) => {
+                    let all = self.groups.entry(group).or_default();
+                    all.steps.extend(change.steps);
+                    all.took += change.took;
+                }
+                Err(error) => drop(failed.insert(group, error)),
+            }
+        }
+        if failed.is_empty() {
+            return Ok(());
+        }
+        Err(ClusterError::Groups {
+            node: self.node,
+            total,
+            failed,
+        })
+    }
+
+    /// Gives the node its role in one group. Calls `waits` with the reason for each pause.
+    async fn drive_group(
+        &self,
+        target: Target,
+        group: &GroupName,
+        waits: impl Fn(&str),
+    ) -> Result<GroupChange, OperationError> {
+        let config = self.cluster.config();
+        let started = Instant::now();
+        let mut steps = Vec::new();
+        let mut last = "the deadline passed before work on this group started".to_owned();
+        let mut backoff = Backoff::new(config.retry_min, config.retry_max);
+        while Instant::now() < self.options.deadline {
+            // Read the state on every iteration, because the goal may have changed.
+            let state = self.await_bootstrap(group).await?;
+            let goal = goal(&state, self.node, target, group);
+            let removed_from = removed_from(&state, self.node, group);
+            // The next change would have to copy a state that is still in use.
+            drop(state);
+            let next = match goal {
+                Some(goal) => self.step(group, goal, target).await,
+                // The group has been deleted, so it has no members.
+                None => Ok(Next::Done),
+            };
+            match next {
+                Ok(next @ (Next::Done | Next::Deferred)) => {
+                    if let (Some(id), Next::Done) = (removed_from, next) {
+                        self.notify_removed(group, id, &mut steps).await;
+                    }
+                    let took = started.elapsed();
+                    return Ok(GroupChange { steps, took });
+                }
+                Ok(Next::Took(ChangeStep::AwaitLag)) => {
+                    if steps.last() != Some(&ChangeStep::AwaitLag) {
+                        steps.push(ChangeStep::AwaitLag);
+                    }
+                    last = "the node is still catching up".to_owned();
+                }
+                Ok(Next::Took(step)) => {
+                    steps.push(step);
+                    backoff.reset();
+                    continue;
+                }
+                Err(error) if error.is_retryable() => last = format!("{error:#}"),
+                Err(error) => return Err(error),
+            }
+            waits(cause(&last));
+            sleep(backoff.next_wait(chance::random())).await;
+        }
+        Err(self.unfinished(group, started, last))
+    }
+
+    pub(in crate::cluster) fn unfinished(
+        &self,
+        group: &GroupName,
+        started: Instant,
+        last: String,
+    ) -> OperationError {
+        OperationError::Unfinished {
+            group: group.clone(),
+            node: self.node,
+            limit: started.elapsed(),
+            last,
+        }
+    }
+
+    /// Asks the group's leader to take the next step.
+    async fn step(
+        &self,
+        group: &GroupName,
+        goal: GroupGoal,
+        target: Target,
+    ) -> Result<Next, OperationError> {
+        // A repair leaves the other survivors of a group following a leader that is lost.
+        let client = match self.cluster.meta.state().operations.repair().is_some() {
+            true => self.cluster.directory.placed(group)?,
+            false => self.cluster.directory.find(group)?,
+        };
+        // Limit each request, so that a failed one leaves time for retries.
+        let deadline = at_most(self.options.deadline, self.cluster.config().step_timeout);
+        let (mut joint, mut is_done) = (None, false);
+        if self.options.observer.is_some() || self.may_change_jointly(group) {
+            let next = client.change(goal.clone().dry(), deadline).await?;
+            joint = match self.way(group, &goal, target, &next) {
+                Way::Alone => None,
+                Way::Jointly(to) => Some(JointChange {
+                    from: BTreeSet::from_iter(next.voters),
+                    to,
+                }),
+                Way::Later => return Ok(Next::Deferred),
+            };
+            match ChangeStep::of(&next.step) {
+                None => is_done = true,
+                // If the learner caught up now, it would be promoted without the choice above, and
+                // without notice to the observer.
+                Some(ChangeStep::AwaitLag) => return Ok(self.await_lag(group).await),
+                Some(step) => self.at(Some(group), step, false).await,
+            }
+        }
+        let step = match joint {
+            Some(joint) => match client.set_voters(&joint, deadline).await? {
+                GroupStep::Promote if !joint.to.contains(&self.node) => GroupStep::Demote,
+                step => step,
+            },
+            None if is_done => GroupStep::Done,
+            None => client.change(goal, deadline).await?.step,
+        };
+        if let Some(step) = ChangeStep::of(&step) {
+            self.at(Some(group), step, true).await;
+            return Ok(Next::Took(step));
+        }
+        match target != Target::Replicating || self.has_log(group).await? {
+            true => Ok(Next::Done),
+            false => Ok(self.await_lag(group).await),
+        }
+    }
+
+    async fn await_lag(&self, group: &GroupName) -> Next {
+        for done in [false, true] {
+            self.at(Some(group), ChangeStep::AwaitLag, done).await;
+        }
+        Next::Took(ChangeStep::AwaitLag)
+    }
+
+    /// Returns whether several votes of `group` may have to change together, and can.
+    fn may_change_jointly(&self, group: &GroupName) -> bool {
+        let (state, transport) = (self.cluster.meta.state(), self.cluster.transport());
+        let members = state
+            .groups
+            .get(group)
+            .into_iter()
+            .flat_map(|it| it.voters.union(&it.learners));
+        let has_exchange = members
+            .clone()
+            .any(|&it| it != self.node && state.is_losing_vote(group, it));
+        (has_exchange
+            || state.replica_move(group).is_some()
+            || state.spread_settings(group).is_some())
+            && !members
+                .chain([&self.node])
+                .any(|&it| is_outdated(transport, it))
+    }
+
+    /// Chooses the way to take the step `next`, which the leader has reported for `goal`.
+    fn way(&self, group: &GroupName, goal: &GroupGoal, target: Target, next: &Changed) -> Way {
+        let (node, voters) = (self.node, BTreeSet::from_iter(next.voters.iter().copied()));
+        let changes_vote = match next.step {
+            GroupStep::Promote => true,
+            GroupStep::Demote | GroupStep::Remove | GroupStep::MoveLeader { .. } => {
+                voters.contains(&node) && goal.role != Some(GroupRole::Voter)
+            }
+            _ => false,
+        };
+        if !changes_vote || !self.may_change_jointly(group) {
+            return Way::Alone;
+        }
+        let change = VoteChange {
+            group,
+            node,
+            voters: &voters,
+            learners: &next.learners,
+            is_forced: matches!(target, Target::Requested | Target::NoVote),
+        };
+        let cluster = self.cluster;
+        let way = choose(&cluster.meta.state(), &cluster.peers().table(), change);
+        tracing::debug!(
+            target: "quicraft::cluster", node = cluster.me(), peer = node, %group, ?voters, ?way,
+            "chose how to change a vote"
+        );
+        way
+    }
+
+    /// Returns whether a joining node has received part of the group's log.
+    ///
+    /// A node can be added as a learner without ever responding. If the node became a full member
+    /// and crashed before storing any entry, it would appear to have lost its disk.
+    async fn has_log(&self, group: &GroupName) -> Result<bool, OperationError> {
+        let cluster = self.cluster;
+        if cluster.meta.state().standing(self.node) != Some(NodeStanding::Joining) {
+            return Ok(true);
+        }
+        let deadline = at_most(self.options.deadline, cluster.config().step_timeout);
+        let here = cluster.local.operations(group)?;
+        let progress = here.progress(deadline).await?;
+        Ok(progress.lag.get(&self.node).is_some_and(Option::is_some))
+    }
+
+    /// Waits until `group` is bootstrapped, and returns the cluster state. Before the bootstrap,
+    /// the group has no leader that could change its membership.
+    async fn await_bootstrap(&self, group: &GroupName) -> Result<Arc<MetaState>, OperationError> {
+        let started = Instant::now();
+        let is_bootstrapped =
+            |state: &MetaState| state.groups.get(group).is_none_or(|it| it.founded);
+        let state = self
+            .cluster
+            .wait_until(self.options.deadline, is_bootstrapped)
+            .await;
+        let last = "the group is not bootstrapped yet";
+        state.ok_or_else(|| self.unfinished(group, started, last.to_owned()))
+    }
+
+    /// Notifies a node that it has been removed from a group.
+    ///
+    /// The notification is not retried. The group no longer depends on the node, and a node that
+    /// was offline discovers the removal by itself.
+    async fn notify_removed(&self, group: &GroupName, id: u64, steps: &mut Vec<ChangeStep>) {
+        let (cluster, node) = (self.cluster, self.node);
+        // An earlier driver may have crashed between removing the node and notifying it. Only a
+        // completed removal from the cluster rules that out.
+        let out = steps.contains(&ChangeStep::Remove);
+        let settled = cluster.meta.state().standing(node) == Some(NodeStanding::Removed) && !out;
+        if *group == cluster.meta_name || settled {
+            return;
+        }
+        self.at(Some(group), ChangeStep::Close, false).await;
+        let result = self.close(group, id).await;
+        match result {
+            Ok(()) if out => steps.push(ChangeStep::Close),
+            Ok(()) => {}
+            Err(error) => tracing::debug!(
+                target: "quicraft::cluster",
+                node = cluster.me(), peer = node, group = %group, error,
+                "could not notify a node that it was removed from a group"
+            ),
+        }
+        self.at(Some(group), ChangeStep::Close, true).await;
+    }
+
+    /// Asks the node to delete its replica of a group that it has left, and waits briefly for that.
+    pub(in crate::cluster) async fn close(&self, group: &GroupName, id: u64) -> Result<(), String> {
+        let (cluster, group) = (self.cluster, group.clone());
+        let (close, deadline) = (
+            Close { group, id },
+            at_most(self.options.deadline, cluster.config().ask_timeout),
+        );
+        match self.node == cluster.me() {
+            true => self.replicas.close(&close, deadline).await,
+            false => {
+                cluster
+                    .ask(self.node, method::CLOSE, &close, deadline)
+                    .await
+            }
+        }
+    }
+}
+
+/// Returns the role that `node` should have in `group`, as a goal to send to the group's leader.
+/// Returns `None` if the group or the node no longer exists.
+fn goal(state: &MetaState, node: u64, target: Target, group: &GroupName) -> Option<GroupGoal> {
+    let record = state.nodes.get(&node)?.record.clone();
+    let recorded = state.groups.get(group)?.role(node);
+    let role = match target {
+        Target::Recorded | Target::Requested | Target::Replicating => recorded,
+        Target::NoVote => recorded.and(Some(GroupRole::Learner)),
+    };
+    Some(GroupGoal::new(record, role))
+}
+
+/// Returns the ID of `group`, if the group exists and `node` should not be a member of it.
+fn removed_from(state: &MetaState, node: u64, group: &GroupName) -> Option<u64> {
+    let record = state.groups.get(group)?;
+    record.role(node).is_none().then_some(record.id)
+}

@@ -1,0 +1,197 @@
+//! Records the beginning, the stages and the end of an [operation](crate::operations).
+//!
+//! A cluster that cannot record operations yet gets the commands of each stage one by one instead.
+//! The code that carries an operation out is the same in both cases.
+
+use std::slice::from_ref;
+
+use futures_util::future::BoxFuture;
+
+use super::drive::Change;
+use crate::cluster::Cluster;
+use crate::data::change::ChangeStep;
+use crate::data::error::ClusterError;
+use crate::data::meta::{MetaCommand, MetaRefusal, MetaState};
+use crate::data::operations::{Intent, OperationCommand, Outcome, Stage};
+
+/// Decides whether an operation may begin in the given state.
+type Check = for<'a> fn(
+    &'a Change<'_>,
+    &'a MetaState,
+    &'a Intent,
+) -> BoxFuture<'a, Result<(), ClusterError>>;
+
+impl Change<'_> {
+    /// Begins the operation `intent`, or attaches to it if it is already in progress.
+    pub(in crate::cluster) async fn begin(&mut self, intent: &Intent) -> Result<(), ClusterError> {
+        self.begin_if(intent, |_, _, _| Box::pin(async { Ok(()) }))
+            .await
+    }
+
+    /// Works like [`begin`](Self::begin), but first runs `check`. The log ignores the request if
+    /// another operation has begun since then, and the check is repeated.
+    pub(in crate::cluster) async fn begin_if(
+        &mut self,
+        intent: &Intent,
+        check: Check,
+    ) -> Result<(), ClusterError> {
+        let mut state = self.current_state().await?;
+        let commands = intent.commands(Stage::Begun, &state)?;
+        while self.operation.is_none() {
+            check(self, &state, intent).await?;
+            if !state.records_operations() {
+                return self.record_each(commands).await;
+            }
+            let seen = state.operations.last_id;
+            if state.operations.begun(seen, intent).is_none() {
+                let intent = intent.clone();
+                self.record_stage(&commands, OperationCommand::Begin { seen, intent })
+                    .await?;
+                state = self.cluster.meta.state();
+            }
+            let operations = &state.operations;
+            let joined = operations
+                .counterpart(intent)
+                .filter(|_| operations.last_id == seen);
+            self.operation = operations.begun(seen, intent).or(joined).map(|it| it.id);
+        }
+        Ok(())
+    }
+
+    /// Returns the stage of the recorded operation, or `None` if there is none or it has ended.
+    pub(in crate::cluster) fn stage(&self) -> Option<Stage> {
+        let state = self.cluster.meta.state();
+        Some(state.operations.get(self.operation?)?.stage)
+    }
+
+    /// Moves the operation to the stage `to`, unless another node has moved it on from `from`.
+    pub(in crate::cluster) async fn advance_from(
+        &self,
+        intent: &Intent,
+        from: Stage,
+        to: Stage,
+    ) -> Result<(), ClusterError> {
+        let commands = intent.commands(to, &self.cluster.meta.state())?;
+        match self.operation {
+            Some(id) => {
+                let advance = OperationCommand::Advance { id, from, to };
+                self.record_stage(&commands, advance).await
+            }
+            None => self.record_each(commands).await,
+        }
+    }
+
+    /// Moves the operation to the stage `to`, from whichever stage it has reached.
+    pub(in crate::cluster) async fn advance(
+        &self,
+        intent: &Intent,
+        to: Stage,
+    ) -> Result<(), ClusterError> {
+        loop {
+            let from = self.stage().unwrap_or(Stage::Begun);
+            self.advance_from(intent, from, to).await?;
+            if self.stage().is_none_or(|it| it == to) {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(super) async fn record_each(&self, commands: Vec<MetaCommand>) -> Result<(), ClusterError> {
+        for command in commands {
+            self.record(step_of(&command), command).await?;
+        }
+        Ok(())
+    }
+
+    /// Records `command`, which applies `commands`, and shows each of those to the observer.
+    async fn record_stage(
+        &self,
+        commands: &[MetaCommand],
+        command: OperationCommand,
+    ) -> Result<(), ClusterError> {
+        let steps = Vec::from_iter(commands.iter().map(step_of));
+        self.record_steps(&steps, MetaCommand::Operation(command))
+            .await
+    }
+
+    /// Records a change in the meta group.
+    pub(in crate::cluster) async fn record(
+        &self,
+        step: ChangeStep,
+        command: MetaCommand,
+    ) -> Result<(), ClusterError> {
+        self.record_steps(from_ref(&step), command).await
+    }
+
+    async fn record_steps(
+        &self,
+        steps: &[ChangeStep],
+        command: MetaCommand,
+    ) -> Result<(), ClusterError> {
+        for &step in steps {
+            self.at(None, step, false).await;
+        }
+        // Wait for the change to be applied locally, because the next steps read the local state.
+        let deadline = self.options.deadline;
+        self.cluster.record_and_apply(command, deadline).await?;
+        for &step in steps {
+            self.at(None, step, true).await;
+        }
+        Ok(())
+    }
+
+    /// Reports how far the operation has come, or what it waits for.
+    pub(in crate::cluster) fn report(&self, progress: std::fmt::Arguments<'_>) {
+        if let Some(id) = self.operation {
+            self.cluster.peers().set_progress(id, progress.to_string());
+        }
+    }
+}
+
+const fn step_of(command: &MetaCommand) -> ChangeStep {
+    match command {
+        MetaCommand::Join { .. } => ChangeStep::NoteJoining,
+        MetaCommand::Move { .. } => ChangeStep::NoteMove,
+        MetaCommand::Leave { .. } => ChangeStep::NoteLeaving,
+        _ => ChangeStep::NotePlace,
+    }
+}
+
+/// Runs `work`, which carries out the operation `id`, and records the outcome. Stops the work if the
+/// operation is cancelled. After any error that may pass, the operation stays in progress.
+pub(in crate::cluster) async fn supervise<T>(
+    cluster: &Cluster,
+    id: Option<u64>,
+    work: impl Future<Output = Result<T, ClusterError>>,
+) -> Result<T, ClusterError> {
+    let work = Box::pin(work);
+    let Some(id) = id else {
+        return work.await;
+    };
+    let (_reported, mut changes) = (cluster.peers().carry_out(id), cluster.meta.changes());
+    let aborted = async {
+        let is_aborted = |it: &Outcome| *it != Outcome::Done;
+        let state = changes.wait_for(|it| it.operations.outcome(id).is_some_and(is_aborted));
+        state.await.ok()?.operations.outcome(id).cloned()
+    };
+    let result = tokio::select! {
+        biased;
+        Some(outcome) = aborted => return Err(ClusterError::Aborted { id, outcome }),
+        result = work => result,
+    };
+    let outcome = match &result {
+        Ok(_) => Outcome::Done,
+        Err(
+            error @ (ClusterError::Refused(MetaRefusal::LastVoter { .. })
+            | ClusterError::NotRebuilt { .. }),
+        ) => Outcome::Failed(error.to_string()),
+        Err(_) => return result,
+    };
+    // A node that has removed itself no longer learns that the operation has ended.
+    if cluster.meta.state().operations.get(id).is_some() && cluster.progress.is_running() {
+        let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
+        // If this fails, the leader of the meta group finds that nothing is left to do.
+        drop(cluster.record_and_apply(end, cluster.ask_deadline()).await);
+    }
+    result
+}

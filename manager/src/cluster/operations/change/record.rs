@@ -1,0 +1,60 @@
+//! Makes the actual membership of one group match the group's record in the cluster state.
+
+use std::sync::Arc;
+
+use super::ChangeOptions;
+use super::drive::Change;
+use crate::GroupName;
+use crate::cluster::Cluster;
+use crate::cluster::replicas::Replicas;
+use crate::data::error::ClusterError;
+use crate::data::meta::{GroupRole, NodeStanding};
+use crate::requests::control::at_most;
+
+/// Gives every member of the cluster the role in `group` that the meta state records for it, if
+/// `is_chosen` accepts the node and that role. Promotions come first, so that the group never has
+/// fewer voters than necessary.
+pub(in crate::cluster) async fn match_record(
+    cluster: &Cluster,
+    replicas: &Arc<Replicas>,
+    group: &GroupName,
+    options: &ChangeOptions,
+    is_chosen: impl Fn(u64, Option<GroupRole>) -> bool,
+) -> Result<(), ClusterError> {
+    let state = cluster.meta.state();
+    let record = state.groups.get(group).filter(|record| record.founded);
+    let (Some(record), Ok(client)) = (record, cluster.directory.placed(group)) else {
+        return Ok(());
+    };
+    let deadline = at_most(options.deadline, cluster.config().step_timeout);
+    let progress = client.progress(deadline).await;
+    let progress = progress.map_err(|error| ClusterError::Groups {
+        node: cluster.me(),
+        total: 1,
+        failed: [(group.clone(), error)].into(),
+    })?;
+    let actual = |node| {
+        let learner = progress.learners.contains(&node);
+        let voter = progress.voters.contains(&node).then_some(GroupRole::Voter);
+        voter.or_else(|| learner.then_some(GroupRole::Learner))
+    };
+    // A former leader may have responded, so always have the new voter of a move confirmed.
+    let is_moving = |node| state.is_moving(group, node);
+    let others = state.nodes.keys().filter(|it| !record.voters.contains(it));
+    for &node in record.voters.iter().chain(others) {
+        let role = record.role(node);
+        let differs = match state.standing(node) {
+            Some(NodeStanding::Member) => progress.joint || actual(node) != role || is_moving(node),
+            Some(NodeStanding::Removed) => actual(node).is_some(),
+            // The operations that add and remove nodes take their own steps.
+            _ => false,
+        };
+        // Such a node loses its vote before its record changes.
+        let is_losing_vote = role == Some(GroupRole::Voter) && state.is_losing_vote(group, node);
+        if differs && !is_losing_vote && is_chosen(node, role) {
+            let mut change = Change::new(cluster, replicas, node, options);
+            change.settle(|name, _| name == group).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! Records that a node is drained, and ends the drain once the node has restarted. While the drain
+//! lasts, the table ranks the node last as a leader, and the node gives up any group that elects it.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+
+use super::change::{Change, ChangeOptions};
+use crate::cluster::{Cluster, Membership, operations};
+use crate::data::error::ClusterError;
+use crate::data::meta::{MetaRefusal, MetaState};
+use crate::data::operations::Intent;
+use crate::plan::stops::Stops;
+use crate::requests::control::halfway_to;
+
+/// Checks that `node` is in the cluster and, unless `is_forced`, that the groups can do without it.
+/// Then records the drain, if the cluster records operations.
+pub(crate) fn record(
+    membership: &Membership,
+    node: u64,
+    is_forced: bool,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let cluster = &membership.cluster;
+        // Leave time for the transfers, even if the meta group has no majority.
+        let options = ChangeOptions::until(halfway_to(deadline));
+        let state = match is_forced {
+            true => cluster.meta.state(),
+            false => cluster.current_state(options.deadline).await?,
+        };
+        let standing = state
+            .standing(node)
+            .ok_or(MetaRefusal::UnknownNode { node })?;
+        if !state.stays(node) {
+            return Err(MetaRefusal::Standing { node, standing }.into());
+        }
+        // The drain names the process, which only a link reveals.
+        let probed = cluster
+            .monitor
+            .refresh([node], halfway_to(options.deadline));
+        probed.await;
+        let (boot, mut change) = (boot_of(cluster, node), membership.change(node, &options));
+        let intent = Intent::Drain { node, boot };
+        if !is_forced {
+            change.begin_if(&intent, check).await?;
+            return check_again(&change, &state, &intent).await;
+        }
+        if state.records_operations()
+            && let Err(error) = change.begin(&intent).await
+        {
+            tracing::warn!(
+                target: "quicraft::cluster", node = cluster.me(), peer = node, %error,
+                "cannot record a drain, so the node may be given leaders again"
+            );
+        }
+        Ok(())
+    })
+}
+
+/// Withdraws a drain that another operation has overtaken since the state `before`, if its check now
+/// fails. Since protocol version 8, the log does not record such a drain in the first place.
+async fn check_again(
+    change: &Change<'_>,
+    before: &MetaState,
+    intent: &Intent,
+) -> Result<(), ClusterError> {
+    let is_overtaken =
+        |&id: &u64| id > before.operations.last_id + 1 && !before.checks_operations();
+    let Some(id) = change.operation.filter(is_overtaken) else {
+        return Ok(());
+    };
+    let checked = check(change, &change.cluster.meta.state(), intent).await;
+    if checked.is_err() {
+        operations::cancel(change.cluster, id, change.options.deadline).await?;
+    }
+    checked
+}
+
+/// Checks that no group would lose its majority if `intent` began, and the drained nodes stopped.
+pub(super) fn check<'a>(
+    change: &'a Change<'_>,
+    state: &'a MetaState,
+    intent: &'a Intent,
+) -> BoxFuture<'a, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let (cluster, node) = (change.cluster, change.node);
+        let (is_drain, drained) = (
+            matches!(intent, Intent::Drain { .. }),
+            drained(cluster, state),
+        );
+        if !is_drain && drained.is_empty() {
+            return Ok(());
+        }
+        let status = cluster.status(halfway_to(change.options.deadline)).await;
+        let (stops, groups) = (Stops::new(state, drained.clone()), status.groups.iter());
+        let mut endangered = groups.filter(|it| stops.endangers(intent, &it.name, &it.verdict));
+        let Some(group) = endangered.next().map(|it| it.name.clone()) else {
+            return Ok(());
+        };
+        let count = endangered.count() + 1;
+        Err(match is_drain {
+            true => ClusterError::Indispensable { node, count, group },
+            false => ClusterError::Refused(MetaRefusal::Invalid(format!(
+                "cannot {intent}, because group {group} would then need one of the drained nodes \
+                 {drained:?}; restart them first, or end their drains with `quicraft cancel`"
+            ))),
+        })
+    })
+}
+
+/// Returns the nodes that are drained. The end of a drain is recorded a moment after the restart,
+/// but the next drain may come sooner.
+fn drained(cluster: &Cluster, state: &MetaState) -> BTreeSet<u64> {
+    let intents = state.operations.running.iter().map(|it| &it.intent);
+    let drained = intents.filter_map(|it| match *it {
+        Intent::Drain { node, boot } if boot == boot_of(cluster, node) => Some(node),
+        _ => None,
+    });
+    drained.collect()
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "64 random bits tell two starts apart"
+)]
+fn boot_of(cluster: &Cluster, node: u64) -> u64 {
+    cluster.peers().boot(node).unwrap_or(0) as u64
+}
+
+/// Waits until the node runs as another process than `boot`, or until its drain has ended.
+pub(super) async fn await_restart(change: &Change<'_>, boot: u64) -> Result<(), ClusterError> {
+    let (cluster, node) = (change.cluster, change.node);
+    let is_other = || cluster.peers().table().is_up(node) && boot_of(cluster, node) != boot;
+    while change.stage().is_some() {
+        // The link may belong to a process that had died before the drain began.
+        if is_other() {
+            cluster
+                .monitor
+                .refresh([node], cluster.ask_deadline())
+                .await;
+            if is_other() {
+                break;
+            }
+        }
+        sleep(cluster.config().watch_interval).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! Explains why a node that is being added has not registered.
+
+use std::net::SocketAddr;
+
+use quicraft_transport::close::CloseCode;
+
+use crate::cluster::Cluster;
+use crate::data::error::ClusterError;
+
+/// Returns the error for a joining node that is running, but whose handshakes fail.
+pub(in crate::cluster) fn refusal(cluster: &Cluster, node: u64) -> Option<ClusterError> {
+    let code = cluster.refusal_of(node)?;
+    // The node may have dialled before it was added.
+    (code != CloseCode::NotMember.label()).then_some(ClusterError::CannotJoin { node, code })
+}
+
+/// Returns the most likely reason why `node` has not registered, with the remedy.
+pub(super) fn obstacle(cluster: &Cluster, node: u64) -> String {
+    if let Some(error) = refusal(cluster, node) {
+        return error.to_string();
+    }
+    let (state, own) = (cluster.meta.state(), cluster.transport().local_addr());
+    let entry = state.nodes.get(&node);
+    let addresses = entry.map_or(&[][..], |it| &it.record.addresses);
+    let remedy = match own.filter(|&own| is_out_of_reach(own, addresses)) {
+        Some(own) => format!(
+            "node {} listens only on {own}, so if node {node} is on another machine, restart the \
+             members with addresses that it can reach",
+            cluster.me()
+        ),
+        None => "start it".to_owned(),
+    };
+    format!("node {node} has not registered yet; {remedy}")
+}
+
+/// Returns whether a socket on `own` serves only this machine, although none of a peer's `addresses`
+/// is a loopback address.
+fn is_out_of_reach(own: SocketAddr, addresses: &[String]) -> bool {
+    let is_local = |address: &String| match address.parse::<SocketAddr>() {
+        Ok(address) => address.ip().is_loopback(),
+        Err(_) => address.starts_with("localhost:"),
+    };
+    own.ip().is_loopback() && !addresses.iter().any(is_local)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_socket_is_blamed_only_for_a_peer_elsewhere() {
+        for (own, peer, is_blamed) in [
+            ("127.0.0.1:7001", "10.0.0.2:7002", true),
+            ("[::1]:7001", "b.example:7002", true),
+            ("127.0.0.1:7001", "127.0.0.2:7002", false),
+            ("127.0.0.1:7001", "localhost:7002", false),
+            ("0.0.0.0:7001", "10.0.0.2:7002", false),
+        ] {
+            let result = is_out_of_reach(own.parse().unwrap(), &[peer.to_owned()]);
+            assert_eq!(result, is_blamed, "{own} {peer}");
+        }
+    }
+}

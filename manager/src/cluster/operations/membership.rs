@@ -1,0 +1,253 @@
+//! Adds, moves and removes nodes, as sequences of steps from the `change` module.
+//!
+//! Each operation has one method that accepts a request, and one that carries the operation out from
+//! wherever it has got to. Several nodes may run the second one concurrently.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::time::timeout_at;
+
+use super::change::{Change, ChangeOptions, ChangeReport, supervise};
+use super::planner::Planner;
+use super::repair::{self, RepairService};
+use super::{drain, rebuild};
+use crate::cluster::Cluster;
+use crate::cluster::replicas::Replicas;
+use crate::data::change::ChangeStep;
+use crate::data::error::ClusterError;
+use crate::data::meta::{
+    GroupRole, GroupSelection, MetaCommand, MetaState, NodeRecord, NodeStanding,
+};
+use crate::data::operations::{Intent, Operation, Stage};
+
+/// Adds, moves and removes the cluster's nodes.
+pub(crate) struct Membership {
+    pub(in crate::cluster) cluster: Arc<Cluster>,
+    pub(in crate::cluster) replicas: Arc<Replicas>,
+    planner: Arc<Planner>,
+    pub(crate) repairs: Arc<RepairService>,
+}
+
+impl Membership {
+    pub(in crate::cluster) fn new(
+        cluster: &Arc<Cluster>,
+        replicas: &Arc<Replicas>,
+        planner: &Arc<Planner>,
+        repairs: Arc<RepairService>,
+    ) -> Self {
+        Self {
+            repairs,
+            cluster: Arc::clone(cluster),
+            replicas: Arc::clone(replicas),
+            planner: Arc::clone(planner),
+        }
+    }
+
+    /// Begins a change to the membership of `node`.
+    pub(in crate::cluster) fn change<'a>(
+        &'a self,
+        node: u64,
+        options: &'a ChangeOptions,
+    ) -> Change<'a> {
+        Change::new(&self.cluster, &self.replicas, node, options)
+    }
+
+    /// Carries out an operation that no caller waits for.
+    pub(in crate::cluster) async fn resume(
+        &self,
+        id: u64,
+        options: &ChangeOptions,
+    ) -> Result<(), ClusterError> {
+        let state = self.cluster.current_state(options.deadline).await?;
+        let Some(Operation { intent, .. }) = state.operations.get(id).cloned() else {
+            return Ok(());
+        };
+        drop(state);
+        let change = |node| {
+            let mut change = self.change(node, options);
+            change.operation = Some(id);
+            change
+        };
+        let work = async {
+            match intent {
+                Intent::Add { ref record, .. } => change(record.node).add_to_groups().await,
+                Intent::Remove { node } => self.carry_out_removal(&mut change(node), &intent).await,
+                Intent::Replace { old, ref new } => {
+                    let replaced = self.carry_out_replacement(change(new.node), old, &intent);
+                    replaced.await.map(drop)
+                }
+                Intent::Rebuild { node, .. } => rebuild::carry_out(change(node), &intent).await,
+                Intent::Repair { .. } => {
+                    repair::carry_out(self, change(self.cluster.me()), &intent).await
+                }
+                Intent::Drain { node, boot } => drain::await_restart(&change(node), boot).await,
+                // The groups are bootstrapped and deleted by their own nodes.
+                Intent::Create { .. } | Intent::Retire { .. } => std::future::pending().await,
+            }
+        };
+        supervise(&self.cluster, Some(id), work).await
+    }
+
+    /// Adds a node to the cluster, with the role `role` in `groups`.
+    pub(crate) fn add<'a>(
+        &'a self,
+        record: NodeRecord,
+        groups: GroupSelection,
+        role: GroupRole,
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let mut change = self.change(record.node, options);
+            change
+                .begin(&Intent::Add {
+                    record,
+                    groups,
+                    role,
+                })
+                .await?;
+            supervise(&self.cluster, change.operation, change.add_to_groups()).await?;
+            Ok(change.into_report())
+        })
+    }
+
+    /// Sets the role of a node in `groups`, or removes it from them if `role` is `None`.
+    pub(crate) fn place<'a>(
+        &'a self,
+        node: u64,
+        groups: GroupSelection,
+        role: Option<GroupRole>,
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let mut change = self.change(node, options);
+            let place = MetaCommand::Place {
+                node,
+                groups: groups.clone(),
+                role,
+            };
+            if role.is_none() {
+                change.demote(&groups, &place).await?;
+            }
+            change.record(ChangeStep::NotePlace, place).await?;
+            change.settle_now(|name, _| groups.has(name)).await?;
+            Ok(change.into_report())
+        })
+    }
+
+    /// Removes a node from all groups and from the cluster.
+    pub(crate) fn remove<'a>(
+        &'a self,
+        node: u64,
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let (mut change, intent) = (self.change(node, options), Intent::Remove { node });
+            change.check_removal().await?;
+            change.begin_if(&intent, drain::check).await?;
+            let id = change.operation;
+            supervise(
+                &self.cluster,
+                id,
+                self.carry_out_removal(&mut change, &intent),
+            )
+            .await?;
+            Ok(change.into_report())
+        })
+    }
+
+    async fn carry_out_removal(
+        &self,
+        change: &mut Change<'_>,
+        intent: &Intent,
+    ) -> Result<(), ClusterError> {
+        let (node, options) = (change.node, change.options);
+        let removed = async {
+            change.evacuate(&self.planner).await?;
+            change.add_substitutes(&self.planner).await?;
+            let leave = MetaCommand::Leave { node };
+            change.demote(&GroupSelection::All, &leave).await?;
+            change.advance(intent, Stage::Leaving).await?;
+            change.remove_from_groups().await
+        };
+        match Box::pin(removed).await {
+            Err(error @ ClusterError::Refused(_)) => Err(error),
+            // Peers disconnect a node as soon as it is removed, so a node that removes itself may
+            // get an error although it has succeeded.
+            Err(_) if node == self.cluster.me() && self.learns_of_removal(options).await => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Waits briefly for a peer to report that this node was removed, and returns whether one did.
+    async fn learns_of_removal(&self, options: &ChangeOptions) -> bool {
+        let deadline = options.deadline.min(self.cluster.ask_deadline());
+        let reason = timeout_at(deadline, self.cluster.excluded()).await;
+        let removed = NodeStanding::Removed;
+        matches!(reason, Ok(ClusterError::Gone { standing, .. }) if standing == removed)
+    }
+
+    /// Gives the node `new` the roles of the node `old`, and then removes `old`.
+    pub(crate) fn replace<'a>(
+        &'a self,
+        old: u64,
+        new: NodeRecord,
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<(ChangeReport, ChangeReport), ClusterError>> {
+        Box::pin(async move {
+            let (mut change, intent) =
+                (self.change(new.node, options), Intent::Replace { old, new });
+            change.begin(&intent).await?;
+            let id = change.operation;
+            supervise(
+                &self.cluster,
+                id,
+                self.carry_out_replacement(change, old, &intent),
+            )
+            .await
+        })
+    }
+
+    async fn carry_out_replacement(
+        &self,
+        mut adding: Change<'_>,
+        old: u64,
+        intent: &Intent,
+    ) -> Result<(ChangeReport, ChangeReport), ClusterError> {
+        adding.add_to_groups().await?;
+        // Copying the data takes time, during which the old node may be assigned another group.
+        while has_more(&*adding.current_state().await?, old, adding.node) {
+            adding.advance(intent, Stage::Copying).await?;
+            adding.add_to_groups().await?;
+        }
+        let mut removing = self.change(old, adding.options);
+        removing.operation = adding.operation;
+        let added = adding.into_report();
+        self.carry_out_removal(&mut removing, intent).await?;
+        Ok((added, removing.into_report()))
+    }
+
+    /// Changes a node's addresses in the meta state and in its groups.
+    pub(crate) fn change_address<'a>(
+        &'a self,
+        node: u64,
+        addresses: Vec<String>,
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let mut change = self.change(node, options);
+            let moved = MetaCommand::Move { node, addresses };
+            change.record(ChangeStep::NoteMove, moved).await?;
+            change.settle(|_, group| group.role(node).is_some()).await?;
+            Ok(change.into_report())
+        })
+    }
+}
+
+/// Returns whether `other` has yet to inherit a role from `node`.
+fn has_more(state: &MetaState, node: u64, other: u64) -> bool {
+    let mut groups = state
+        .inherited_from(node)
+        .filter_map(|it| state.groups.get(it.0));
+    groups.any(|group| group.role(other).is_none())
+}

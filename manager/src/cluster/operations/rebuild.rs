@@ -1,0 +1,493 @@
+//! Replaces one replica with a copy of another.
+//!
+//! Only a leader sends snapshots, so the source is made the leader. The planners leave the group
+//! alone in the meantime, but an election may still replace the source. The copy is therefore
+//! compared with the source before it votes, and is made again if another leader may have sent it.
+//! The replicas are also compared first, so that nothing is deleted in favour of a damaged source.
+
+use tokio::time::{Instant, sleep};
+
+use super::change::{Change, ChangeOptions, supervise};
+use super::drain;
+use crate::cluster::inspection::broadcast;
+use crate::cluster::{Cluster, Membership};
+use crate::data::change::{GroupGoal, GroupStep};
+use crate::data::error::ClusterError;
+use crate::data::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
+use crate::data::operations::{Intent, Stage};
+use crate::observation::compare::{self, Likeness};
+use crate::observation::peers::{Fitness, Table, Trouble};
+use crate::plan::leaders::successor;
+use crate::plan::rank::Rank;
+use crate::requests::control::{at_most, halfway_to};
+use crate::requests::forward::{GroupClient, method};
+use crate::{Comparison, GroupAction, GroupName, GroupProgress, OperationError};
+
+/// The number of comparisons after which a rebuild fails if none has included both the copy and
+/// its source. One may be spoilt by an election or a restart.
+const COMPARISONS_MAX: usize = 5;
+
+/// Replaces the replica of `group` on `node` with a copy of the replica on `source`, or of the
+/// leader's if there is no source. If `source` is `node` itself, the replica is accepted as it is.
+pub(crate) async fn rebuild(
+    membership: &Membership,
+    (group, node): (&GroupName, u64),
+    source: Option<u64>,
+    options: &ChangeOptions,
+) -> Result<(), ClusterError> {
+    if source == Some(node) {
+        return Box::pin(keep(&membership.cluster, (group, node), options.deadline)).await;
+    }
+    let (cluster, mut change) = (&membership.cluster, membership.change(node, options));
+    let intent = Box::pin(accept(cluster, (group, node), source, options.deadline)).await?;
+    change.begin_if(&intent, drain::check).await?;
+    supervise(cluster, change.operation, carry_out(change, &intent)).await
+}
+
+/// Withdraws the verdict on a group's only voter, which no comparison could do.
+async fn keep(
+    cluster: &Cluster,
+    (group, node): (&GroupName, u64),
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    let refused = |reason: &dyn ToString| not_rebuilt((group, node), reason.to_string());
+    cluster.current_state(deadline).await?;
+    // Unlike `placed`, this also reaches an outvoted replica on this node.
+    let client = cluster.directory.find(group).map_err(|it| refused(&it))?;
+    let soon = at_most(deadline, cluster.config().step_timeout);
+    let voters = client
+        .progress(soon)
+        .await
+        .map_err(|it| refused(&it))?
+        .voters;
+    if !voters.iter().eq([&node]) {
+        return Err(refused(&format!(
+            "it can be its own source only if it is the only voter, but the voters are {voters:?}; \
+             if it is right, rebuild the other replicas from it"
+        )));
+    }
+    let trusted = client.request::<()>(method::TRUST, &node, soon, |_| false);
+    trusted.await.map_err(|it| refused(&it))?;
+    // This only ends the health report sooner than the next comparison in the background would.
+    drop(compare::request(&client, deadline).await);
+    Ok(())
+}
+
+fn only(group: &GroupName) -> GroupSelection {
+    GroupSelection::Some([group.clone()].into())
+}
+
+fn not_rebuilt((group, node): (&GroupName, u64), reason: impl ToString) -> ClusterError {
+    let (group, reason) = (group.clone(), reason.to_string());
+    ClusterError::NotRebuilt {
+        node,
+        group,
+        reason,
+    }
+}
+
+/// Returns the operation for a request, or the reason why it cannot succeed.
+async fn accept(
+    cluster: &Cluster,
+    (group, node): (&GroupName, u64),
+    named: Option<u64>,
+    deadline: Instant,
+) -> Result<Intent, ClusterError> {
+    let refused = |reason: String| not_rebuilt((group, node), reason);
+    cluster.current_state(deadline).await?;
+    let is_still = |state: &MetaState| state.replica_move(group).is_none();
+    let state = cluster
+        .wait_until(at_most(deadline, cluster.config().step_timeout), is_still)
+        .await;
+    let state = state.ok_or_else(|| refused("a replica is being moved; try again later".into()))?;
+    if let Some(
+        running @ &Intent::Rebuild {
+            node: it, source, ..
+        },
+    ) = state.operations.rebuild_in(group)
+        && it == node
+        && named.is_none_or(|it| it == source)
+    {
+        return Ok(running.clone());
+    }
+    let voters = state.groups.get(group).map(|it| &it.voters);
+    if voters.is_some_and(|it| it.iter().eq([&node])) {
+        let reason = "it is the only voter, so there is nothing to copy; to accept an outvoted \
+                      replica as it is, name it as its own source";
+        return Err(refused(reason.into()));
+    }
+    let (groups, role) = (only(group), None);
+    state.check(&MetaCommand::Place { node, groups, role })?;
+    // Without a record, this call is also how an interrupted rebuild gets its node back.
+    let role = state.role_in(group, node);
+    let role = role.or_else(|| (!state.records_operations()).then_some(GroupRole::Voter));
+    let role = role.ok_or_else(|| refused("the node has no replica of that group".into()))?;
+    let client = cluster
+        .directory
+        .placed(group)
+        .map_err(|it| refused(it.to_string()))?;
+    // If this fails or takes too long, the comparison after the copy is still required.
+    let compared = compare::request(&client, halfway_to(deadline)).await.ok();
+    let progress = client
+        .progress(at_most(deadline, cluster.config().step_timeout))
+        .await;
+    let progress = progress.map_err(|error| refused(error.to_string()))?;
+    let members = Vec::from_iter(progress.voters.iter().copied().chain([node]));
+    // A node that has just been started needs a moment to connect.
+    let patience = deadline.min(cluster.ask_deadline());
+    let source = loop {
+        let table = cluster.monitor.refresh(members.clone(), deadline).await;
+        let seen = (&table, compared.as_ref());
+        match choose_source(&state, seen, (&client, &progress), node, named) {
+            Err(_) if Instant::now() < patience => cluster.pause().await,
+            chosen => break chosen.map_err(refused)?,
+        }
+    };
+    Ok(Intent::Rebuild {
+        group: group.clone(),
+        node,
+        role,
+        source,
+        is_trusted: named.is_some(),
+    })
+}
+
+/// Returns the node to copy the replica of `node` from, or the reason why there can be no copy.
+fn choose_source(
+    state: &MetaState,
+    (table, compared): (&Table, Option<&Comparison>),
+    (group, progress): (&GroupClient, &GroupProgress),
+    node: u64,
+    named: Option<u64>,
+) -> Result<u64, String> {
+    // A node that is down would keep its data, and could not be added again.
+    if !table.is_up(node) {
+        return Err("the node does not respond; start it".to_owned());
+    }
+    let (id, others) = (
+        group.id(),
+        progress.voters.iter().copied().filter(|&it| it != node),
+    );
+    let (working, down): (Vec<_>, Vec<_>) = others
+        .clone()
+        .partition(|&it| table.can_store(it, id.get()));
+    if !table.judge(id.get(), others).can_commit() {
+        return Err(format!(
+            "the group would have no majority in the meantime; start or repair the nodes {down:?}"
+        ));
+    }
+    let (failed, outvoted) = compared
+        .map(|it| (it.failed(), it.outvoted()))
+        .unwrap_or_default();
+    let is_unreadable = match named {
+        Some(source) => failed.contains(&source),
+        None => working.iter().all(|it| failed.contains(it)),
+    };
+    if let Some(compared) = compared.filter(|_| is_unreadable) {
+        return Err(format!(
+            "a replica whose digest fails cannot be the source ({compared})"
+        ));
+    }
+    if let Some(source) = named {
+        let reason = format!("node {source} is not one of the other working voters {working:?}");
+        return working.contains(&source).then_some(source).ok_or(reason);
+    }
+    let rank = |it| Rank::of(state, table, (group.name(), id), it);
+    let able = working
+        .into_iter()
+        .filter(|it| !failed.contains(it) && !outvoted.contains(it))
+        .filter(|&it| rank(it).fitness < Fitness::Unable);
+    let leader = able.clone().find(|&it| it == progress.leader);
+    let source = leader.or_else(|| successor(able.map(|it| (it, rank(it), 0)), 0));
+    source.ok_or_else(|| "the other replicas are outvoted; name the right one as the source".into())
+}
+
+/// Carries out the rebuild `intent`, from the stage that it has reached.
+pub(super) async fn carry_out(change: Change<'_>, intent: &Intent) -> Result<(), ClusterError> {
+    let &Intent::Rebuild {
+        ref group,
+        source,
+        is_trusted,
+        ..
+    } = intent
+    else {
+        return Ok(());
+    };
+    let (cluster, id) = (change.cluster, change.operation);
+    let client = cluster.directory.placed(group);
+    let mut rebuild = Rebuild {
+        group: client.map_err(|error| not_rebuilt((group, change.node), error))?,
+        change,
+        source,
+        is_trusted,
+        term: None,
+    };
+    let (mut changes, mut stage) = (cluster.meta.changes(), Stage::Begun);
+    loop {
+        match (id, rebuild.change.stage()) {
+            (None, _) => {}
+            (Some(_), Some(recorded)) => stage = recorded,
+            (Some(_), None) => return Ok(()),
+        }
+        // The steps of an earlier stage must not undo what another node has done since.
+        let has_moved_on = |state: &MetaState| {
+            id.is_some_and(|id| state.operations.get(id).is_none_or(|it| it.stage != stage))
+        };
+        let moved_on = async { drop(changes.wait_for(|it| has_moved_on(it)).await) };
+        let next = tokio::select! {
+            biased;
+            () = moved_on => continue,
+            next = Box::pin(rebuild.complete(stage)) => next?,
+        };
+        let Some(next) = next else {
+            return Ok(());
+        };
+        rebuild.change.advance_from(intent, stage, next).await?;
+        stage = next;
+    }
+}
+
+struct Rebuild<'a> {
+    change: Change<'a>,
+    group: GroupClient,
+    source: u64,
+    is_trusted: bool,
+    /// The term in which the source led when the copy began, if this node began it.
+    term: Option<String>,
+}
+
+impl Rebuild<'_> {
+    /// Does the work of `stage`, and returns the next stage if there is one.
+    async fn complete(&mut self, stage: Stage) -> Result<Option<Stage>, ClusterError> {
+        let (node, name) = (self.change.node, self.group.name().clone());
+        match stage {
+            Stage::Begun | Stage::Leaving => {
+                self.lead_from_source().await?;
+                let (groups, role) = (only(&name), None);
+                let leaving = MetaCommand::Place { node, groups, role };
+                self.change.demote(&only(&name), &leaving).await?;
+                Ok(Some(Stage::Deleting))
+            }
+            Stage::Deleting => {
+                self.change.settle_now(|it, _| *it == name).await?;
+                self.delete().await?;
+                self.term = Some(self.lead_from_source().await?);
+                self.purge_source().await;
+                Ok(Some(Stage::Copying))
+            }
+            Stage::Copying => self.copy().await,
+        }
+    }
+
+    fn failed(&self, reason: impl ToString) -> ClusterError {
+        not_rebuilt((self.group.name(), self.change.node), reason)
+    }
+
+    /// Reports what the rebuild waits for, and pauses. Fails if the deadline has passed.
+    async fn wait_for(&self, last: String) -> Result<(), ClusterError> {
+        let (cluster, node, group) = (self.change.cluster, self.change.node, self.group.name());
+        self.change.report(format_args!("{last}"));
+        if Instant::now() < self.change.options.deadline {
+            sleep(cluster.config().retry_max).await;
+            return Ok(());
+        }
+        let unfinished = self.change.unfinished(group, self.change.started, last);
+        let (total, failed) = (1, [(group.clone(), unfinished)].into());
+        Err(ClusterError::Groups {
+            node,
+            total,
+            failed,
+        })
+    }
+
+    fn step_deadline(&self) -> Instant {
+        at_most(
+            self.change.options.deadline,
+            self.change.cluster.config().step_timeout,
+        )
+    }
+
+    /// Returns a table with current rows for both nodes, or an error if one of them is lost.
+    async fn observe(&self) -> Result<Table, ClusterError> {
+        let nodes = [self.change.node, self.source];
+        let table = self
+            .change
+            .cluster
+            .monitor
+            .refresh(nodes, self.step_deadline())
+            .await;
+        match nodes.into_iter().find(|&it| table.is_lost(it)) {
+            Some(node) => Err(self.failed(format!("node {node} has been down for too long"))),
+            None => Ok(table),
+        }
+    }
+
+    /// Makes the source the group's leader, and returns its term.
+    async fn lead_from_source(&self) -> Result<String, ClusterError> {
+        let (source, id) = (self.source, self.group.id().get());
+        loop {
+            let trouble = self.observe().await?.trouble(source, id);
+            if trouble == Some(Trouble::Outvoted) && !self.is_trusted {
+                return Err(self.failed(format!(
+                    "the replica on node {source} is outvoted; if it is right, name it as the source"
+                )));
+            }
+            match self.try_to_lead(trouble).await {
+                Ok(Some(term)) => return Ok(term),
+                Err(error) if !error.is_retryable() => return Err(self.failed(error)),
+                Err(error) => {
+                    self.wait_for(format!("node {source} cannot lead yet: {error}"))
+                        .await?
+                }
+                Ok(None) => {
+                    self.wait_for(format!("node {source} is not the leader yet"))
+                        .await?
+                }
+            }
+        }
+    }
+
+    async fn try_to_lead(
+        &self,
+        trouble: Option<Trouble>,
+    ) -> Result<Option<String>, OperationError> {
+        let (group, source, deadline) = (&self.group, self.source, self.step_deadline());
+        if trouble == Some(Trouble::Outvoted) {
+            // Protocol rule M8.
+            group
+                .request::<()>(method::TRUST, &source, deadline, |_| false)
+                .await?;
+            return Ok(None);
+        }
+        let mut progress = group.progress(deadline).await?;
+        // A source that has trouble would only resign again.
+        if progress.leader != source && trouble.is_none() {
+            group.transfer(source, deadline).await?;
+            progress = group.progress(deadline).await?;
+        }
+        Ok((progress.leader == source).then_some(progress.term))
+    }
+
+    /// Waits until the node has confirmed that its replica is deleted.
+    async fn delete(&self) -> Result<(), ClusterError> {
+        let (node, name, id) = (self.change.node, self.group.name(), self.group.id().get());
+        while let Err(why) = self.change.close(name, id).await {
+            self.observe().await?;
+            self.wait_for(format!("node {node} has not deleted its replica: {why}"))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the source send a snapshot, because replaying the log may be what made the replica
+    /// differ. If this fails, the comparison after the copy shows whether that mattered.
+    async fn purge_source(&self) {
+        let (cluster, deadline) = (self.change.cluster, self.change.options.deadline);
+        self.change
+            .report(format_args!("node {} is taking a snapshot", self.source));
+        for action in [GroupAction::Snapshot, GroupAction::Purge { upto: 1 }] {
+            let (source, group) = (Some([self.source].into()), only(self.group.name()));
+            broadcast::act(cluster, source, group, action, deadline).await;
+        }
+    }
+
+    async fn copy(&mut self) -> Result<Option<Stage>, ClusterError> {
+        let (name, deadline) = (self.group.name().clone(), self.change.options.deadline);
+        let mut attempts = 1;
+        let (term, compared, likeness) = loop {
+            let term = self.await_copy().await?;
+            match self.compare().await {
+                // After the caller's deadline, the operation continues on another node.
+                (_, Likeness::Unknown(why))
+                    if attempts < COMPARISONS_MAX || Instant::now() >= deadline =>
+                {
+                    self.wait_for(format!("the copy has not been compared yet: {why}"))
+                        .await?;
+                }
+                (compared, likeness) => break (term, compared, likeness),
+            }
+            attempts += 1;
+        };
+        if matches!(likeness, Likeness::Different(_)) && self.term != Some(term) {
+            return Ok(Some(Stage::Begun));
+        }
+        self.change.settle_now(|it, _| *it == name).await?;
+        // The new vote may decide which of the other replicas are outvoted.
+        if compared.as_ref().is_some_and(|it| !it.is_match()) {
+            drop(compare::request(&self.group, deadline).await);
+        }
+        let source = self.source;
+        let is_outvoted = compared.is_some_and(|it| it.outvoted().contains(&source));
+        let reason = match likeness {
+            Likeness::Equal if is_outvoted && !self.is_trusted => {
+                format!("its source, node {source}, has been outvoted since; rebuild both")
+            }
+            Likeness::Equal => return Ok(None),
+            Likeness::Different(why) => format!("it differs again; {why}"),
+            Likeness::Unknown(why) => format!(
+                "it has a new copy, which could not be compared with its source ({why}); compare \
+                 the replicas later"
+            ),
+        };
+        Err(self.failed(reason))
+    }
+
+    /// Compares the copy with its source.
+    async fn compare(&self) -> (Option<Comparison>, Likeness) {
+        let change = &self.change;
+        change.report(format_args!("the copy is being compared with its source"));
+        match compare::request(&self.group, change.options.deadline).await {
+            Ok(compared) => {
+                let likeness = compared.likeness(change.node, self.source);
+                (Some(compared), likeness)
+            }
+            Err(error) => (None, Likeness::Unknown(error.to_string())),
+        }
+    }
+
+    /// Adds the node as a learner, and waits until it has caught up. Returns the source's term.
+    async fn await_copy(&mut self) -> Result<String, ClusterError> {
+        let (cluster, node, name) = (
+            self.change.cluster,
+            self.change.node,
+            self.group.name().clone(),
+        );
+        let record = cluster
+            .meta
+            .state()
+            .nodes
+            .get(&node)
+            .map(|it| it.record.clone());
+        let record = record.ok_or_else(|| self.failed("the node is not in the cluster"))?;
+        let (promotion, mut working_at) = (
+            GroupGoal::new(record, Some(GroupRole::Voter)).dry(),
+            Instant::now(),
+        );
+        loop {
+            let term = self.lead_from_source().await?;
+            let trouble = cluster.peers().table().trouble(node, self.group.id().get());
+            if trouble != Some(Trouble::Failed) {
+                working_at = Instant::now();
+            } else if working_at.elapsed() > cluster.config().step_timeout {
+                return Err(self.failed("the new replica has failed too; see the node's log"));
+            }
+            let next = self
+                .group
+                .change(promotion.clone(), self.step_deadline())
+                .await;
+            match next.map(|it| it.step) {
+                Ok(GroupStep::Promote | GroupStep::Done) => return Ok(term),
+                Ok(GroupStep::AwaitLag { .. }) => {
+                    self.wait_for(format!("node {node} is receiving the copy"))
+                        .await?;
+                }
+                Ok(_) if cluster.meta.state().role_in(&name, node).is_none() => {
+                    self.wait_for(format!("node {node} has been removed from the group"))
+                        .await?;
+                }
+                Ok(_) => self.change.add_as_learner(&name).await?,
+                Err(error) => self.wait_for(error.to_string()).await?,
+            }
+        }
+    }
+}

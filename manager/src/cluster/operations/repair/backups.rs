@@ -1,0 +1,133 @@
+//! Verifies the backups that repairs name on this node.
+//!
+//! Reading a backup takes as long as the file is large, so it runs in the background, and callers
+//! get its progress in the meantime. The result is kept, so that a repair and its plan share it.
+
+use std::collections::VecDeque;
+use std::error::Error;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::cluster::Cluster;
+use crate::data::backup::{BackupError, BackupFile, BackupHeader, BackupKind, BackupProgress};
+use crate::lock::lock;
+
+/// The number of files that are being verified or are remembered. The oldest gives way to a new one.
+const FILES_MAX: usize = 4;
+
+/// How long a verified file is trusted. That leaves an operator the time to read the plan.
+const TRUSTED_FOR: Duration = Duration::from_secs(10 * 60);
+
+/// The words that mark an error as [`Unread::Unusable`] when it is sent to another node.
+const UNUSABLE: &str = "cannot use the backup";
+
+/// The reason why a backup is not available.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Unread {
+    /// A later attempt may succeed.
+    #[error("{0}")]
+    Pending(String),
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl Unread {
+    pub(super) fn unusable(node: u64, cause: &str) -> Self {
+        Self::Unusable(format!("node {node} {UNUSABLE} ({cause})"))
+    }
+
+    /// Interprets the error of a request to the `node` that has the backup.
+    pub(super) fn received(node: u64, error: String) -> Self {
+        match error.contains(UNUSABLE) {
+            true => Self::Unusable(error),
+            false => Self::Pending(format!("node {node} has not read the backup: {error}")),
+        }
+    }
+}
+
+type Reading = watch::Receiver<Result<Arc<BackupFile>, Unread>>;
+
+/// The files that are being verified or have been, oldest first.
+#[derive(Default)]
+pub(super) struct Backups(Mutex<VecDeque<(String, BackupHeader, Reading)>>);
+
+impl Backups {
+    /// Returns the verified backup at `path`, waiting for it until `deadline`.
+    pub(super) async fn open(
+        &self,
+        cluster: &Cluster,
+        path: &str,
+        deadline: Instant,
+    ) -> Result<Arc<BackupFile>, Unread> {
+        let unusable = |cause: String| Unread::unusable(cluster.me(), &cause);
+        let header = BackupFile::header(Path::new(path)).await;
+        let header = header.map_err(|error| unusable(describe(path, &error)))?;
+        if header.uid != cluster.meta.state().uid {
+            return Err(unusable(format!("{path} is a backup of another cluster")));
+        }
+        if header.kind == BackupKind::Export {
+            return Err(unusable(format!(
+                "{path} is the export of a node, and not a backup"
+            )));
+        }
+        let mut reading = self.reading(cluster, path, header);
+        let has_ended = reading.wait_for(|it| !matches!(it, Err(Unread::Pending(_))));
+        drop(timeout_at(deadline, has_ended).await);
+        let result = reading.borrow().clone();
+        if matches!(result, Err(Unread::Unusable(_))) {
+            lock(&self.0).retain(|it| it.0 != path);
+        }
+        result
+    }
+
+    /// Makes later calls verify their files again.
+    pub(super) fn forget_all(&self) {
+        lock(&self.0).clear();
+    }
+
+    /// Returns the verification of a file, and starts it if necessary.
+    fn reading(&self, cluster: &Cluster, path: &str, header: BackupHeader) -> Reading {
+        let mut files = lock(&self.0);
+        files.retain(|it| it.2.has_changed().is_ok());
+        if let Some(known) = files.iter().find(|it| it.0 == path && it.1 == header) {
+            return known.2.clone();
+        }
+        let (node, path) = (cluster.me(), path.to_owned());
+        let pending = format!("node {node} is reading the backup");
+        let (result, reading) = watch::channel(Err(Unread::Pending(pending.clone())));
+        if files.len() == FILES_MAX {
+            files.pop_front();
+        }
+        files.push_back((path.clone(), header, reading.clone()));
+        cluster.spawn(async move {
+            let report = |at: BackupProgress<'_>, _: &[u8]| {
+                let (position, groups, mib) = (at.position, at.groups, at.bytes >> 20);
+                let progress = format!("{pending}, at {mib} MiB of group {position} of {groups}");
+                drop(result.send_replace(Err(Unread::Pending(progress))));
+                Ok(())
+            };
+            let verify = async {
+                let file = BackupFile::open(Path::new(&path), report).await;
+                let file = file.map_err(|it| Unread::unusable(node, &describe(&path, &it)));
+                drop(result.send_replace(file.map(Arc::new)));
+                sleep(TRUSTED_FOR).await;
+            };
+            tokio::select! {
+                () = verify => {}
+                () = result.closed() => {}
+            }
+        });
+        reading
+    }
+}
+
+fn describe(path: &str, error: &BackupError) -> String {
+    match error.source() {
+        Some(source) => format!("{path}: {error}: {source}"),
+        None => format!("{path}: {error}"),
+    }
+}

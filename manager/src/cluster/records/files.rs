@@ -1,0 +1,56 @@
+//! The files that the cluster keeps in the transport's incarnation directory.
+
+use quicraft_transport::task::spawn_blocking_on;
+use quicraft_transport::{IncarnationError, TransportHandle};
+
+/// The groups that this node stores, and the groups that it has left.
+pub(super) const GROUPS: &str = "groups";
+
+/// The addresses that this node last reported to the cluster, one per line.
+pub(in crate::cluster) const ADDRESSES: &str = "addresses";
+
+/// The stored addresses that this node must not dial. Each line has a node ID and an address.
+pub(in crate::cluster) const FORMER_ADDRESSES: &str = "former-addresses";
+
+/// The zone that this node last reported to the cluster.
+pub(in crate::cluster) const ZONE: &str = "zone";
+
+/// The application release that the cluster has switched to.
+pub(in crate::cluster) const RELEASE: &str = "release";
+
+/// The protocol version that the cluster has switched to.
+pub(in crate::cluster) const PROTOCOL: &str = "protocol";
+
+/// The cluster's ID, followed by the IDs of the nodes that it has removed, one per line.
+pub(in crate::cluster) const REMOVED: &str = "removed";
+
+/// The ID of this node's original cluster, if it bootstrapped a second one after losing its disk.
+pub(in crate::cluster) const FIRST_CLUSTER: &str = "first-cluster.uid";
+
+/// A failure to read or write one of these files on a stopped node.
+#[derive(Debug)]
+pub(crate) enum FileError {
+    Incarnation(IncarnationError),
+    Damaged { file: &'static str },
+}
+
+impl From<IncarnationError> for FileError {
+    fn from(error: IncarnationError) -> Self {
+        Self::Incarnation(error)
+    }
+}
+
+/// Stores `text` in the incarnation directory without blocking the runtime.
+pub(in crate::cluster) async fn keep(
+    handle: &TransportHandle,
+    file: &'static str,
+    text: String,
+) -> Result<(), String> {
+    let keeping = {
+        let handle = handle.clone();
+        move || handle.keep(file, &text)
+    };
+    let kept = spawn_blocking_on(handle.runtime(), keeping).await;
+    let kept = kept.map_err(|error| error.to_string())?;
+    kept.map_err(|error| error.to_string())
+}

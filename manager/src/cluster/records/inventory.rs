@@ -1,0 +1,316 @@
+//! The on-disk record of the groups that this node stores and the groups that it has left.
+//!
+//! At startup, a node opens every group that it stores, regardless of its recorded role, because
+//! the group may still rely on the node's vote. A node that has deleted a group's data must not be
+//! treated as if it still had that data (see [`Returned`](crate::group::Returned)).
+//!
+//! A transport without a data directory cannot store the record. After a restart, nothing would
+//! show that a log is incomplete, so such a node keeps the data of the groups that it leaves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
+use std::sync::{Mutex, MutexGuard};
+
+use quicraft_transport::{RestoreState, StoppedIncarnation, TransportHandle};
+
+use super::files::{self, FileError, GROUPS, keep};
+use crate::GroupName;
+use crate::cluster::Cluster;
+use crate::group::Left;
+use crate::lock::lock;
+
+/// The on-disk record of the groups that this node stores and the groups that it has left.
+///
+/// A change takes effect in memory immediately, and the call returns once the change is on disk. If
+/// the write fails, the change is included in the next write.
+#[derive(Debug)]
+pub(in crate::cluster) struct Inventory {
+    handle: TransportHandle,
+    record: Mutex<Record>,
+    /// The text that is currently on disk. The lock ensures that changes are written in the order
+    /// in which they were made.
+    written: tokio::sync::Mutex<String>,
+    /// Whether every earlier incarnation of this node kept the record up to date. If not, the node
+    /// may have left groups that the record does not list.
+    complete: bool,
+    /// If the record was lost, the deleted groups that have been accounted for since.
+    swept: Option<Mutex<BTreeSet<u64>>>,
+    /// The groups that this incarnation has left without deleting their data, by ID.
+    retained: Mutex<BTreeMap<u64, GroupName>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::cluster) struct Record {
+    /// The epoch (run number) of the process that wrote the record, or 0 if an earlier run may have
+    /// left groups without recording them.
+    epoch: u64,
+    /// The groups for which the application may have data, by ID.
+    pub(in crate::cluster) stored: BTreeMap<u64, GroupName>,
+    /// The groups that the node has left and not fully rejoined, by ID. Deleted groups stay in the
+    /// map, because a restart can replay a meta state from before the deletion.
+    ///
+    /// Each value is the encoded log entry that the node must reach to rejoin the group, or an
+    /// empty string if that entry is not known yet.
+    pub(in crate::cluster) left: BTreeMap<u64, String>,
+}
+
+impl Record {
+    /// Serializes the record: one line for the epoch, then one for each group.
+    fn text(&self) -> String {
+        let stored = self.stored.iter();
+        let stored = stored.map(|(group, name)| format!("stored {group} {name}"));
+        let left = self.left.iter();
+        let left = left.map(|(group, floor)| format!("left {group} {floor}"));
+        let lines = iter::once(self.epoch.to_string()).chain(stored).chain(left);
+        lines.collect::<Vec<_>>().join("\n")
+    }
+
+    /// Parses the record, returning `None` if `text` is malformed.
+    fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        let mut record = Self {
+            epoch: lines.next()?.parse().ok()?,
+            ..Self::default()
+        };
+        for line in lines {
+            let (kind, rest) = line.split_once(' ')?;
+            let (group, what) = rest.split_once(' ')?;
+            let group = group.parse().ok()?;
+            match kind {
+                "stored" => drop(record.stored.insert(group, GroupName::parse(what).ok()?)),
+                "left" => drop(record.left.insert(group, what.to_owned())),
+                _ => return None,
+            }
+        }
+        Some(record)
+    }
+
+    /// Returns whether the incarnation numbered `epoch` can trust the record to list every group
+    /// that this node has left. That requires the directly preceding incarnation to have written
+    /// the record. Versions that predate this file advance the epoch without updating the file.
+    const fn is_complete(&self, epoch: u64) -> bool {
+        self.epoch != 0 && self.epoch.saturating_add(1) == epoch
+    }
+}
+
+impl Inventory {
+    /// Loads the record from disk. Pass `true` for `first` if the node has no data yet, and
+    /// therefore cannot have left any group.
+    pub(in crate::cluster) fn open(handle: &TransportHandle, first: bool) -> Result<Self, String> {
+        let text = handle.kept(GROUPS).map_err(|error| error.to_string())?;
+        let was_lost = text.is_none() && !first;
+        let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
+        let damaged = || format!("the file {GROUPS} is damaged; use replace_node");
+        let mut record = record.ok_or_else(damaged)?;
+        let complete = first || record.is_complete(handle.epoch());
+        record.epoch = if complete { handle.epoch() } else { 0 };
+        let text = record.text();
+        let kept = handle.keep(GROUPS, &text);
+        kept.map_err(|error| error.to_string())?;
+        Ok(Self {
+            handle: handle.clone(),
+            record: Mutex::new(record),
+            written: tokio::sync::Mutex::new(text),
+            complete,
+            swept: was_lost.then(Mutex::default),
+            retained: Mutex::default(),
+        })
+    }
+
+    /// Returns whether the record survives a restart.
+    pub(in crate::cluster) fn is_durable(&self) -> bool {
+        self.handle.epoch() != 0
+    }
+
+    /// Records that this node no longer opens a group, but still has its data.
+    pub(in crate::cluster) fn retain(&self, id: u64, name: GroupName) {
+        lock(&self.retained).insert(id, name);
+        self.record().stored.remove(&id);
+    }
+
+    /// Returns those of the `deleted` groups whose data this node has [retained](Self::retain). Each
+    /// group is returned only once.
+    pub(in crate::cluster) fn release(&self, deleted: &BTreeSet<u64>) -> BTreeMap<u64, GroupName> {
+        let mut retained = lock(&self.retained);
+        let all = std::mem::take(&mut *retained).into_iter();
+        let (released, others): (BTreeMap<_, _>, _) = all.partition(|(id, _)| deleted.contains(id));
+        *retained = others;
+        if let Some(mut swept) = self.swept.as_ref().map(lock) {
+            swept.extend(released.keys());
+        }
+        released
+    }
+
+    /// Returns whether this node left `group` at an earlier time.
+    pub(in crate::cluster) fn has_left(&self, group: u64) -> Left {
+        match self.record().left.get(&group) {
+            Some(floor) => Left::Noted(floor.clone()),
+            None if self.complete => Left::Never,
+            None => Left::Perhaps,
+        }
+    }
+
+    /// Returns the groups for which the application may have local data, by ID.
+    pub(in crate::cluster) fn stored(&self) -> BTreeMap<u64, GroupName> {
+        self.record().stored.clone()
+    }
+
+    /// Returns those of the `deleted` groups that this node may store without knowing it, because it
+    /// has lost its record. Each group is returned only once.
+    pub(in crate::cluster) fn forgotten(&self, deleted: &BTreeSet<u64>) -> Vec<u64> {
+        let Some(mut swept) = self.swept.as_ref().map(lock) else {
+            return Vec::new();
+        };
+        let deleted = deleted.iter().copied();
+        deleted
+            .filter(|&id| swept.insert(id) && !self.stores(id))
+            .collect()
+    }
+
+    /// Returns whether the application may have local data for `group`.
+    pub(in crate::cluster) fn stores(&self, group: u64) -> bool {
+        self.record().stored.contains_key(&group)
+    }
+
+    /// Applies `change`, and writes the record if it differs from the one on disk.
+    pub(in crate::cluster) async fn update(
+        &self,
+        change: impl FnOnce(&mut Record),
+    ) -> Result<(), String> {
+        let mut written = self.written.lock().await;
+        let text = {
+            let mut record = self.record();
+            change(&mut record);
+            record.text()
+        };
+        if text == *written {
+            return Ok(());
+        }
+        keep(&self.handle, GROUPS, text.clone()).await?;
+        *written = text;
+        Ok(())
+    }
+
+    /// Records that this node left a group, and retries until the record is on disk.
+    ///
+    /// `floor` is the encoded log entry that the node must reach to rejoin, or an empty string if
+    /// that entry is not known.
+    pub(in crate::cluster) async fn record_left(
+        &self,
+        cluster: &Cluster,
+        id: u64,
+        group: &GroupName,
+        floor: &str,
+    ) {
+        let left = |record: &mut Record| drop(record.left.insert(id, floor.to_owned()));
+        self.update_until_stored(cluster, group, left).await;
+    }
+
+    /// Applies `change`, and retries until it is on disk. Failures are reported for `group`.
+    pub(in crate::cluster) async fn update_until_stored(
+        &self,
+        cluster: &Cluster,
+        group: &GroupName,
+        change: impl Fn(&mut Record),
+    ) {
+        while let Err(why) = self.update(&change).await {
+            let why = format!(
+                "node {} cannot record the groups that it left: {why}",
+                cluster.me()
+            );
+            cluster.set_problem(group, Some(why));
+            cluster.pause().await;
+        }
+    }
+
+    fn record(&self) -> MutexGuard<'_, Record> {
+        lock(&self.record)
+    }
+}
+
+/// Returns whether `group` must not start before the cluster does, according to the record on disk.
+/// That is the case if this node left the group, or was restored from an older copy of its data and
+/// has not caught up. Only the cluster can restrict the node until it has caught up.
+///
+/// Returns `false` if the record is unreadable. That error is reported when the cluster starts.
+pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
+    let text = handle.kept(GROUPS).ok().flatten();
+    let record = text.and_then(|text| Record::parse(&text));
+    let behind = *handle.restore_state().borrow() == RestoreState::Behind;
+    record.is_some_and(|it| {
+        it.left.contains_key(&group) || (behind && it.stored.contains_key(&group))
+    })
+}
+
+/// Returns the groups for which a stopped node may have data, by ID.
+pub(crate) fn stored_groups(
+    directory: &StoppedIncarnation,
+) -> Result<BTreeMap<u64, GroupName>, FileError> {
+    let text = directory.kept(GROUPS)?;
+    let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
+    Ok(record.ok_or(FileError::Damaged { file: GROUPS })?.stored)
+}
+
+/// Discards everything that a stopped node has recorded about its former cluster, and records that
+/// the node has complete data for `groups`.
+pub(crate) fn reset_inventory(
+    directory: &StoppedIncarnation,
+    groups: BTreeMap<u64, GroupName>,
+) -> Result<(), FileError> {
+    directory.remove(files::ADDRESSES)?;
+    directory.remove(files::FORMER_ADDRESSES)?;
+    directory.remove(files::FIRST_CLUSTER)?;
+    // The node still has to delete any group that it stored and that has been deleted since.
+    let mut stored = stored_groups(directory)?;
+    stored.extend(groups);
+    let record = Record {
+        epoch: directory.epoch(),
+        stored,
+        left: BTreeMap::new(),
+    };
+    Ok(directory.keep(GROUPS, &record.text())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_round_trips() {
+        let full = Record {
+            epoch: 3,
+            stored: BTreeMap::from([(9, GroupName::parse("orders/1").unwrap())]),
+            left: BTreeMap::from([(7, String::new()), (9, "0a1b".to_owned())]),
+        };
+        let epoch = 3;
+        let empty = Record {
+            epoch,
+            ..Record::default()
+        };
+        for record in [empty, full] {
+            assert_eq!(Record::parse(&record.text()), Some(record));
+        }
+        for damaged in [
+            "",
+            "x\n",
+            "3\n7\n",
+            "3\nleft x 0a\n",
+            "3\nstored 7 X\n",
+            "3\ngone 7 0a\n",
+        ] {
+            assert_eq!(Record::parse(damaged), None, "{damaged:?}");
+        }
+    }
+
+    /// A version that predates this file may leave groups without recording it.
+    #[test]
+    fn skipped_incarnation_makes_the_record_incomplete() {
+        let of = |epoch| Record {
+            epoch,
+            ..Record::default()
+        };
+        assert!(of(3).is_complete(4));
+        assert!(!of(3).is_complete(5));
+        assert!(!of(0).is_complete(1));
+    }
+}

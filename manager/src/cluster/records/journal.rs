@@ -1,0 +1,109 @@
+//! The on-disk record of a node's latest restore or recovery.
+//!
+//! The record keeps a half-changed node from starting. It also makes a repeated operation use the
+//! same cluster ID and the same files, because the node may already have discarded the end of its
+//! own log in favour of a better log in one of those files.
+
+use std::collections::BTreeSet;
+
+use quicraft_transport::{StoppedIncarnation, TransportHandle};
+
+use super::files::FileError;
+use crate::ClusterError;
+
+/// The record of a restore or recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Journal {
+    /// The ID of the new cluster.
+    pub(crate) uid: u128,
+    /// The ID of the cluster that the data comes from.
+    pub(crate) former: u128,
+    /// The node's epoch when the operation finished, or `None` until then.
+    pub(crate) finished: Option<u64>,
+    /// A description of the operation and its files.
+    pub(crate) operation: String,
+}
+
+impl Journal {
+    /// The name of the file, which is in the incarnation's directory.
+    pub(crate) const FILE: &str = "recovery";
+
+    /// Describes an operation. `files` holds a description of each file.
+    pub(crate) fn describe(is_restore: bool, files: &BTreeSet<String>) -> String {
+        let files = Vec::from_iter(files.iter().map(String::as_str)).join(" and ");
+        match (is_restore, files.is_empty()) {
+            (true, _) => format!("a restore of {files}"),
+            (false, true) => "a recovery without files".to_owned(),
+            (false, false) => format!("a recovery from {files}"),
+        }
+    }
+
+    /// Returns the record of an operation that is unfinished, or after which the node has not
+    /// started. A process that is killed just after it has finished looks unfinished to the
+    /// operator, so both kinds of operation can be repeated.
+    pub(crate) fn repeatable(directory: &StoppedIncarnation) -> Result<Option<Self>, FileError> {
+        let Some(text) = directory.kept(Self::FILE)? else {
+            return Ok(None);
+        };
+        let journal = Self::parse(&text).ok_or(FileError::Damaged { file: Self::FILE })?;
+        let finished = journal.finished;
+        Ok(Some(journal).filter(|_| finished.is_none_or(|epoch| epoch == directory.epoch())))
+    }
+
+    pub(crate) fn write(&self, directory: &StoppedIncarnation) -> Result<(), FileError> {
+        Ok(directory.keep(Self::FILE, &self.text())?)
+    }
+
+    fn text(&self) -> String {
+        let (uid, former, operation) = (self.uid, self.former, &self.operation);
+        let finished = self.finished.map(|epoch| epoch.to_string());
+        let finished = finished.as_deref().unwrap_or("unfinished");
+        format!("{uid:032x}\n{former:032x}\n{finished}\n{operation}\n")
+    }
+
+    /// Parses the record. Returns `None` if `text` is malformed.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        Some(Self {
+            uid: u128::from_str_radix(lines.next()?, 16).ok()?,
+            former: u128::from_str_radix(lines.next()?, 16).ok()?,
+            finished: match lines.next()? {
+                "unfinished" => None,
+                epoch => Some(epoch.parse().ok()?),
+            },
+            operation: lines.next()?.to_owned(),
+        })
+    }
+}
+
+/// Returns the record of this node's latest restore or recovery, if there was one.
+pub(in crate::cluster) fn last_recovery(
+    handle: &TransportHandle,
+) -> Result<Option<Journal>, ClusterError> {
+    let text = handle.kept(Journal::FILE);
+    let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
+    let damaged = || ClusterError::Uid(format!("the file {} is damaged", Journal::FILE));
+    let journal = text.map(|text| Journal::parse(&text).ok_or_else(damaged));
+    journal.transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn journal_round_trips() {
+        for finished in [None, Some(7)] {
+            let journal = Journal {
+                uid: u128::MAX,
+                former: 1,
+                finished,
+                operation: Journal::describe(false, &BTreeSet::new()),
+            };
+            assert_eq!(Journal::parse(&journal.text()), Some(journal));
+        }
+        for damaged in ["", "1\n2\n", "1\n2\nx\na\n", "x\n2\n3\na\n"] {
+            assert_eq!(Journal::parse(damaged), None, "{damaged:?}");
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The records that this node keeps on disk about its part in the cluster.
+
+pub(super) mod files;
+pub(super) mod inventory;
+pub(super) mod journal;

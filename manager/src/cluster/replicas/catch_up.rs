@@ -1,0 +1,229 @@
+//! Brings a node back into a group that it left: fetches its floor (the entry that it must reach)
+//! and waits until the log has reached it. The group's rejoin rule restricts the node until then.
+//! A node that was [restored](super::restore) catches up in the same way.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use openraft::RaftTypeConfig;
+use openraft::raft::linearizable_read::ReadLogId;
+use openraft::storage::RaftStateMachine;
+use quicraft_transport::{GroupId, NodeId, RestoreState};
+use tokio::time::timeout;
+
+use super::restore::restore_state_leaves;
+use crate::cluster::Cluster;
+use crate::cluster::records::inventory::{Inventory, Record};
+use crate::group::{Group, InCluster, Left, Returned};
+use crate::{GroupName, RemoteGroup};
+
+/// Returns the facts from the cluster that this node needs to open a group, such as whether the
+/// node left that group earlier.
+pub(in crate::cluster) fn in_cluster(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    name: &GroupName,
+    id: GroupId,
+) -> InCluster {
+    InCluster {
+        left: left_earlier(cluster, inventory, name, id),
+        managed: *name == cluster.meta_name || inventory.stores(id.get()),
+        taken_over: cluster.spec.takes_over(name, id.get()),
+        is_meta: *name == cluster.meta_name,
+    }
+}
+
+/// Returns whether this node was previously a member of a group that it is opening.
+fn left_earlier(cluster: &Cluster, inventory: &Inventory, name: &GroupName, id: GroupId) -> Left {
+    let state = cluster.meta.state();
+    let known = state.groups.get(name);
+    let known = known.filter(|group| group.id == id.get() && *name != cluster.meta_name);
+    match (inventory.has_left(id.get()), known) {
+        // The group is older than the record, so only its log shows whether data was lost.
+        (Left::Never | Left::Perhaps, _) if cluster.spec.takes_over(name, id.get()) => {
+            Left::Perhaps
+        }
+        // The application opened this group outside the cluster, or no node can have left it
+        // yet.
+        (Left::Perhaps, None) => Left::Never,
+        (Left::Perhaps, Some(group)) if !group.founded => Left::Never,
+        (left, _) => left,
+    }
+}
+
+/// Catches this node up in one group.
+pub(in crate::cluster) struct CatchUp<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
+    pub(in crate::cluster) cluster: Arc<Cluster>,
+    pub(in crate::cluster) inventory: Arc<Inventory>,
+    pub(in crate::cluster) group: Group<C, SM>,
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
+    /// Waits, without a timeout, until this node has caught up with the group after a rejoin or a
+    /// restore. Does nothing if neither can apply to the group.
+    pub(in crate::cluster) async fn run(self) {
+        let restrictions = &self.group.inner.raft.restrictions;
+        // The futures are boxed, because the task waits for as long as the group runs.
+        let rejoining = async {
+            if let Some(returned) = &restrictions.rejoin {
+                Box::pin(self.rejoin(returned)).await;
+            }
+        };
+        let repairing = async {
+            if let Some(returned) = &restrictions.restore
+                && self.is_restored_while_running().await
+            {
+                Box::pin(self.repair(returned)).await;
+            }
+        };
+        // The node follows no leader until both have learned their floor, so neither can catch
+        // up before the other has started.
+        tokio::join!(rejoining, repairing);
+    }
+
+    async fn rejoin(&self, returned: &Returned<C>) {
+        let (name, id) = (self.group.name(), self.group.id().get());
+        if !self.learn_floor(returned).await {
+            return;
+        }
+        let left = self.inventory.has_left(id);
+        if !self.reach_floor(returned).await {
+            return;
+        }
+        self.resume_elections();
+        if let Left::Noted(floor) = left
+            && !floor.is_empty()
+        {
+            // Keep the record if the node has left the group again in the meantime.
+            let forget = |it: &mut Record| it.left.retain(|&key, at| key != id || *at != floor);
+            self.inventory
+                .update_until_stored(&self.cluster, name, forget)
+                .await;
+        }
+    }
+
+    /// Waits until this node learns that it was restored from an older copy of its data. Returns
+    /// `false` if the group stops first.
+    async fn is_restored_while_running(&self) -> bool {
+        tokio::select! {
+            biased;
+            () = restore_state_leaves(&self.cluster, RestoreState::Undetected) => true,
+            () = self.group.stopped() => false,
+        }
+    }
+
+    /// Keeps this node from starting elections in the group after a restore from an older copy of
+    /// its data. Elections resume when the node has caught up with the group's leader, or when an
+    /// operator declares the restore finished.
+    async fn repair(&self, returned: &Returned<C>) {
+        self.group.raft().runtime_config().elect(false);
+        let catching_up =
+            async { self.learn_floor(returned).await && self.reach_floor(returned).await };
+        tokio::select! {
+            biased;
+            () = restore_state_leaves(&self.cluster, RestoreState::Behind) => {}
+            caught_up = catching_up => {
+                if !caught_up {
+                    return;
+                }
+                self.cluster.progress.set_caught_up(self.group.id().get());
+            }
+        }
+        self.resume_elections();
+    }
+
+    /// Lets this node start elections in the group again, unless the node still has to catch up
+    /// after a rejoin or a restore.
+    fn resume_elections(&self) {
+        if self.group.inner.raft.restrictions.campaigns() {
+            self.group.inner.raft.resume_elections();
+        }
+        self.cluster.set_problem(self.group.name(), None);
+    }
+
+    /// Waits until this node knows its floor: the log entry that it must reach to act as an
+    /// ordinary member of the group again. Returns `false` if the group stops first.
+    async fn learn_floor(&self, returned: &Returned<C>) -> bool {
+        let cluster = &self.cluster;
+        let (name, id) = (self.group.name(), self.group.id().get());
+        while returned.is_unknown() {
+            if self.group.inner.client.origin.is_closed() {
+                return false;
+            }
+            let problem = match self.ask_floor().await {
+                // The node has taken part in the group's first election in the meantime.
+                _ if !returned.is_unknown() => break,
+                Ok(point) if !returned.stores_floor() => {
+                    returned.told(&point);
+                    continue;
+                }
+                Ok(point) => match Returned::note(&point) {
+                    Ok(floor) => {
+                        // Store the floor before the group relies on this node, because after a
+                        // restart there may be no leader to ask.
+                        self.inventory.record_left(cluster, id, name, &floor).await;
+                        returned.told(&point);
+                        continue;
+                    }
+                    Err(why) => format!("its rejoin point cannot be stored: {why}"),
+                },
+                Err(why) => {
+                    format!("no leader has sent it the log position that it must reach: {why}")
+                }
+            };
+            self.report_waiting(&problem);
+            cluster.pause().await;
+        }
+        true
+    }
+
+    /// Asks the group's leader for this node's floor, which is the log entry that the node must
+    /// reach to act as an ordinary member again.
+    async fn ask_floor(&self) -> Result<ReadLogId<C>, String> {
+        let cluster = &self.cluster;
+        let (name, id) = (self.group.name(), self.group.id());
+        // The applied state may not list the current voters, so any node may be the leader.
+        let handle = cluster.transport().clone();
+        let everyone = move || {
+            let mut nodes = BTreeSet::from_iter(handle.roster().members());
+            nodes.insert(handle.node_id());
+            nodes.into_iter().map(NodeId::get).collect()
+        };
+        let remote = RemoteGroup::<C>::new(cluster.directory.client(name.clone(), id, everyone));
+        let point = remote.read_point(cluster.ask_deadline()).await;
+        point.map_err(|error| error.to_string())
+    }
+
+    /// Waits until this node's log is durable up to the floor, the entry that the node must reach
+    /// to act as an ordinary member again. Returns `false` if the group stops first.
+    async fn reach_floor(&self, returned: &Returned<C>) -> bool {
+        let mut log = self.group.raft().watch_log_progress();
+        while !returned.campaigns() {
+            let reached = log.wait_until(|flushed| {
+                let last = flushed.as_ref().and_then(|it| it.last_log_id.as_ref());
+                returned.has(last)
+            });
+            match timeout(self.cluster.config().change_timeout, reached).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(_)) => return false,
+                Err(_) => self.report_waiting("its log has not caught up yet"),
+            }
+        }
+        true
+    }
+
+    /// Records why this node cannot vote in the group yet. Logs a warning unless the group already
+    /// had a recorded problem.
+    fn report_waiting(&self, why: &str) {
+        let cluster = &self.cluster;
+        let group = self.group.name();
+        let why = format!(
+            "node {} has come back to the group and does not vote yet: {why}; start a majority of \
+             the group's other voters, and let them reach this node",
+            cluster.me()
+        );
+        if !cluster.set_problem(group, Some(why.clone())) {
+            tracing::warn!(target: "quicraft::cluster", node = cluster.me(), %group, "{why}");
+        }
+    }
+}

@@ -1,0 +1,393 @@
+//! Opens this node's replicas through the application's factory, and deletes the replica of a group
+//! that was deleted or moved to other nodes. The application deletes the data in the background, so
+//! the requester does not have to wait.
+//!
+//! A node that missed the notification discovers by itself that it left a group. The locally
+//! applied meta state only prompts the node to check, because old states are applied again after a
+//! restart. The decision comes from the group's leader and from a linearizable read of the meta
+//! group.
+//!
+//! The node shuts down its replica before the final check. Otherwise the replica could acknowledge
+//! entries after the check, and the group could rely on entries that are then deleted. A membership
+//! change that works from outdated information may have added the node back in the meantime. In
+//! that case the replica keeps running and is deleted later.
+//!
+//! The application stores data by group ID, and IDs are never reused. The data therefore cannot be
+//! mistaken for the data of a later group with the same name.
+
+pub(super) mod catch_up;
+pub(super) mod group_bootstrap;
+pub(super) mod placement;
+pub(super) mod removal;
+pub(super) mod restore;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use quicraft_transport::GroupId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Cluster;
+use super::records::inventory::Inventory;
+use crate::data::change::{GroupGoal, GroupStep};
+use crate::group::Left;
+use crate::node::directory::Declared;
+use crate::observation::peers::Trouble;
+use crate::requests::control::Close;
+use crate::{FactoryError, GroupName, OperationError};
+
+/// Opens and deletes replicas for the cluster. The methods are those of the application's
+/// [`GroupFactory`](crate::GroupFactory), without the manager that the application needs.
+pub(crate) trait ReplicaFactory: Declared {
+    fn open(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, Result<(), FactoryError>>;
+    fn destroy(&self, name: GroupName, id: GroupId)
+    -> BoxFuture<'static, Result<(), FactoryError>>;
+    fn size(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, u64>;
+}
+
+/// Opens and deletes this node's replicas, and keeps the two from overlapping for one group name.
+pub(crate) struct Replicas {
+    cluster: Arc<Cluster>,
+    inventory: Arc<Inventory>,
+    factory: Arc<dyn ReplicaFactory>,
+    /// The groups that the application's factory is currently opening.
+    opening: watch::Sender<BTreeSet<GroupName>>,
+    /// Limits how many groups the factory opens concurrently.
+    open_permits: Arc<Semaphore>,
+    /// The groups that are being deleted on this node, by ID. A group stays in the map until the
+    /// application has deleted its data.
+    deleting: watch::Sender<BTreeMap<u64, GroupName>>,
+}
+
+impl Replicas {
+    pub(super) fn new(
+        cluster: Arc<Cluster>,
+        inventory: Arc<Inventory>,
+        factory: Arc<dyn ReplicaFactory>,
+    ) -> Self {
+        Self {
+            opening: watch::Sender::default(),
+            open_permits: Arc::new(Semaphore::new(cluster.config().parallelism)),
+            deleting: watch::Sender::default(),
+            cluster,
+            inventory,
+            factory,
+        }
+    }
+
+    /// Subscribes to the groups that are being opened.
+    pub(super) fn watch_opening(&self) -> watch::Receiver<BTreeSet<GroupName>> {
+        self.opening.subscribe()
+    }
+
+    /// Subscribes to the groups that are being deleted, by ID.
+    pub(super) fn watch_deleting(&self) -> watch::Receiver<BTreeMap<u64, GroupName>> {
+        self.deleting.subscribe()
+    }
+
+    /// Returns the size in bytes of each running replica whose size is known, by group ID.
+    pub(crate) async fn sizes(&self) -> BTreeMap<u64, u64> {
+        let mut sizes = BTreeMap::new();
+        for group in self.cluster.local.running() {
+            let size = self.factory.size(group.name().clone(), group.id()).await;
+            sizes.extend((size > 0).then_some((group.id().get(), size)));
+        }
+        sizes
+    }
+
+    /// Records that the groups are stored on this node, and starts opening them in the given order.
+    ///
+    /// All nodes use the same order. Otherwise, after a restart, groups would wait for members that
+    /// open them much later.
+    pub(super) async fn open(self: &Arc<Self>, mut closed: Vec<(u64, GroupName)>) {
+        let stored = closed.clone();
+        if let Err(error) = self.inventory.update(|it| it.stored.extend(stored)).await {
+            // The change is in effect in memory, and the next write stores it.
+            tracing::warn!(
+                target: "quicraft::cluster",
+                node = self.cluster.me(), error, "cannot record the groups opened on this node"
+            );
+        }
+        closed.retain(|(_, name)| self.mark_opening(name));
+        if closed.is_empty() {
+            return;
+        }
+        let this = Arc::clone(self);
+        self.cluster.spawn(async move {
+            for (id, name) in closed {
+                // The semaphore is never closed.
+                if let Ok(permit) = Arc::clone(&this.open_permits).acquire_owned().await {
+                    this.spawn_open(name, id, permit);
+                }
+            }
+        });
+    }
+
+    /// Marks a group as opening. Returns `false` if it is already opening, or is being deleted.
+    ///
+    /// A group with a reused name waits until the application has destroyed the previous group's
+    /// data, so that it does not start with the old log.
+    fn mark_opening(&self, name: &GroupName) -> bool {
+        // Check and insert atomically, so that any later deletion waits for the group to open.
+        self.opening.send_if_modified(|opening| {
+            let is_deleting = self.deleting.borrow().values().any(|it| it == name);
+            !is_deleting && opening.insert(name.clone())
+        })
+    }
+
+    /// Spawns a task that opens a group. There is no timeout, because the group may have to replay
+    /// a long log.
+    fn spawn_open(self: &Arc<Self>, name: GroupName, id: u64, permit: OwnedSemaphorePermit) {
+        let this = Arc::clone(self);
+        self.cluster.spawn(async move {
+            let opened = this.open_with_factory(&name, id, permit).await;
+            this.cluster.peers().record_opening(id, opened.is_err());
+            if let Err(why) = opened {
+                this.cluster.set_problem(&name, Some(why));
+                this.cluster.pause().await;
+            }
+            let ended = |opening: &mut BTreeSet<GroupName>| opening.remove(&name);
+            this.opening.send_if_modified(ended);
+        });
+    }
+
+    /// Asks the application's factory to open a group. Returns an error message on failure.
+    async fn open_with_factory(
+        &self,
+        name: &GroupName,
+        id: u64,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<(), String> {
+        let cluster = &self.cluster;
+        let mut opened = self.factory.open(name.clone(), GroupId::new(id));
+        let limit = cluster.config().change_timeout;
+        let opened = match timeout(limit, &mut opened).await {
+            Ok(opened) => opened,
+            Err(_) => {
+                let late = format!("node {} is still opening it after {limit:?}", cluster.me());
+                cluster.set_problem(name, Some(late));
+                // Release the permit, so that a group that may never open does not block the
+                // others.
+                drop(permit);
+                opened.await
+            }
+        };
+        opened.map_err(|error| format!("node {} cannot open it: {error}", cluster.me()))?;
+        if cluster.local.operations(name).is_err() {
+            return Err(format!(
+                "the factory on node {} returned without starting it",
+                cluster.me()
+            ));
+        }
+        cluster.set_problem(name, None);
+        Ok(())
+    }
+
+    /// Returns whether the group's leader confirms that this node is no longer a member.
+    ///
+    /// The meta group records a departure before the group carries it out, and the group may rely
+    /// on this node's data in between.
+    pub(super) async fn is_removed_from(&self, group: &GroupName) -> bool {
+        let cluster = &self.cluster;
+        let state = cluster.meta.state();
+        let (Some(own), Ok(group)) = (
+            state.nodes.get(&cluster.me()),
+            // The local replica may have an outdated membership.
+            cluster.directory.placed(group),
+        ) else {
+            return false;
+        };
+        let out = GroupGoal::new(own.record.clone(), None).dry();
+        let next = group.change(out, cluster.ask_deadline()).await;
+        next.is_ok_and(|next| next.step == GroupStep::Done)
+    }
+
+    /// Deletes the local replica of a group that this node no longer belongs to. Waits for
+    /// completion only until `deadline`.
+    pub(crate) async fn close(
+        self: &Arc<Self>,
+        close: &Close,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let cluster = &self.cluster;
+        let current = cluster.current_state(cluster.reply_deadline(deadline));
+        current.await.map_err(|error| error.to_string())?;
+        if cluster.has_role(&close.group, close.id) {
+            return Ok(());
+        }
+        self.delete(close.group.clone(), close.id);
+        let mut deleting = self.deleting.subscribe();
+        let ended = deleting.wait_for(|deleting| !deleting.contains_key(&close.id));
+        match timeout_at(cluster.reply_deadline(deadline), ended).await {
+            Ok(_) if !self.inventory.stored().contains_key(&close.id) => Ok(()),
+            Ok(_) if cluster.has_role(&close.group, close.id) => Ok(()),
+            Ok(_) => {
+                Err(cluster
+                    .factory_error(&close.group, "the group may still rely on this node's data"))
+            }
+            Err(_) => {
+                Err(cluster.factory_error(&close.group, "deleting its data has not finished yet"))
+            }
+        }
+    }
+
+    /// Spawns a task that shuts down the local replica of a group and asks the application to
+    /// delete the group's data. The task retries until the deletion succeeds.
+    pub(super) fn delete(self: &Arc<Self>, name: GroupName, id: u64) {
+        let begun = |deleting: &mut BTreeMap<_, _>| deleting.insert(id, name.clone()).is_none();
+        if !self.deleting.send_if_modified(begun) {
+            return;
+        }
+        let this = Arc::clone(self);
+        self.cluster.spawn(async move {
+            // If the group is still opening, wait for that to finish.
+            let mut opening = this.opening.subscribe();
+            drop(opening.wait_for(|opening| !opening.contains(&name)).await);
+            // The replica may have opened, or the node may have got its role back, during the wait.
+            if this.is_given_up(&name, id) {
+                this.stop(&name, id).await;
+                this.inventory
+                    .record_left(&this.cluster, id, &name, "")
+                    .await;
+                this.destroy_or_retain(&name, id).await;
+            } else if !this.cluster.has_role(&name, id) {
+                this.stop(&name, id).await;
+                if this.may_delete(&name, id).await {
+                    this.destroy_or_retain(&name, id).await;
+                }
+            }
+            this.deleting
+                .send_modify(|deleting| drop(deleting.remove(&id)));
+        });
+    }
+
+    /// Returns whether the local replica has failed, and a repair is waiting for its deletion. The
+    /// group has no leader that could confirm the deletion, so a recorded rebuild of the replica counts
+    /// as the operator's consent.
+    pub(super) fn is_given_up(&self, name: &GroupName, id: u64) -> bool {
+        let (cluster, state) = (&self.cluster, self.cluster.meta.state());
+        let operations = &state.operations;
+        let is_lost = operations
+            .repaired
+            .get(&id)
+            .is_some_and(|it| operations.get(it.operation).is_some());
+        is_lost
+            && operations.awaits_deletion(name) == Some(cluster.me())
+            && cluster.peers().own_condition().troubles.get(&id) == Some(&Trouble::Failed)
+    }
+
+    /// Returns whether this node may delete its data for a group. If so, this first records on
+    /// disk that the node has left, because the node may open the group again later.
+    ///
+    /// Returns `false` and records nothing if the node has been assigned to the group again, or if
+    /// the group may still rely on the node's log.
+    ///
+    /// The replica must already be shut down. Otherwise the group could rely on entries that are
+    /// then deleted.
+    async fn may_delete(&self, name: &GroupName, id: u64) -> bool {
+        let cluster = &self.cluster;
+        loop {
+            let state = cluster.meta.state();
+            let known = state.groups.get(name).is_some_and(|group| group.id == id);
+            if !known || !state.stays(cluster.me()) {
+                // This node never rejoins, but after a restart it may replay a state in which the
+                // group exists and it still has a role, and open the group with an empty log.
+                self.inventory.record_left(cluster, id, name, "").await;
+                return true;
+            }
+            match cluster.current_state(cluster.ask_deadline()).await {
+                Ok(_) if cluster.has_role(name, id) => return false,
+                // A node that has not learned its floor since it last left has acknowledged
+                // nothing.
+                Ok(_)
+                    if self.inventory.has_left(id) != Left::Noted(String::new())
+                        && !self.is_removed_from(name).await =>
+                {
+                    return false;
+                }
+                Ok(_) => {
+                    self.inventory.record_left(cluster, id, name, "").await;
+                    return true;
+                }
+                Err(error) => {
+                    cluster.set_problem(name, Some(error.to_string()));
+                    cluster.pause().await;
+                }
+            }
+        }
+    }
+
+    /// Shuts down the local replica of a group, and keeps its data.
+    pub(super) async fn stop(&self, name: &GroupName, id: u64) {
+        let cluster = &self.cluster;
+        // If the name was reused, the running group is a different one.
+        let open = cluster.local.operations(name).ok();
+        let Some(group) = open.filter(|group| group.id().get() == id) else {
+            return;
+        };
+        let mut ended = cluster.local.stop_group(name).await;
+        while matches!(ended, Err(OperationError::Timeout { .. })) {
+            // The group may still write, which must not happen after the deletion.
+            let busy = cluster.factory_error(name, "its state machine is still applying entries");
+            cluster.set_problem(name, Some(busy));
+            ended = group.shutdown().await;
+        }
+        if let Err(error) = ended
+            && !matches!(error, OperationError::UnknownGroup { .. })
+        {
+            tracing::warn!(
+                target: "quicraft::cluster",
+                node = cluster.me(), group = %name, %error, "a group failed while shutting down"
+            );
+        }
+    }
+
+    /// Deletes a group's data, unless the group still exists and this node could forget that it has
+    /// left. The node would then vote with an empty or partial log after a restart.
+    async fn destroy_or_retain(&self, name: &GroupName, id: u64) {
+        let cluster = &self.cluster;
+        if self.inventory.is_durable() || cluster.meta.state().retired.contains(&id) {
+            return self.destroy(name, id).await;
+        }
+        tracing::warn!(
+            target: "quicraft::cluster",
+            node = cluster.me(), group = %name,
+            "keeping the data of a group that this node has left, because its transport has no \
+             data directory; pass Incarnation::persisted(directory) to the transport's builder"
+        );
+        self.inventory.retain(id, name.clone());
+        cluster.set_problem(name, None);
+    }
+
+    /// Asks the application to delete a group's data, and retries until the deletion succeeds.
+    ///
+    /// A slow call is never abandoned. Its blocking work would continue, and could delete the data
+    /// of a replica that is opened after a retry has succeeded.
+    async fn destroy(&self, name: &GroupName, id: u64) {
+        let cluster = &self.cluster;
+        let report =
+            |why: String| cluster.set_problem(name, Some(cluster.factory_error(name, why)));
+        let limit = cluster.config().change_timeout;
+        loop {
+            let mut destroying = self.factory.destroy(name.clone(), GroupId::new(id));
+            let destroyed = match timeout(limit, &mut destroying).await {
+                Ok(destroyed) => destroyed,
+                Err(_) => {
+                    report(format!("it is still deleting its data after {limit:?}"));
+                    destroying.await
+                }
+            };
+            let Err(error) = destroyed else { break };
+            report(error.to_string());
+            cluster.pause().await;
+        }
+        cluster.peers().record_opening(id, false);
+        cluster.local.findings.forget(GroupId::new(id)).await;
+        // If this fails, the next incarnation deletes the group again.
+        let forgotten = self.inventory.update(|it| drop(it.stored.remove(&id)));
+        drop(forgotten.await);
+        cluster.set_problem(name, None);
+    }
+}

@@ -1,0 +1,86 @@
+//! Detects that this node was removed from the cluster, from the codes with which peers close their
+//! connections. A removed node is no longer in any group, so it cannot learn of the removal through
+//! Raft.
+//!
+//! One peer may be wrong, for example because it runs on a copy from a drill in which this node was
+//! removed. Its report then closes only its own link.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quicraft_transport::close::CloseCode;
+use quicraft_transport::{Event, Standing};
+use tokio::sync::broadcast::error::RecvError;
+
+use super::Replicas;
+use crate::cluster::Cluster;
+use crate::data::error::ClusterError;
+use crate::data::meta::{MetaState, NodeStanding};
+use crate::node::directory::Phase;
+use crate::node::local_groups::LocalGroups;
+
+/// Watches the transport's events for a sign that this node was removed from the cluster. This
+/// task starts before the node first contacts its peers, and runs until the cluster stops.
+pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>, replicas: Arc<Replicas>) {
+    let mut events = cluster.transport().events();
+    let mut reporters = BTreeSet::new();
+    while !is_confirmed(&cluster.meta.state(), cluster.me(), &reporters) {
+        match events.recv().await {
+            Ok(event) => reporters.extend(reporter(&cluster, &event)),
+            Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => return,
+        }
+    }
+    let gone = ClusterError::Gone {
+        node: cluster.me(),
+        standing: NodeStanding::Removed,
+    };
+    tracing::warn!(target: "quicraft::cluster", node = cluster.me(), "{gone}");
+    cluster.local.raise(crate::Event::RemovedFromCluster);
+    cluster.set_phase(Phase::Failed(gone));
+    fail_requests(&cluster.local, &replicas).await;
+}
+
+/// Makes the requests to every local group fail immediately, including groups that are still
+/// opening. No peer would respond, so the requests would otherwise wait until their deadlines.
+pub(in crate::cluster) async fn fail_requests(local: &LocalGroups, replicas: &Replicas) {
+    let mut opening = replicas.watch_opening();
+    loop {
+        for name in local.group_names() {
+            if let Ok((_, client)) = local.hosted(&name) {
+                client.origin.mark_removed();
+            }
+        }
+        if opening.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns whether the peers in `reporters` are enough to conclude that the node `me` was removed.
+/// One peer is enough if the node knows that it was leaving, or knows of no second peer.
+fn is_confirmed(state: &MetaState, me: u64, reporters: &BTreeSet<u64>) -> bool {
+    let is_member = state.standing(me) == Some(NodeStanding::Member);
+    let has_two_peers = state.admitted().count() > 2;
+    // The word of a peer that has since been removed would count as that of the only one left.
+    let is_removed = |&&peer: &&u64| state.standing(peer) == Some(NodeStanding::Removed);
+    reporters.iter().filter(|it| !is_removed(it)).count() > usize::from(is_member && has_two_peers)
+}
+
+/// Returns the peer that reports in `event` that this node was removed. Peers are authenticated by
+/// their certificates.
+fn reporter(cluster: &Cluster, event: &Event) -> Option<u64> {
+    let (peer, is_report) = match event {
+        Event::RefusedByPeer { peer, code, .. } | Event::Parked { peer, code, .. } => {
+            (peer, *code == CloseCode::Removed)
+        }
+        // The node that removes a peer also sees the link go down with this code. After a crash, its
+        // roster may know of the removal before its cluster state does.
+        Event::LinkDown { peer, code, .. } => {
+            let ours = cluster.transport().roster().standing(*peer) == Standing::Removed;
+            (peer, *code == Some(CloseCode::Removed) && !ours)
+        }
+        _ => return None,
+    };
+    is_report.then_some(peer.get())
+}

@@ -1,0 +1,79 @@
+//! Records replication factors and pauses in the meta group, once every node can read them.
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Cluster;
+use crate::cluster::settings::releases;
+use crate::data::error::ClusterError;
+use crate::data::meta::{MetaCommand, MetaState, ReleaseCommand};
+use crate::data::replication::ReplicationCommand;
+
+/// Protocol rule M11: records `command`, and waits until this node has applied it.
+pub(crate) fn record(
+    cluster: &Cluster,
+    command: ReplicationCommand,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let command = MetaCommand::Replication(command);
+        let state = cluster.current_state(deadline).await?;
+        state.check(&command)?;
+        if state.release.is_none() {
+            // This checks that all nodes use protocol version 6, and keeps older nodes out
+            // afterwards.
+            releases::record(cluster, ReleaseCommand::Offer(0), false, deadline).await?;
+        }
+        cluster.record_and_apply(command, deadline).await
+    })
+}
+
+/// Records the configured factor of each family that has no factor yet, unless that would delete
+/// replicas. Only an operator may decide that, and not the settings of whichever node leads.
+pub(in crate::cluster) async fn declare(cluster: &Cluster) -> Result<(), ClusterError> {
+    for (family, &replicas) in &cluster.spec.replication {
+        let deadline = Instant::now() + cluster.config().step_timeout;
+        // An outdated state may lack a factor that an operator has set.
+        let state = cluster.current_state(deadline).await?;
+        let factors = state.replication.as_ref().map(|it| &it.factors);
+        if factors.is_some_and(|it| it.contains_key(family)) {
+            continue;
+        }
+        let existing = most_replicas(&state, family);
+        if existing > replicas {
+            tracing::warn!(
+                target: "quicraft::cluster", node = cluster.me(),
+                "ignoring this node's replication factor of {replicas} for {family}, which already \
+                 has {existing} replicas; to delete the others, run `quicraft replicas {family} \
+                 {replicas}`"
+            );
+            continue;
+        }
+        let family = family.clone();
+        let command = ReplicationCommand::Factor { family, replicas };
+        record(cluster, command, deadline).await?;
+    }
+    Ok(())
+}
+
+/// Returns the highest number of replicas that any group of `family` has.
+fn most_replicas(state: &MetaState, family: &str) -> usize {
+    let groups = state.groups.iter().filter(|it| it.0.family() == family);
+    let replicas = groups.map(|(_, group)| group.voters.len() + group.learners.len());
+    replicas.max().unwrap_or(0)
+}
+
+pub(in crate::cluster) async fn declare_until_recorded(cluster: &Cluster) {
+    let mut last = String::new();
+    while let Err(error) = declare(cluster).await {
+        if error.to_string() != last {
+            last = error.to_string();
+            tracing::warn!(
+                target: "quicraft::cluster",
+                node = cluster.me(), %error, "the replication factor is not recorded yet"
+            );
+        }
+        // A rolling upgrade may take hours, so do not retry quickly.
+        sleep(cluster.config().ask_timeout).await;
+    }
+}

@@ -1,0 +1,297 @@
+//! Switches the cluster to a new release of the application and to a new protocol version, and keeps
+//! older nodes out afterwards.
+//!
+//! Each switch is a command in the meta group. Each node also stores what is active in files,
+//! because its meta state is outdated for a moment after every restart. The protocol version always
+//! comes first, so a node that knows of a release also knows of the version that came with it.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quicraft_transport::frame::PROTOCOL_VERSION;
+use quicraft_transport::{NodeId, TransportHandle};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Cluster;
+use crate::cluster::records::files::{PROTOCOL, RELEASE, keep};
+use crate::cluster::replicas::Replicas;
+use crate::cluster::replicas::removal::fail_requests;
+use crate::data::error::ClusterError;
+use crate::data::meta::{
+    MetaCommand, MetaState, NodeEntry, NodeStanding, PROTOCOL_SWITCHES_SINCE, RELEASES_SINCE,
+    ReleaseCommand,
+};
+use crate::node::directory::Phase;
+use crate::requests::control::{Identity, method};
+use crate::requests::forward::link_problem;
+
+/// Returns the active release in `state`.
+pub(crate) fn active_in(state: &MetaState) -> u64 {
+    state.release.map_or(0, |it| it.active)
+}
+
+/// The switches that this node has seen, including those before its last restart. Clones share the
+/// same values.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Switches {
+    pub(crate) release: watch::Sender<u64>,
+    pub(crate) protocol: watch::Sender<Option<u16>>,
+}
+
+impl Switches {
+    /// Loads the stored switches, and checks that this node may still start.
+    pub(in crate::cluster) fn load(&self, transport: &TransportHandle) -> Result<(), ClusterError> {
+        let active = stored(transport, RELEASE).unwrap_or(0);
+        check_not_older(transport.node_id().get(), transport.release(), active)?;
+        self.protocol.send_replace(stored(transport, PROTOCOL));
+        self.release.send_replace(active);
+        Ok(())
+    }
+}
+
+fn stored<T: FromStr>(transport: &TransportHandle, file: &str) -> Option<T> {
+    // The meta group's log repairs a file that is missing or damaged.
+    transport.kept(file).ok()??.trim().parse().ok()
+}
+
+const fn check_not_older(node: u64, release: u64, active: u64) -> Result<(), ClusterError> {
+    match release < active {
+        true => Err(ClusterError::ReleaseTooOld {
+            node,
+            release,
+            active,
+        }),
+        false => Ok(()),
+    }
+}
+
+/// Returns the protocol version and the release of `node`, if it is connected.
+fn connected(cluster: &Cluster, node: u64) -> Option<(u16, u64)> {
+    let peer = cluster.transport().peer(NodeId::new(node).ok()?);
+    let known = peer.version().zip(peer.status().release);
+    known.filter(|_| peer.is_linked())
+}
+
+/// Protocol rule M9: checks that `node` is new enough to join the cluster, as far as this node can
+/// tell.
+pub(in crate::cluster) fn check_joiner(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
+    let state = cluster.meta.state();
+    let Some((switched, (version, release))) = state.release.zip(connected(cluster, node)) else {
+        return Ok(());
+    };
+    check_not_older(node, release, switched.active)?;
+    check_protocol(&state, node, version)
+}
+
+/// Waits until `node` turns out to be too old to join the cluster, and returns the reason.
+pub(in crate::cluster) async fn refusal_of(cluster: &Cluster, node: u64) -> ClusterError {
+    loop {
+        match check_joiner(cluster, node) {
+            Ok(()) => sleep(cluster.config().watch_interval).await,
+            Err(error) => return error,
+        }
+    }
+}
+
+fn check_protocol(state: &MetaState, node: u64, version: u16) -> Result<(), ClusterError> {
+    let needed = state.protocol.unwrap_or(RELEASES_SINCE);
+    if version >= needed {
+        return Ok(());
+    }
+    let reason =
+        format!("it uses protocol version {version}, but version {needed} is needed; upgrade it");
+    Err(ClusterError::NotUpgraded { node, reason })
+}
+
+/// Checks that all nodes in `state`, or all configured nodes before the bootstrap, run `release` or
+/// a later one right now. A node that is down may be in the middle of a rollback, so it fails the
+/// check unless it connects by the time `until`. Returns the lowest protocol version of the nodes.
+async fn check_all(
+    cluster: &Cluster,
+    state: &MetaState,
+    release: u64,
+    until: Instant,
+) -> Result<u16, ClusterError> {
+    // A node that is leaving has already lost its votes, and may have been switched off for good.
+    let stays = |it: &&NodeEntry| it.standing != NodeStanding::Leaving;
+    let nodes: BTreeSet<_> = match state.uid {
+        0 => cluster.spec.configured(),
+        _ => state
+            .admitted()
+            .filter(stays)
+            .map(|it| it.record.node)
+            .collect(),
+    };
+    loop {
+        let (nodes, mut absent, mut lowest) = (nodes.iter().copied(), None, PROTOCOL_VERSION);
+        let responses =
+            cluster.ask_all::<Identity>(nodes, method::IDENTITY, &(), cluster.ask_deadline());
+        for (node, response) in responses.await {
+            match response.ok().and_then(|_| connected(cluster, node)) {
+                Some((_, theirs)) if theirs < release => {
+                    let reason = format!("it runs release {theirs}; upgrade it to {release}");
+                    return Err(ClusterError::NotUpgraded { node, reason });
+                }
+                Some((version, _)) => {
+                    check_protocol(state, node, version)?;
+                    lowest = lowest.min(version);
+                }
+                // The node is checked when it registers.
+                None if state.uid == 0 || state.nodes.get(&node).is_some_and(|it| !it.seated) => {}
+                None => absent = Some(node),
+            }
+        }
+        let Some(node) = absent else {
+            return Ok(lowest);
+        };
+        if Instant::now() >= until {
+            let cause = link_problem(cluster.transport(), node);
+            let reason = format!("it is unreachable ({cause}); start it or remove it");
+            return Err(ClusterError::NotUpgraded { node, reason });
+        }
+        cluster.pause().await;
+    }
+}
+
+/// Returns whether `state` lacks a switch to the protocol version `version`.
+fn lacks_protocol(state: &MetaState, version: u16) -> bool {
+    version >= PROTOCOL_SWITCHES_SINCE && state.protocol < Some(version)
+}
+
+/// Protocol rule M13: records `command`, and waits until this node has applied it. If
+/// `may_switch_protocol` is set, first switches to the highest protocol version that all nodes use.
+pub(crate) fn record(
+    cluster: &Cluster,
+    command: ReleaseCommand,
+    may_switch_protocol: bool,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), ClusterError>> {
+    Box::pin(async move {
+        let state = cluster.current_state(deadline).await?;
+        // An operator often calls just after a restart, when some links are still coming up.
+        let half = deadline.saturating_duration_since(Instant::now()) / 2;
+        let patience = half.min(cluster.config().step_timeout);
+        let is_offer = matches!(command, ReleaseCommand::Offer(_));
+        if is_offer && state.release.is_some_and(|it| it.is_held) {
+            return Ok(());
+        }
+        let (release, patience) = match command {
+            ReleaseCommand::Hold => (0, patience),
+            ReleaseCommand::Offer(release) => (release, Duration::ZERO),
+            ReleaseCommand::Activate(release) => (release, patience),
+        };
+        let is_new_release = state.release.is_none_or(|it| it.active < release);
+        if is_new_release || may_switch_protocol && lacks_protocol(&state, PROTOCOL_VERSION) {
+            match check_all(cluster, &state, release, Instant::now() + patience).await {
+                Ok(version) if may_switch_protocol && lacks_protocol(&state, version) => {
+                    let switch = MetaCommand::Protocol(version);
+                    cluster.record(switch, deadline).await?;
+                }
+                Ok(_) => {}
+                Err(error) if is_new_release || is_offer => return Err(error),
+                // An operator can end a hold while a node is down.
+                Err(error) => tracing::warn!(
+                    target: "quicraft::cluster", node = cluster.me(), %error,
+                    "cannot switch to protocol version {PROTOCOL_VERSION} yet"
+                ),
+            }
+        }
+        if is_new_release || !is_offer {
+            let command = MetaCommand::Release(command);
+            cluster.record(command, deadline).await?;
+        }
+        cluster.current_state(deadline).await.map(drop)
+    })
+}
+
+/// Returns whether this node should try to switch the cluster to its own release and protocol
+/// version. An application without a release number has no way to plan a switch, so it keeps the
+/// option of a rollback until an operator gives that up.
+fn is_pending(cluster: &Cluster) -> bool {
+    let (state, own) = (cluster.meta.state(), cluster.transport().release());
+    let is_behind = active_in(&state) < own || lacks_protocol(&state, PROTOCOL_VERSION);
+    cluster.config().activates_releases && own > 0 && is_behind
+}
+
+/// Switches to this node's release if all nodes run it, unless the switch is held back. Returns
+/// `false` if that has failed for a reason other than an outdated node.
+///
+/// A new cluster switches even to release 0, which records the protocol version of its nodes.
+pub(in crate::cluster) async fn offer(cluster: &Cluster) -> bool {
+    let (uid, release) = {
+        let state = cluster.meta.state();
+        (state.uid, state.release)
+    };
+    let is_new = cluster.config().activates_releases && uid == 0 && release.is_none();
+    if !(is_new || is_pending(cluster)) || release.is_some_and(|it| it.is_held) {
+        return true;
+    }
+    let offer = ReleaseCommand::Offer(cluster.transport().release());
+    let deadline = Instant::now() + cluster.config().step_timeout;
+    let Err(error) = record(cluster, offer, true, deadline).await else {
+        return true;
+    };
+    tracing::debug!(
+        target: "quicraft::cluster",
+        node = cluster.me(), %error, "cannot switch to this node's release yet"
+    );
+    matches!(error, ClusterError::NotUpgraded { .. })
+}
+
+/// Keeps offering this node's release whenever the node leads the meta group, until it is active.
+pub(in crate::cluster) async fn offer_until_active(cluster: Arc<Cluster>) {
+    while is_pending(&cluster) {
+        sleep(cluster.config().watch_interval).await;
+        if cluster.group().and_then(|it| it.leader()) == Some(cluster.me()) {
+            offer(&cluster).await;
+        }
+    }
+}
+
+/// Publishes the cluster's switches in `known` and stores them. Excludes this node if it is too old.
+pub(in crate::cluster) async fn follow(
+    cluster: Arc<Cluster>,
+    replicas: Arc<Replicas>,
+    known: Switches,
+) {
+    let (node, own) = (cluster.me(), cluster.transport().release());
+    let (mut changes, gauge) = (
+        cluster.meta.changes(),
+        metrics::gauge!("quicraft_active_release"),
+    );
+    let error = loop {
+        let before = (*known.protocol.borrow(), *known.release.borrow());
+        gauge.set(before.1 as f64);
+        let risen = changes.wait_for(|it| it.protocol > before.0 || active_in(it) > before.1);
+        let Ok((protocol, active)) = risen.await.map(|it| (it.protocol, active_in(&it))) else {
+            return;
+        };
+        if let Some(version) = protocol.filter(|_| protocol > before.0) {
+            known.protocol.send_replace(protocol);
+            announce(&cluster, PROTOCOL, version.into()).await;
+        }
+        if active > before.1 {
+            known.release.send_replace(active);
+            announce(&cluster, RELEASE, active).await;
+        }
+        if let Err(error) = check_not_older(node, own, active) {
+            break error;
+        }
+    };
+    tracing::error!(target: "quicraft::cluster", node, "{error}");
+    cluster.set_phase(Phase::Failed(error));
+    fail_requests(&cluster.local, &replicas).await;
+}
+
+/// Logs and stores a switch. `file` is also the name of what has been switched.
+async fn announce(cluster: &Cluster, file: &'static str, number: u64) {
+    let node = cluster.me();
+    tracing::info!(target: "quicraft::cluster", node, "{file} {number} is now active");
+    if let Err(error) = keep(cluster.transport(), file, number.to_string()).await {
+        tracing::warn!(target: "quicraft::cluster", node, error, "cannot store the active {file}");
+    }
+}

@@ -1,0 +1,292 @@
+//! Applies the commands that begin, advance and end operations.
+
+use super::{
+    ENDED_MAX, Intent, Operation, OperationCommand, Operations, Outcome, RUNNING_MAX, Stage,
+};
+use crate::GroupName;
+use crate::data::meta::{MetaCommand, MetaRefusal, MetaState, NewGroup, NodeStanding};
+
+impl Operations {
+    fn push(&mut self, intent: Intent) -> Result<(), MetaRefusal> {
+        if self.running.len() >= RUNNING_MAX {
+            return Err(MetaRefusal::Invalid(format!(
+                "{RUNNING_MAX} operations are already in progress; wait for them, or cancel some"
+            )));
+        }
+        self.last_id += 1;
+        let (id, stage) = (self.last_id, Stage::Begun);
+        self.running.push(Operation { id, intent, stage });
+        Ok(())
+    }
+
+    /// Records the outcome of the operation `id`. Returns its intent if it was in progress.
+    fn close(&mut self, id: u64, outcome: Outcome) -> Option<Intent> {
+        let position = self.running.iter().position(|it| it.id == id)?;
+        let operation = self.running.remove(position);
+        if self.ended.len() == ENDED_MAX {
+            self.ended.pop_front();
+        }
+        self.ended.push_back((operation.clone(), outcome));
+        Some(operation.intent)
+    }
+}
+
+/// Returns whether the `earlier` operation must give way to the `later` request.
+fn is_superseded(earlier: &Intent, later: &Intent) -> bool {
+    let is_removed = |node| match later {
+        Intent::Repair { nodes, .. } => nodes.contains(&node),
+        _ => later.removed() == Some(node),
+    };
+    match (earlier, later) {
+        (Intent::Repair { .. }, Intent::Repair { .. }) => true,
+        (Intent::Drain { node, .. }, Intent::Drain { node: other, .. }) => node == other,
+        (&Intent::Rebuild { node, source, .. }, _) => is_removed(node) || is_removed(source),
+        _ => {
+            let is_added = |node| later.added() == Some(node);
+            earlier.added().is_some_and(is_removed) || earlier.removed().is_some_and(is_added)
+        }
+    }
+}
+
+/// Returns whether `command` removes `removed` from `group`.
+fn is_removal(command: &MetaCommand, group: &GroupName, removed: u64) -> bool {
+    matches!(
+        command,
+        MetaCommand::Place { node, groups, role: None } if *node == removed && groups.has(group)
+    )
+}
+
+impl MetaState {
+    /// Applies an operation's command. The caller must discard the state if the command is refused.
+    pub(in crate::data::meta) fn apply_operation(
+        &mut self,
+        command: &OperationCommand,
+    ) -> Result<(), MetaRefusal> {
+        match command {
+            OperationCommand::Begin { seen, intent } if self.checks_operations() => {
+                let operations = &self.operations;
+                if *seen != operations.last_id || operations.begun(*seen, intent).is_some() {
+                    return Ok(());
+                }
+                // The request may correct an address, or name further groups.
+                if operations.counterpart(intent).is_some() {
+                    return self.enter_stage(intent, Stage::Begun);
+                }
+                self.check_overlap(intent)?;
+                self.begin(&self.with_running_repair(intent.clone()))
+            }
+            OperationCommand::Begin { seen, intent } => {
+                let operations = &self.operations;
+                // The outcome of an earlier copy of this command may have been forgotten.
+                let is_late = operations.last_id.saturating_sub(*seen) > ENDED_MAX as u64;
+                match is_late || operations.since(*seen).any(|it| it.intent == *intent) {
+                    true => Ok(()),
+                    false => self.begin(intent),
+                }
+            }
+            &OperationCommand::Advance { id, from, to } => {
+                let mut running = self.operations.running.iter_mut();
+                let Some(operation) = running.find(|it| (it.id, it.stage) == (id, from)) else {
+                    return Ok(());
+                };
+                operation.stage = to;
+                let intent = operation.intent.clone();
+                self.enter_stage(&intent, to)
+            }
+            OperationCommand::End { id, outcome } => self.end(*id, outcome),
+            OperationCommand::Create(groups) => self.create_all(groups),
+            OperationCommand::Retire(groups) => self.retire_all(groups),
+            OperationCommand::Continue { id, sources } => {
+                self.continue_groups(*id, sources);
+                Ok(())
+            }
+        }
+    }
+
+    fn begin(&mut self, intent: &Intent) -> Result<(), MetaRefusal> {
+        match intent {
+            Intent::Drain { node, .. } => drop(self.staying(*node)?),
+            Intent::Rebuild { group, .. } => self.check_rebuild(group)?,
+            _ => {}
+        }
+        let running = self.operations.running.iter();
+        let superseded = running.filter(|it| is_superseded(&it.intent, intent));
+        for id in Vec::from_iter(superseded.map(|it| it.id)) {
+            self.abandon(id, Outcome::Cancelled);
+        }
+        match intent {
+            Intent::Repair { nodes, .. } => self.remove_lost(nodes)?,
+            _ => self.enter_stage(intent, Stage::Begun)?,
+        }
+        self.operations.push(intent.clone())
+    }
+
+    /// Refuses a second addition, removal or replacement of a node. Only the exact opposite of an
+    /// operation is accepted, because that has always been a way to cancel it.
+    fn check_overlap(&self, later: &Intent) -> Result<(), MetaRefusal> {
+        for operation in &self.operations.running {
+            let Operation { id, intent, .. } = operation;
+            let mut nodes = intent.nodes().into_iter().flatten();
+            let Some(node) = nodes.find(|&it| later.nodes().contains(&Some(it))) else {
+                continue;
+            };
+            let is_leaving = |it| self.standing(it) == Some(NodeStanding::Leaving);
+            let is_opposite = match (intent, later) {
+                (Intent::Remove { .. }, Intent::Add { .. }) => true,
+                _ => intent.added() == Some(node) && later.removed() == Some(node),
+            };
+            if is_opposite && !intent.removed().is_some_and(is_leaving) {
+                continue;
+            }
+            let remedy = match self.can_cancel(operation) {
+                true => format!(", or end it with `quicraft cancel {id}`"),
+                false => String::new(),
+            };
+            return Err(MetaRefusal::Invalid(format!(
+                "node {node} is part of operation {id} ({intent}); wait until that has ended{remedy}"
+            )));
+        }
+        Ok(())
+    }
+
+    fn check_rebuild(&self, group: &GroupName) -> Result<(), MetaRefusal> {
+        let other = match self.operations.rebuild_in(group) {
+            Some(rebuild) => format!("the operation \"{rebuild}\""),
+            None if self.replica_move(group).is_some() => "the move of a replica".to_owned(),
+            None => return Ok(()),
+        };
+        Err(MetaRefusal::Invalid(format!(
+            "{other} is in progress in group {group}; wait until it has ended"
+        )))
+    }
+
+    fn enter_stage(&mut self, intent: &Intent, stage: Stage) -> Result<(), MetaRefusal> {
+        let commands = intent.commands(stage, self)?;
+        commands.iter().try_for_each(|it| self.apply_change(it))
+    }
+
+    /// Refuses to cancel an operation that can no longer be undone.
+    pub(crate) fn check_cancellation(&self, operation: &Operation) -> Result<(), MetaRefusal> {
+        let Operation { id, intent, .. } = operation;
+        match self.can_cancel(operation) {
+            true => Ok(()),
+            false => Err(MetaRefusal::Invalid(format!(
+                "operation {id} ({intent}) has gone too far to be cancelled"
+            ))),
+        }
+    }
+
+    fn end(&mut self, id: u64, outcome: &Outcome) -> Result<(), MetaRefusal> {
+        let Some(operation) = self.operations.get(id) else {
+            return Ok(());
+        };
+        if *outcome == Outcome::Done {
+            self.operations.close(id, Outcome::Done);
+            return Ok(());
+        }
+        let is_old_repair =
+            matches!(operation.intent, Intent::Repair { .. }) && !self.has_final_repairs();
+        if *outcome == Outcome::Cancelled && !is_old_repair {
+            self.check_cancellation(operation)?;
+        }
+        let added = operation.intent.added();
+        self.abandon(id, outcome.clone());
+        // A node that has not finished joining would otherwise hold up its groups forever.
+        let is_joining = |&node: &u64| self.standing(node) == Some(NodeStanding::Joining);
+        match added.filter(|it| is_joining(it) && !self.operations.removes(*it)) {
+            Some(node) => self.begin(&Intent::Remove { node }),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends an operation that is not done, and gives the node that it concerns its roles back.
+    fn abandon(&mut self, id: u64, outcome: Outcome) {
+        let Some(intent) = self.operations.close(id, outcome) else {
+            return;
+        };
+        if let Some(node) = intent.removed().filter(|&it| !self.operations.removes(it)) {
+            let zones = self.zones.iter_mut().map(|it| &mut it.vacating);
+            for vacating in zones.chain(self.replication.iter_mut().map(|it| &mut it.vacating)) {
+                vacating.remove(&node);
+            }
+        }
+        if matches!(intent, Intent::Rebuild { .. }) {
+            // This is refused, and changes nothing, if the group or the node is gone.
+            drop(self.enter_stage(&intent, Stage::Copying));
+        }
+    }
+
+    /// Forgets all operations, because the state is about to become that of a new cluster.
+    pub(crate) fn abandon_operations(&mut self) {
+        while let Some(operation) = self.operations.running.first() {
+            self.abandon(operation.id, Outcome::Cancelled);
+        }
+        self.operations = Operations::default();
+    }
+
+    fn create_all(&mut self, groups: &[NewGroup]) -> Result<(), MetaRefusal> {
+        let is_new = |group: &&NewGroup| !self.groups.contains_key(&group.name);
+        let new = Vec::from_iter(groups.iter().filter(is_new));
+        let Some(first) = new.first() else {
+            return Ok(());
+        };
+        let family = first.name.family().to_owned();
+        for group in new {
+            self.apply_change(&MetaCommand::CreateGroup(group.clone()))?;
+        }
+        self.operations.push(Intent::Create { family })
+    }
+
+    fn retire_all(&mut self, groups: &[(GroupName, u64)]) -> Result<(), MetaRefusal> {
+        let count = self.groups.len();
+        for (group, id) in groups.iter().cloned() {
+            self.apply_change(&MetaCommand::RemoveGroup { group, id })?;
+        }
+        match groups.first().filter(|_| self.groups.len() < count) {
+            Some((group, _)) => self.operations.push(Intent::Retire {
+                family: group.family().to_owned(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the operations that the `latest` command has completed or made pointless.
+    pub(in crate::data::meta) fn update_operations(&mut self, latest: &MetaCommand) {
+        let running = self.operations.running.iter();
+        let ended = running.filter_map(|it| Some((it.id, self.outcome_of(it, latest)?)));
+        for (id, outcome) in Vec::from_iter(ended) {
+            self.operations.close(id, outcome);
+        }
+        self.operations
+            .repaired
+            .retain(|id, _| !self.retired.contains(id));
+    }
+
+    fn outcome_of(&self, operation: &Operation, latest: &MetaCommand) -> Option<Outcome> {
+        let is = |node, standing| self.standing(node) == Some(standing);
+        let is_done = match &operation.intent {
+            Intent::Rebuild { group, node, .. } => {
+                let is_wanted = match operation.stage {
+                    // The node has no role in this stage, so only the command shows a removal.
+                    Stage::Deleting => {
+                        self.groups.contains_key(group) && !is_removal(latest, group, *node)
+                    }
+                    _ => self.role_in(group, *node).is_some(),
+                };
+                return (!is_wanted).then_some(Outcome::Cancelled);
+            }
+            Intent::Add { .. } | Intent::Repair { .. } => false,
+            &Intent::Remove { node } => is(node, NodeStanding::Removed),
+            Intent::Replace { old, new } => {
+                is(*old, NodeStanding::Removed) && is(new.node, NodeStanding::Member)
+            }
+            &Intent::Drain { node, .. } => !self.stays(node),
+            Intent::Create { family } => {
+                let mut groups = self.groups.iter();
+                groups.all(|(name, group)| group.founded || name.family() != family)
+            }
+            Intent::Retire { .. } => true,
+        };
+        is_done.then_some(Outcome::Done)
+    }
+}

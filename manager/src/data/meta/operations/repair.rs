@@ -1,0 +1,88 @@
+//! Applies the commands of a repair to the cluster state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::Intent;
+use crate::data::meta::{GroupRole, MetaRefusal, MetaState, NodeStanding};
+
+/// The first protocol version in which a repair can neither be cancelled nor be replaced by its own
+/// repetition, and in which its requests name the outvoted replicas.
+pub(crate) const FINAL_REPAIRS_SINCE: u16 = 8;
+
+/// The record of a group that was continued without its majority, and may have lost writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Repaired {
+    /// The ID of the repair.
+    pub operation: u64,
+    /// The node whose data the group has continued with.
+    pub source: u64,
+}
+
+impl MetaState {
+    /// Returns whether the log enforces that a repair is final. Until then, only the proposers do,
+    /// because a command must have the same effect on older nodes.
+    pub(crate) fn has_final_repairs(&self) -> bool {
+        self.protocol >= Some(FINAL_REPAIRS_SINCE)
+    }
+
+    /// Extends a request for a repair by the nodes of the repair that is in progress. That repair's
+    /// backup is kept unless its node is lost too, so the sources stay the same.
+    pub(crate) fn with_running_repair(&self, mut request: Intent) -> Intent {
+        if let Intent::Repair { nodes, backup } = &mut request
+            && let Some(running) = self.operations.repair()
+            && let Intent::Repair {
+                nodes: earlier,
+                backup: first,
+            } = &running.intent
+        {
+            nodes.extend(earlier);
+            let first = first.clone();
+            let first = first.filter(|(node, _)| self.stays(*node) && !nodes.contains(node));
+            *backup = first.or_else(|| backup.take());
+        }
+        request
+    }
+
+    /// Removes `nodes` immediately, even from groups that depend on them.
+    pub(crate) fn remove_lost(&mut self, nodes: &BTreeSet<u64>) -> Result<(), MetaRefusal> {
+        for &node in nodes {
+            let entry = self.entry_mut(node)?;
+            entry.standing = NodeStanding::Removed;
+            let is_registered = entry.seated;
+            for group in self.groups.values_mut() {
+                // The node may have bootstrapped the group, which must never happen twice.
+                group.founded |= is_registered && group.founder == node;
+                group.place(node, None);
+            }
+        }
+        let is_member = |&node: &u64| self.standing(node) == Some(NodeStanding::Member);
+        let member = self.nodes.keys().copied().find(is_member);
+        let member = member.ok_or_else(|| MetaRefusal::Invalid("no member would remain".into()))?;
+        for group in self.groups.values_mut().filter(|it| it.voters.is_empty()) {
+            let node = group.learners.first().copied().unwrap_or(member);
+            group.place(node, Some(GroupRole::Voter));
+        }
+        Ok(())
+    }
+
+    /// Applies [`OperationCommand::Continue`](super::OperationCommand::Continue).
+    pub(super) fn continue_groups(&mut self, operation: u64, sources: &BTreeMap<u64, u64>) {
+        let mut sources = sources.clone();
+        sources.retain(|id, &mut source| {
+            let earlier = self.operations.repaired.get(id);
+            self.operations.get(operation).is_some()
+                && self.stays(source)
+                && earlier.is_none_or(|it| it.operation < operation)
+        });
+        for group in self.groups.values_mut() {
+            if let Some(&source) = sources.get(&group.id) {
+                group.place(source, Some(GroupRole::Voter));
+                let repaired = Repaired { operation, source };
+                self.operations.repaired.insert(group.id, repaired);
+            }
+        }
+    }
+}

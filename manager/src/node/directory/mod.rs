@@ -1,0 +1,166 @@
+//! Looks up the cluster's groups by name, whether or not this node hosts them.
+
+mod progress;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use quicraft_transport::GroupId;
+
+pub(crate) use self::progress::{Declared, Phase, Progress};
+use crate::node::local_groups::LocalGroups;
+use crate::requests::forward::{GroupClient, Members, TimedOut, reaches};
+use crate::{GroupName, GroupRecord, MetaState, OperationError};
+
+/// The place where a manager keeps its cluster, between the cluster's start and its shutdown.
+pub(crate) trait ClusterSlot: Send + Sync {
+    /// Returns this node's state in the cluster, if there is a cluster.
+    fn progress(&self) -> Option<Arc<Progress>>;
+}
+
+/// Finds groups and their members, on a node with or without a cluster.
+#[derive(Clone)]
+pub(crate) struct Directory {
+    pub(crate) local: Arc<LocalGroups>,
+    pub(crate) slot: Weak<dyn ClusterSlot>,
+    timed_out: TimedOut,
+}
+
+impl Directory {
+    pub(crate) fn new(local: Arc<LocalGroups>, slot: Weak<dyn ClusterSlot>) -> Self {
+        let timed_out = TimedOut::default();
+        Self {
+            local,
+            slot,
+            timed_out,
+        }
+    }
+
+    /// Returns this node's state in the cluster, if there is a cluster.
+    pub(crate) fn cluster(&self) -> Option<Arc<Progress>> {
+        self.slot.upgrade()?.progress()
+    }
+
+    /// Returns the locally applied meta state, if there is a cluster.
+    pub(crate) fn state(&self) -> Option<Arc<MetaState>> {
+        Some(self.cluster()?.meta.state())
+    }
+
+    /// Returns the admitted nodes, or none if there is no cluster.
+    pub(crate) fn admitted(&self) -> BTreeSet<u64> {
+        let state = self.state();
+        let nodes = state.iter().flat_map(|state| state.admitted());
+        nodes.map(|entry| entry.record.node).collect()
+    }
+
+    /// Returns the sets of voters of `group`, whether or not this node hosts the group.
+    pub(crate) fn voters_of(&self, group: &GroupName) -> Vec<BTreeSet<u64>> {
+        if let Ok(hosted) = self.local.operations(group) {
+            return hosted.sample().voter_sets;
+        }
+        let state = self.state();
+        let record = state.as_ref().and_then(|state| state.groups.get(group));
+        Vec::from_iter(record.map(|record| record.voters.iter().copied().collect()))
+    }
+
+    /// Returns a client that finds the leader among `members`, or through a local replica.
+    pub(crate) fn client(
+        &self,
+        name: GroupName,
+        id: GroupId,
+        members: impl Fn() -> Vec<u64> + Send + Sync + 'static,
+    ) -> GroupClient {
+        let (local, named) = (Arc::downgrade(&self.local), name.clone());
+        let hosted = move || {
+            let (_, client) = local.upgrade()?.table.get(&named)?;
+            // Use the other members if the local replica no longer accepts requests.
+            let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
+            (client.id() == id && serves).then_some(client)
+        };
+        let origin = self.local.origin(name, id);
+        let slot = Weak::clone(&self.slot);
+        let removed = move || {
+            let cluster = slot.upgrade().and_then(|slot| slot.progress());
+            cluster.is_some_and(|cluster| cluster.is_removed())
+        };
+        let guide = Members::new(members, hosted, removed, self.timed_out.clone());
+        GroupClient::new(origin, Arc::new(guide), false)
+    }
+
+    /// Returns a client for the named group. The client finds the leader through the local replica
+    /// if possible, and otherwise through the members listed in the meta state.
+    pub(crate) fn find(&self, name: &GroupName) -> Result<GroupClient, OperationError> {
+        let here = self.local.hosted(name);
+        // A replica without a membership has no peers to contact. It gets its membership from the
+        // leader, which may first need this very request.
+        if let Ok((here, client)) = &here
+            && !here.status().voters.is_empty()
+        {
+            return Ok(client.clone());
+        }
+        let placed = self.placed(name);
+        placed.or_else(|_| here.map(|(_, client)| client))
+    }
+
+    /// Returns clients for all groups of the cluster, or for the local groups if there is no
+    /// cluster.
+    pub(crate) fn all(&self) -> Vec<GroupClient> {
+        let mut names = BTreeSet::from_iter(self.local.group_names());
+        if let Some(state) = self.state() {
+            names.extend(state.groups.keys().cloned());
+        }
+        let clients = names.iter().map(|name| self.find(name));
+        clients.filter_map(Result::ok).collect()
+    }
+
+    /// Returns a client that finds the group's members in the meta state, even if this node has a
+    /// replica of the group.
+    pub(crate) fn placed(&self, name: &GroupName) -> Result<GroupClient, OperationError> {
+        let unknown = || OperationError::UnknownGroup {
+            group: name.clone(),
+        };
+        let meta = self.cluster().ok_or_else(unknown)?.meta.clone();
+        let id = meta.state().groups.get(name).map(|group| group.id);
+        let id = GroupId::new(id.ok_or_else(unknown)?);
+        let (group, transport) = (name.clone(), self.local.transport.clone());
+        // This is called whenever no leader is known, because the group may have moved.
+        let members = move || {
+            let state = meta.state();
+            let record = state.groups.get(&group);
+            record.map_or_else(Vec::new, |it| {
+                possible_leaders(it, |node| reaches(&transport, node))
+            })
+        };
+        Ok(self.client(name.clone(), id, members))
+    }
+}
+
+/// Returns the nodes that may lead `group`, in the order in which to ask them.
+///
+/// The record lists the desired roles. While a group's only vote is moving, its leader is therefore
+/// listed as a learner, and the desired voter may not be a member yet.
+fn possible_leaders(group: &GroupRecord, is_reachable: impl Fn(u64) -> bool) -> Vec<u64> {
+    let learners = group.learners.iter().filter(|&&node| is_reachable(node));
+    let mut nodes = Vec::from_iter(group.voters.iter().chain(learners).copied());
+    // A call to a node that has just died would wait for a dial to fail.
+    nodes.sort_by_key(|&node| !is_reachable(node));
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reachable_learners_are_asked_after_the_reachable_voters() {
+        let group = GroupRecord {
+            id: 2,
+            voters: [3, 4].into(),
+            learners: [1, 2].into(),
+            founder: 1,
+            founded: true,
+        };
+        assert_eq!(possible_leaders(&group, |_| true), [3, 4, 1, 2]);
+        assert_eq!(possible_leaders(&group, |node| node % 2 == 0), [4, 2, 3]);
+    }
+}

@@ -1,0 +1,262 @@
+//! Tracks how far this node has come in joining the cluster, and reports the progress of formation
+//! for each node and group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use quicraft_transport::RestoreState;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::GroupName;
+use crate::data::error::{ClusterError, FactoryError};
+use crate::data::meta::{GroupRecord, Meta, MetaState, NodeStanding};
+use crate::lock::lock;
+use crate::node::local_groups::LocalGroups;
+use crate::node::watch::{FormationReport, FormationState};
+
+/// Returns the reason why a local group is not ready, or `None` if it is ready.
+///
+/// A node learns the leader from the first heartbeat, but learns its own membership from the log,
+/// which may arrive later.
+const fn why_not_ready(leader: Option<u64>, member: bool) -> Option<&'static str> {
+    match (leader, member) {
+        (None, _) => Some("no leader is known"),
+        (Some(_), false) => Some("its log has not reached this node yet"),
+        (Some(_), true) => None,
+    }
+}
+
+/// This node's progress in joining the cluster.
+#[derive(Clone, Debug)]
+pub(crate) enum Phase {
+    /// The node is still asking its peers whether a cluster exists and knows this node. The map
+    /// gives the reason for waiting on each peer.
+    Asking(BTreeMap<u64, String>),
+    /// The local meta group is running.
+    Running,
+    /// The node must not take part in the cluster.
+    Failed(ClusterError),
+}
+
+/// The application's view of the cluster's groups. The methods are those of its
+/// [`GroupFactory`](crate::GroupFactory).
+pub(crate) trait Declared: Send + Sync {
+    fn runs(&self, name: &GroupName) -> bool;
+    fn check(&self, state: &MetaState) -> Result<(), FactoryError>;
+}
+
+/// The state of this node in its cluster. The cluster's tasks update it, and the formation and
+/// health reports read it.
+pub(crate) struct Progress {
+    local: Arc<LocalGroups>,
+    pub(crate) meta: Meta,
+    declared: Arc<dyn Declared>,
+    me: u64,
+    /// The members in this node's settings.
+    pub(crate) configured: BTreeSet<u64>,
+    pub(crate) phase: watch::Sender<Phase>,
+    /// The IDs of the groups in which this node has caught up with the leader since the node was
+    /// restored from an older copy of its data.
+    caught_up: Mutex<BTreeSet<u64>>,
+    /// The problem that currently blocks each node or group, keyed by the name of that node or
+    /// group.
+    problems: Mutex<BTreeMap<String, String>>,
+}
+
+impl Progress {
+    pub(crate) fn new(
+        local: Arc<LocalGroups>,
+        configured: BTreeSet<u64>,
+        meta: Meta,
+        declared: Arc<dyn Declared>,
+    ) -> Self {
+        Self {
+            me: local.me(),
+            local,
+            declared,
+            meta,
+            configured,
+            phase: watch::Sender::new(Phase::Asking(BTreeMap::new())),
+            caught_up: Mutex::default(),
+            problems: Mutex::default(),
+        }
+    }
+
+    /// Returns the peers that keep this node from joining a cluster, each with the reason.
+    pub(crate) fn awaited_peers(&self) -> BTreeMap<u64, String> {
+        match &*self.phase.borrow() {
+            Phase::Asking(peers) => peers.clone(),
+            Phase::Running | Phase::Failed(_) => BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether the application no longer runs the group `name` of the cluster `state`.
+    pub(crate) fn is_unused(&self, state: &MetaState, name: &GroupName) -> bool {
+        state.meta.as_ref() != Some(name) && !self.declared.runs(name)
+    }
+
+    /// Returns the reason why the application cannot serve the cluster's groups, if there is one.
+    pub(crate) fn misfit(&self) -> Option<String> {
+        let checked = self.declared.check(&self.meta.state());
+        checked.err().map(|error| error.to_string())
+    }
+
+    /// Returns whether this node takes part in the cluster.
+    pub(crate) fn is_running(&self) -> bool {
+        matches!(*self.phase.borrow(), Phase::Running)
+    }
+
+    /// Returns whether this node has learned that it was removed.
+    pub(crate) fn is_removed(&self) -> bool {
+        matches!(
+            *self.phase.borrow(),
+            Phase::Failed(ClusterError::Gone { .. })
+        )
+    }
+
+    /// Returns whether this node has learned that it lost its disk.
+    pub(crate) fn has_lost_its_disk(&self) -> bool {
+        matches!(
+            *self.phase.borrow(),
+            Phase::Failed(ClusterError::LostIdentity { .. })
+        )
+    }
+
+    /// Returns whether this node was restored from an older copy of its data, and still has to
+    /// catch up in at least one group.
+    pub(crate) fn is_behind(&self) -> bool {
+        *self.local.transport.restore_state().borrow() == RestoreState::Behind
+    }
+
+    /// Returns whether this node was restored from an older copy of its data, and still has to
+    /// catch up in the group with this ID.
+    pub(crate) fn is_behind_in(&self, id: u64) -> bool {
+        self.is_behind() && !lock(&self.caught_up).contains(&id)
+    }
+
+    /// Records that this restored node has caught up in the group with this ID.
+    pub(crate) fn set_caught_up(&self, id: u64) {
+        lock(&self.caught_up).insert(id);
+    }
+
+    /// Records the problem that blocks a node or a group, or clears the problem if `why` is `None`.
+    /// Returns whether a problem was already recorded.
+    pub(crate) fn set_problem(&self, what: impl fmt::Display, why: Option<String>) -> bool {
+        let mut problems = lock(&self.problems);
+        let before = match why {
+            Some(why) => problems.insert(what.to_string(), why),
+            None => problems.remove(&what.to_string()),
+        };
+        before.is_some()
+    }
+
+    /// Returns the error for a wait that began at `started` and has timed out.
+    pub(crate) fn not_formed(&self, started: Instant) -> ClusterError {
+        ClusterError::NotFormed {
+            waited: started.elapsed(),
+            pending: self.report().pending(),
+        }
+    }
+
+    /// Returns the progress of cluster formation.
+    pub(crate) fn report(&self) -> FormationReport {
+        let state = self.meta.state();
+        let admitted = state.admitted().map(|entry| entry.record.node);
+        let nodes = self.configured.iter().copied().chain(admitted);
+        let groups = self.group_states(&state);
+        FormationReport {
+            uid: (state.uid != 0).then_some(state.uid),
+            nodes: nodes
+                .map(|node| (node, self.node_state(&state, node)))
+                .collect(),
+            groups: groups.map(|(name, state)| (name.clone(), state)).collect(),
+        }
+    }
+
+    pub(crate) fn node_state(&self, state: &MetaState, node: u64) -> FormationState {
+        match &*self.phase.borrow() {
+            Phase::Failed(error) if node == self.me => {
+                return FormationState::Failed(error.to_string());
+            }
+            Phase::Asking(why) if state.uid == 0 => {
+                let otherwise = match node == self.me {
+                    true => "it is querying its peers",
+                    false => "it has responded",
+                };
+                let why = why.get(&node).cloned();
+                return FormationState::Pending(why.unwrap_or_else(|| otherwise.to_owned()));
+            }
+            Phase::Asking(_) | Phase::Running | Phase::Failed(_) => {}
+        }
+        match state.standing(node) {
+            // A configured member that has since been removed does not block formation.
+            Some(NodeStanding::Member | NodeStanding::Removed) => FormationState::Done,
+            Some(NodeStanding::Joining) => self.pending(format!("node {node}"), "it is joining"),
+            Some(NodeStanding::Leaving) => FormationState::Pending("it is leaving".to_owned()),
+            None => FormationState::Pending("it is not in the cluster".to_owned()),
+        }
+    }
+
+    /// Returns the state of each group in `state`, in the order of their names.
+    pub(crate) fn group_states<'a>(
+        &'a self,
+        state: &'a MetaState,
+    ) -> impl Iterator<Item = (&'a GroupName, FormationState)> {
+        let groups = state.groups.iter();
+        groups.map(|(name, group)| match self.is_unused(state, name) {
+            true => (name, FormationState::Done),
+            false if state.is_arriving(name, self.me) => (name, FormationState::Done),
+            false => (name, self.group_state(name, group)),
+        })
+    }
+
+    fn group_state(&self, name: &GroupName, group: &GroupRecord) -> FormationState {
+        if !group.founded {
+            let why = format!("node {} has not bootstrapped it yet", group.founder);
+            return self.pending(name, &why);
+        }
+        if group.role(self.me).is_none() {
+            return FormationState::Done;
+        }
+        let is_behind = self.is_behind_in(group.id);
+        if !is_behind && self.local.table.is_resting(name) {
+            return FormationState::Done;
+        }
+        let Ok(open) = self.local.operations(name) else {
+            return self.pending(name, "it is not open here yet");
+        };
+        if is_behind {
+            return self.pending(name, "this node was restored and has not caught up yet");
+        }
+        let status = open.status();
+        let mut members = status.voters.iter().chain(&status.learners);
+        let member = members.any(|node| *node == self.me);
+        why_not_ready(status.leader, member)
+            .map_or(FormationState::Done, |why| self.pending(name, why))
+    }
+
+    /// Returns a `Pending` state for the node or group `what`. The reason is the recorded problem,
+    /// or the text `otherwise` if no problem is recorded.
+    fn pending(&self, what: impl fmt::Display, otherwise: &str) -> FormationState {
+        let known = lock(&self.problems).get(&what.to_string()).cloned();
+        FormationState::Pending(known.unwrap_or_else(|| otherwise.to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node can learn the leader from a heartbeat before it receives the membership in the log.
+    #[test]
+    fn group_is_ready_once_leader_and_membership_are_known() {
+        assert_eq!(why_not_ready(None, true), Some("no leader is known"));
+        assert_eq!(
+            why_not_ready(Some(1), false),
+            Some("its log has not reached this node yet")
+        );
+        assert_eq!(why_not_ready(Some(1), true), None);
+    }
+}

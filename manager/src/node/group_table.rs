@@ -1,0 +1,242 @@
+//! The table of a node's groups. A group reserves its name and ID before it starts.
+//!
+//! A running group is either *active* or *resting*. A resting group is asleep and healthy, so the
+//! tasks that poll groups skip it, and it costs no CPU time.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use quicraft_transport::GroupId;
+
+use crate::group::GroupOperations;
+use crate::lock::lock;
+use crate::requests::forward::GroupClient;
+use crate::{GroupName, StartGroupError};
+
+/// A running group, and the client that reaches its leader.
+pub(crate) type Hosted = (Arc<dyn GroupOperations>, GroupClient);
+
+/// The groups that are starting or running on this node.
+#[derive(Default)]
+pub(crate) struct GroupTable(Mutex<Groups>);
+
+#[derive(Default)]
+struct Groups {
+    by_name: BTreeMap<GroupName, Slot>,
+    names: HashMap<GroupId, GroupName>,
+    /// The running groups that are not resting.
+    active: BTreeMap<GroupName, Arc<dyn GroupOperations>>,
+    counts: GroupCounts,
+    stopping: bool,
+}
+
+/// The numbers of running groups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GroupCounts {
+    pub(crate) all: usize,
+    pub(crate) resting: usize,
+    /// The resting groups that this node leads.
+    pub(crate) resting_led: usize,
+}
+
+struct Slot {
+    id: GroupId,
+    /// `None` while the group is starting.
+    hosted: Option<Hosted>,
+    /// Set while the group is resting, to whether this node leads it.
+    resting: Option<bool>,
+    has_rested: bool,
+}
+
+impl Groups {
+    /// Makes a resting group active.
+    fn wake(&mut self, name: &GroupName) -> Option<()> {
+        let slot = self.by_name.get_mut(name)?;
+        let ((group, _), leads) = (slot.hosted.as_ref()?, slot.resting.take()?);
+        self.counts.resting -= 1;
+        self.counts.resting_led -= usize::from(leads);
+        self.active.insert(name.clone(), Arc::clone(group));
+        Some(())
+    }
+}
+
+impl GroupTable {
+    /// Reserves a name and an ID until the returned value is dropped or filled.
+    pub(crate) fn reserve(
+        &self,
+        name: &GroupName,
+        id: GroupId,
+    ) -> Result<Reservation<'_>, StartGroupError> {
+        let (mut groups, group) = (self.groups(), name.clone());
+        if groups.stopping {
+            return Err(StartGroupError::ShuttingDown { group });
+        }
+        if groups.by_name.contains_key(name) {
+            return Err(StartGroupError::NameTaken { group });
+        }
+        if let Some(holder) = groups.names.get(&id).cloned() {
+            return Err(StartGroupError::IdTaken { group, id, holder });
+        }
+        groups.names.insert(id, name.clone());
+        let slot = Slot {
+            id,
+            hosted: None,
+            resting: None,
+            has_rested: false,
+        };
+        groups.by_name.insert(group, slot);
+        Ok(Reservation {
+            table: self,
+            name: Some(name.clone()),
+        })
+    }
+
+    /// Removes a group, which releases its name and ID.
+    pub(crate) fn remove(&self, name: &GroupName) {
+        let mut groups = self.groups();
+        groups.wake(name);
+        groups.active.remove(name);
+        if let Some(slot) = groups.by_name.remove(name) {
+            groups.counts.all -= usize::from(slot.hosted.is_some());
+            groups.names.remove(&slot.id);
+        }
+    }
+
+    /// Prevents further groups from starting.
+    pub(crate) fn stop(&self) {
+        self.groups().stopping = true;
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.groups().stopping
+    }
+
+    /// Returns the group with this name, if it is running.
+    pub(crate) fn get(&self, name: &GroupName) -> Option<Hosted> {
+        self.groups().by_name.get(name)?.hosted.clone()
+    }
+
+    /// Returns the running groups, sorted by name.
+    pub(crate) fn running(&self) -> Vec<Arc<dyn GroupOperations>> {
+        let groups = self.groups();
+        let hosted = groups.by_name.values().flat_map(|slot| &slot.hosted);
+        hosted.map(|(group, _)| Arc::clone(group)).collect()
+    }
+
+    /// Returns the running groups that are not resting, sorted by name.
+    pub(crate) fn active(&self) -> Vec<Arc<dyn GroupOperations>> {
+        self.groups().active.values().cloned().collect()
+    }
+
+    /// Returns the active groups, and those among `ids` in which this node is a resting follower,
+    /// sorted by name.
+    pub(crate) fn active_and(
+        &self,
+        ids: impl Iterator<Item = GroupId>,
+    ) -> Vec<Arc<dyn GroupOperations>> {
+        let groups = self.groups();
+        let mut chosen: BTreeMap<_, _> = groups.active.iter().collect();
+        chosen.extend(ids.filter_map(|id| {
+            let (name, slot) = groups.by_name.get_key_value(groups.names.get(&id)?)?;
+            let (group, _) = slot.hosted.as_ref()?;
+            (slot.resting == Some(false)).then_some((name, group))
+        }));
+        chosen.into_values().cloned().collect()
+    }
+
+    /// Returns the resting groups, sorted by name.
+    pub(crate) fn resting(&self) -> Vec<Arc<dyn GroupOperations>> {
+        let groups = self.groups();
+        let resting = groups.by_name.values().filter(|it| it.resting.is_some());
+        let hosted = resting.flat_map(|slot| &slot.hosted);
+        hosted.map(|(group, _)| Arc::clone(group)).collect()
+    }
+
+    pub(crate) fn is_running(&self, name: &GroupName) -> bool {
+        let groups = self.groups();
+        groups
+            .by_name
+            .get(name)
+            .is_some_and(|it| it.hosted.is_some())
+    }
+
+    pub(crate) fn counts(&self) -> GroupCounts {
+        self.groups().counts
+    }
+
+    /// Lets an active group rest until [`Self::wake`] is called. `leads` is whether this node is the
+    /// group's leader.
+    pub(crate) fn rest(&self, group: &Arc<dyn GroupOperations>, leads: bool) {
+        let (groups, name) = (&mut *self.groups(), group.name());
+        // Another group may have taken the name since the caller sampled this one.
+        if groups
+            .active
+            .get(name)
+            .is_some_and(|it| Arc::ptr_eq(it, group))
+            && let Some(slot) = groups.by_name.get_mut(name)
+        {
+            (slot.resting, slot.has_rested) = (Some(leads), true);
+            groups.active.remove(name);
+            groups.counts.resting += 1;
+            groups.counts.resting_led += usize::from(leads);
+        }
+    }
+
+    /// Makes a resting group active again.
+    pub(crate) fn wake(&self, name: &GroupName) {
+        self.groups().wake(name);
+    }
+
+    pub(crate) fn is_resting(&self, name: &GroupName) -> bool {
+        let groups = self.groups();
+        groups
+            .by_name
+            .get(name)
+            .is_some_and(|it| it.resting.is_some())
+    }
+
+    /// Returns whether the group has rested at any time since it was started.
+    pub(crate) fn has_rested(&self, name: &GroupName) -> bool {
+        let groups = self.groups();
+        groups.by_name.get(name).is_some_and(|it| it.has_rested)
+    }
+
+    fn groups(&self) -> MutexGuard<'_, Groups> {
+        lock(&self.0)
+    }
+}
+
+/// The name and ID of a group that is starting. Dropping this value releases them.
+pub(crate) struct Reservation<'a> {
+    table: &'a GroupTable,
+    name: Option<GroupName>,
+}
+
+impl Reservation<'_> {
+    /// Records that the group is running, unless the manager has begun to shut down.
+    pub(crate) fn fill(mut self, hosted: Hosted) -> Result<(), StartGroupError> {
+        let mut groups = self.table.groups();
+        if groups.stopping {
+            drop(groups);
+            let group = hosted.0.name().clone();
+            return Err(StartGroupError::ShuttingDown { group });
+        }
+        if let Some(name) = self.name.take()
+            && let Some(slot) = groups.by_name.get_mut(&name)
+        {
+            let (group, _) = slot.hosted.insert(hosted);
+            let group = Arc::clone(group);
+            groups.active.insert(name, group);
+            groups.counts.all += 1;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        if let Some(name) = &self.name {
+            self.table.remove(name);
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Moves leaders between nodes: transfers leadership of one group, balances the leaders of all
+//! groups, or moves all leaders off one node. The `resign` and `steer` modules move leaders without
+//! being asked. `plan` makes all the choices.
+
+mod drain;
+mod resign;
+mod rest;
+mod steer;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::future::{BoxFuture, join};
+use tokio::time::Instant;
+
+use crate::data::health::CopyStage;
+use crate::node::directory::Directory;
+use crate::node::local_groups::LocalGroups;
+use crate::node::many::each_group;
+use crate::node::monitor::Monitor;
+use crate::observation::peers::{Fitness, Table, Trouble};
+use crate::plan::leaders::{self as plan, Handover, LedGroup};
+use crate::plan::rank::Rank;
+use crate::requests::control::at_most;
+use crate::requests::forward::GroupClient;
+use crate::{
+    GroupName, GroupProgress, GroupRefusal, GroupResult, InvalidNode, NodeAt, OperationError,
+    Transferred,
+};
+
+pub(crate) use drain::drain;
+pub(crate) use resign::resign_while_unfit;
+pub(crate) use rest::Rest;
+pub(crate) use steer::steer_leaders;
+
+/// The number of leadership transfers that run concurrently while leaders are balanced. A transfer
+/// leaves a group without a leader for about one round trip, so a value of one ensures that only
+/// one group is paused at a time.
+const BALANCE_CONCURRENCY: usize = 1;
+
+/// The outcome for one group after balancing leaders or draining a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LeaderMove {
+    /// The leader was not changed.
+    Kept {
+        /// The current leader, if it was determined.
+        leader: Option<u64>,
+    },
+    /// Leadership was transferred to another node.
+    Moved(Transferred),
+}
+
+/// The outcome of balancing the leaders.
+pub(crate) struct Balanced {
+    pub(crate) moves: Vec<GroupResult<LeaderMove>>,
+    /// Whether every voter was able to lead, and the pass ran to its end. If not, the leaders may
+    /// have to move again later.
+    pub(crate) is_complete: bool,
+}
+
+/// Decides immediately before each transfer whether leaders may still be moved.
+pub(crate) type MayMove<'a> = dyn Fn() -> bool + Sync + 'a;
+
+/// A group's client, and the progress that its leader reported.
+type Observed = (GroupClient, GroupProgress);
+
+/// Returns the number of entries that a member lacks, if the leader knows it.
+fn lag(progress: &GroupProgress, node: u64) -> Option<u64> {
+    progress.lag.get(&node).copied().flatten()
+}
+
+/// Returns the voters other than the leader.
+fn others(progress: &GroupProgress) -> impl Iterator<Item = u64> {
+    let voters = progress.voters.iter().copied();
+    voters.filter(|&node| node != progress.leader)
+}
+
+/// Inspects and moves the leaders of all groups that this node knows.
+#[derive(Clone, Copy)]
+pub(crate) struct Leaders<'a> {
+    directory: &'a Directory,
+    local: &'a LocalGroups,
+}
+
+impl<'a> Leaders<'a> {
+    pub(crate) fn new(directory: &'a Directory) -> Self {
+        let local = &directory.local;
+        Self { directory, local }
+    }
+
+    /// Transfers a group's leadership to the voter `to`.
+    pub(crate) fn transfer(
+        self,
+        group: &'a GroupName,
+        to: u64,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Transferred, OperationError>> {
+        Box::pin(async move {
+            let client = self.directory.find(group)?;
+            if to == 0 {
+                return Err(OperationError::InvalidNode {
+                    group: group.clone(),
+                    source: InvalidNode::Zero,
+                });
+            }
+            client.transfer(to, deadline).await
+        })
+    }
+
+    /// Transfers a group's leadership to the best of the other voters.
+    pub(crate) fn step_down(
+        self,
+        group: &'a GroupName,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Transferred, OperationError>> {
+        Box::pin(async move {
+            let client = self.directory.find(group)?;
+            let progress = client.progress(deadline).await?;
+            let (observed, table) = ((client, progress), self.local.peers.table());
+            let led = self.plan_input(&observed, &table);
+            let (client, progress) = observed;
+            let candidates = others(&progress).filter(|node| led.candidates.contains(node));
+            let candidates =
+                candidates.filter_map(|it| Some((it, led.rank(it), lag(&progress, it)?)));
+            let successor = plan::successor(candidates, 0);
+            let successor = successor.ok_or_else(|| self.no_successor(group, &progress))?;
+            client.transfer(successor, deadline).await
+        })
+    }
+
+    /// Transfers leaderships until every node leads its share of `groups`. Each transfer extends `rest`.
+    pub(crate) async fn balance(
+        &self,
+        monitor: &Monitor,
+        groups: Vec<GroupClient>,
+        rest: &Rest,
+        may_move: &MayMove<'_>,
+        deadline: Instant,
+    ) -> Balanced {
+        let peers = monitor.own_links().into_keys().collect();
+        let fetching = self.fetch_progress(groups, deadline);
+        let (fetched, links) = join(fetching, monitor.collect_links(&peers, deadline)).await;
+        let table = Table {
+            links,
+            ..self.local.peers.table()
+        };
+        let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
+        let led = Vec::from_iter(observed.map(|it| {
+            let mut led = self.plan_input(it, &table);
+            // Another leader would have to start a copy again.
+            let is_source = |node, stage| node == led.leader && stage <= CopyStage::Sending;
+            let id = it.0.id().get();
+            // Slow disks leave one replica after another behind, and make each transfer expensive.
+            let is_behind = table.trouble(led.leader, id) == Some(Trouble::Behind);
+            if is_behind || table.furthest_copy(id, is_source).is_some() {
+                led.candidates.retain(|&node| node == led.leader);
+            }
+            led
+        }));
+        let is_complete = led.iter().all(LedGroup::can_use_every_voter);
+        let plan = plan::balance(&led);
+        let plan = plan.into_iter().map(|step| (step.group.clone(), step));
+        let plan: BTreeMap<GroupName, Handover> = plan.collect();
+        let ended = AtomicBool::new(false);
+        let groups = fetched.into_iter().map(|one| (one.group, one.result));
+        let moves = each_group(groups.collect(), BALANCE_CONCURRENCY, |observed| async {
+            let (group, progress) = observed?;
+            let leader = Some(progress.leader);
+            let Some(step) = plan.get(group.name()) else {
+                return Ok(LeaderMove::Kept { leader });
+            };
+            let now = self.local_leader(group.name());
+            let moved_by_itself = now.is_some_and(|now| now != step.from);
+            ended.fetch_or(!may_move(), Ordering::Relaxed);
+            if moved_by_itself || ended.load(Ordering::Relaxed) || Instant::now() >= deadline {
+                return Ok(LeaderMove::Kept {
+                    leader: now.or(leader),
+                });
+            }
+            let timed = rest.time_transfer();
+            let moved = group.transfer(step.to, self.step_deadline(deadline)).await;
+            drop(timed);
+            if moved.is_err() && group.progress(self.step_deadline(deadline)).await.is_err() {
+                ended.store(true, Ordering::Relaxed);
+            }
+            moved.map(LeaderMove::Moved)
+        })
+        .await;
+        let is_complete = is_complete && !ended.into_inner();
+        Balanced { moves, is_complete }
+    }
+
+    /// Returns the leader of `group` as known to the local replica, without contacting another
+    /// node.
+    fn local_leader(&self, group: &GroupName) -> Option<u64> {
+        self.local.operations(group).ok()?.status().leader
+    }
+
+    /// Fetches each group's progress from its leader.
+    async fn fetch_progress(
+        &self,
+        groups: Vec<GroupClient>,
+        deadline: Instant,
+    ) -> Vec<GroupResult<Observed>> {
+        let (named, parallelism) = (groups.into_iter(), self.local.config.parallelism);
+        let named = named.map(|group| (group.name().clone(), group));
+        each_group(named.collect(), parallelism, |group| async {
+            let progress = group.progress(self.step_deadline(deadline)).await?;
+            Ok((group, progress))
+        })
+        .await
+    }
+
+    /// Converts a group's replication progress into the input for planning leadership transfers.
+    fn plan_input(&self, observed: &Observed, table: &Table) -> LedGroup {
+        let ((group, progress), state) = (observed, self.local.peers.cluster());
+        let (voters, named) = (progress.voters.iter().copied(), (group.name(), group.id()));
+        let rank = |node| (node, Rank::of(&state, table, named, node));
+        // A rebuild copies the leader's state, so it chooses the leader itself.
+        let is_pinned = state.operations.rebuild_in(group.name()).is_some();
+        let could_lead = |&node: &u64| {
+            node == progress.leader || !is_pinned && self.could_lead(observed, table, node)
+        };
+        LedGroup {
+            name: group.name().clone(),
+            leader: progress.leader,
+            ranks: voters.clone().map(rank).collect(),
+            candidates: voters.filter(could_lead).collect(),
+        }
+    }
+
+    /// Returns whether the follower `node` is able to lead the group now, however badly. That is
+    /// the case if it works, has responded recently and has little lag.
+    fn could_lead(&self, (group, progress): &Observed, table: &Table, node: u64) -> bool {
+        let (config, silent) = (&self.local.config, progress.since_acked.get(&node));
+        // Check the link too, because a node that has just stopped still responded recently.
+        (progress.leader != self.local.me() || table.is_up(node))
+            && table.fitness(node, group.id().get()) < Fitness::Unable
+            && lag(progress, node).is_some_and(|lag| lag <= config.promote_lag_max)
+            && silent
+                .copied()
+                .flatten()
+                .is_some_and(|it| it <= config.candidate_silence_max)
+    }
+
+    /// Returns the deadline for a request to one group.
+    fn step_deadline(&self, deadline: Instant) -> Instant {
+        at_most(deadline, self.local.config.transfer_timeout)
+    }
+
+    /// Builds the error for a group in which no other voter can take over as leader. Either there
+    /// are no other voters, or they are all lagging or unresponsive.
+    fn no_successor(&self, group: &GroupName, progress: &GroupProgress) -> OperationError {
+        let leader = progress.leader;
+        let closest = others(progress).min_by_key(|&node| {
+            let lag = lag(progress, node);
+            (lag.is_none(), lag, node)
+        });
+        let refusal = match closest {
+            None => GroupRefusal::LastVoter { node: leader },
+            Some(node) => GroupRefusal::Lagging {
+                node,
+                // A voter that lacks no entries was passed over because it does not respond.
+                entries: lag(progress, node).filter(|&entries| entries > 0),
+            },
+        };
+        OperationError::Refused {
+            group: group.clone(),
+            leader: NodeAt::of(&self.local.transport, leader),
+            refusal,
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Gives up the leadership of the groups that this node cannot serve, or should not serve because it
+//! is drained. The node decides that alone, so it needs neither the meta group nor a cluster.
+
+use std::sync::{Arc, Weak};
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use crate::GroupOperations;
+use crate::data::health::limits::PROBE_INTERVAL;
+use crate::data::meta::MetaState;
+use crate::node::local_groups::LocalGroups;
+use crate::observation::peers::{Disk, Table, Trouble};
+use crate::plan::leaders::successor;
+use crate::plan::rank::Rank;
+
+/// Checks this node's own row in the table periodically. The task does not keep the manager alive.
+pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
+    let mut ticks = interval(PROBE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut drained_since = None;
+    loop {
+        let now = ticks.tick().await;
+        let Some(local) = local.upgrade() else { return };
+        let is_drained = local.peers.cluster().operations.drains(local.me());
+        drained_since = is_drained.then(|| drained_since.unwrap_or(now));
+        // The caller of a drain first gets the time to spread the groups evenly.
+        let is_drained = drained_since.is_some_and(|it| now - it >= local.config.drain_timeout);
+        if !is_drained && !local.peers.is_troubled() {
+            continue;
+        }
+        let deadline = Instant::now() + local.config.transfer_timeout;
+        let transfers = successors(&local, is_drained).into_iter();
+        drop(local);
+        // A stalled node cannot learn the outcome until its disk has stored the new leader's vote,
+        // so no transfer waits for another. One that fails is repeated while the problem lasts.
+        join_all(transfers.map(async |(group, to)| group.transfer(to, deadline).await)).await;
+    }
+}
+
+/// Returns the groups that this node should stop leading, each with its next leader.
+fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperations>, u64)> {
+    let (me, state, table) = (local.me(), local.peers.cluster(), local.peers.table());
+    let groups = local.running().into_iter().filter(|group| {
+        // A leader that is merely behind stays, because its followers may be about to report the
+        // same. A rebuild would take its source's leadership back from any successor.
+        let trouble = table.trouble(me, group.id().get());
+        trouble.is_some_and(|it| it != Trouble::Behind)
+            || table.disk(me) == Disk::Stalled
+            || is_drained && state.operations.rebuild_in(group.name()).is_none()
+    });
+    let chosen = groups.filter_map(|group| {
+        let to = better_voter(&state, &table, me, &*group)?;
+        Some((group, to))
+    });
+    chosen.collect()
+}
+
+/// Returns the next leader of `group`, if the node `me` leads it and another voter is fitter.
+fn better_voter(
+    state: &MetaState,
+    table: &Table,
+    me: u64,
+    group: &dyn GroupOperations,
+) -> Option<u64> {
+    let sample = group.sample();
+    let rank = |node| Rank::of(state, table, (group.name(), group.id()), node);
+    let (own, last) = (rank(me).fitness, sample.status.last_log_index.unwrap_or(0));
+    let followers = sample.followers?.into_iter();
+    let voters = followers.filter(|it| sample.status.voters.contains(&it.node));
+    let voters = voters.filter(|it| table.is_up(it.node));
+    let ranked =
+        voters.filter_map(|it| Some((it.node, rank(it.node), last.saturating_sub(it.matched?))));
+    let better = ranked.filter(|it| it.1.fitness < own);
+    successor(better, group.id().get())
+}

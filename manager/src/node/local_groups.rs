@@ -1,0 +1,176 @@
+//! The groups that run on this node, and the services that they share. This layer does not know
+//! whether the node is part of a cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use quicraft_transport::{GroupId, Registration, TransportHandle};
+
+use crate::data::config::{PROBES, Timing};
+use crate::group::{Backlogs, Cycles, Repairable, Retention, Services};
+use crate::lock::lock;
+use crate::node::group_table::GroupTable;
+use crate::node::watch::{Event, Watcher};
+use crate::observation::compare::Findings;
+use crate::observation::peers::Peers;
+use crate::observation::timing::Probes;
+use crate::requests::forward::{Concerns, GroupClient, LeaderQueues, Origin};
+use crate::{GroupName, GroupOperations, InvalidConfig, OperationError, RaftManagerConfig};
+
+/// Looks up and stops the groups on this node, and emits their events.
+pub(crate) struct LocalGroups {
+    pub(crate) transport: TransportHandle,
+    pub(crate) config: Arc<RaftManagerConfig>,
+    pub(crate) table: GroupTable,
+    pub(crate) watcher: Watcher,
+    pub(crate) concerns: Concerns,
+    pub(crate) findings: Arc<Findings>,
+    pub(crate) peers: Arc<Peers>,
+    cycles: Arc<Cycles>,
+    leaders: Arc<LeaderQueues>,
+    backlogs: Arc<Backlogs>,
+    retention: Arc<Retention>,
+    /// The running groups, as a repair sees them.
+    pub(crate) repairable: Mutex<BTreeMap<GroupName, Arc<dyn Repairable>>>,
+    /// The probes of adaptive timing, which peers can reach until the manager shuts down.
+    probes: Mutex<Option<(Arc<Probes>, Registration)>>,
+}
+
+impl LocalGroups {
+    pub(crate) fn new(
+        transport: TransportHandle,
+        config: RaftManagerConfig,
+    ) -> Result<Self, InvalidConfig> {
+        let probes = (config.timing == Timing::Adaptive).then(|| {
+            let probes = Arc::new(Probes::new(transport.clone(), config.failure_timeout_min));
+            let registration = transport.register(PROBES, Arc::clone(&probes) as _);
+            let registration = registration.map_err(|_| InvalidConfig::ProbesTaken)?;
+            Ok((probes, registration))
+        });
+        let (probes, config) = (probes.transpose()?, Arc::new(config));
+        let findings = Arc::new(Findings::load(transport.clone()));
+        let timing = probes
+            .as_ref()
+            .map_or_else(Weak::new, |it| Arc::downgrade(&it.0));
+        let peers = Peers::new(
+            transport.clone(),
+            Arc::clone(&config),
+            timing,
+            Arc::clone(&findings),
+        );
+        Ok(Self {
+            probes: Mutex::new(probes),
+            watcher: Watcher::new(&transport),
+            findings,
+            peers: Arc::new(peers),
+            cycles: Arc::new(Cycles::new(transport.runtime().clone())),
+            leaders: Arc::new(LeaderQueues::new(
+                transport.node_id().get(),
+                transport.runtime().clone(),
+            )),
+            backlogs: Arc::new(Backlogs::new(config.backlog_bytes_max)),
+            transport,
+            config,
+            table: GroupTable::default(),
+            repairable: Mutex::default(),
+            retention: Arc::default(),
+            concerns: Concerns::default(),
+        })
+    }
+
+    /// Returns this node's ID.
+    pub(crate) fn me(&self) -> u64 {
+        self.transport.node_id().get()
+    }
+
+    /// Creates the state for this node's requests to a group.
+    pub(crate) fn origin(&self, name: GroupName, id: GroupId) -> Origin {
+        let (handle, config) = (self.transport.clone(), Arc::clone(&self.config));
+        let (concerns, leaders) = (self.concerns.clone(), Arc::clone(&self.leaders));
+        Origin::new(name, id, handle, config, concerns, leaders)
+    }
+
+    /// Returns the services for a group that is starting.
+    pub(crate) fn services(&self) -> Services<'_> {
+        Services {
+            probes: self.probes(),
+            findings: &self.findings,
+            peers: Arc::clone(&self.peers),
+            cycles: Arc::clone(&self.cycles),
+            backlogs: &self.backlogs,
+            retention: Arc::clone(&self.retention),
+        }
+    }
+
+    /// Returns the probes, if timing is adaptive.
+    fn probes(&self) -> Option<Arc<Probes>> {
+        lock(&self.probes).as_ref().map(|it| Arc::clone(&it.0))
+    }
+
+    /// Returns the peers that adaptive timing probes.
+    pub(crate) fn probed_peers(&self) -> Vec<u64> {
+        let probes = lock(&self.probes);
+        probes.as_ref().map_or_else(Vec::new, |it| it.0.peers())
+    }
+
+    /// Emits an event on behalf of another part of the manager.
+    pub(crate) fn raise(&self, event: Event) {
+        self.watcher.events().raise(event);
+    }
+
+    /// Returns the groups running on this node, sorted by name.
+    pub(crate) fn running(&self) -> Vec<Arc<dyn GroupOperations>> {
+        self.table.running()
+    }
+
+    /// Returns a local group and the client that reaches its leader.
+    pub(crate) fn hosted(
+        &self,
+        name: &GroupName,
+    ) -> Result<(Arc<dyn GroupOperations>, GroupClient), OperationError> {
+        let hosted = self.table.get(name);
+        hosted.ok_or_else(|| OperationError::UnknownGroup {
+            group: name.clone(),
+        })
+    }
+
+    /// Returns a type-erased handle to a local group.
+    pub(crate) fn operations(
+        &self,
+        name: &GroupName,
+    ) -> Result<Arc<dyn GroupOperations>, OperationError> {
+        let hosted = self.hosted(name);
+        hosted.map(|(group, _)| group)
+    }
+
+    /// Returns the names of the running groups, sorted.
+    pub(crate) fn group_names(&self) -> Vec<GroupName> {
+        self.running()
+            .iter()
+            .map(|group| group.name().clone())
+            .collect()
+    }
+
+    /// Shuts down a group, and releases its name and ID.
+    pub(crate) async fn stop_group(&self, name: &GroupName) -> Result<(), OperationError> {
+        let group = self.operations(name)?;
+        // The ID stays reserved until the Raft has shut down.
+        let result = group.shutdown().await;
+        self.remove(name);
+        result
+    }
+
+    /// Removes a group that has shut down.
+    pub(crate) fn remove(&self, name: &GroupName) {
+        lock(&self.repairable).remove(name);
+        self.table.remove(name);
+        let group = name.clone();
+        self.raise(Event::GroupClosed { group });
+    }
+
+    /// Stops the background tasks, and makes the probes unreachable for peers.
+    pub(crate) fn stop_services(&self) {
+        self.watcher.stop();
+        drop(lock(&self.probes).take());
+    }
+}

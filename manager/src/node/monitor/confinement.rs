@@ -1,0 +1,247 @@
+//! Decides whether the trouble of some groups takes the whole node out of service. This module does
+//! no I/O.
+//!
+//! A node is ready if sending it requests is as good as sending them to another node. A group that no
+//! node can serve is therefore no reason to avoid this one. Trouble that only this node has is a
+//! reason, but only while most nodes have none, so that a load balancer is never left without nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::assess::Assessment;
+use crate::observation::peers::{Table, Trouble, VoterState};
+use crate::{GroupName, GroupRecord, MetaState, NodeStanding};
+
+/// The facts about a node whose groups may be in trouble.
+#[derive(Clone, Copy)]
+pub(super) struct Situation<'a> {
+    pub(super) me: u64,
+    pub(super) cluster: &'a MetaState,
+    pub(super) table: &'a Table,
+    pub(super) groups: &'a Assessment,
+    /// The groups whose local replicas differ from the majority.
+    pub(super) outvoted: &'a [GroupName],
+    /// Whether the node has been ready since it started.
+    pub(super) has_served: bool,
+}
+
+/// The effect of the groups' trouble on their node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Verdict {
+    /// Whether the node has trouble in a group that other nodes serve.
+    pub(super) is_impaired: bool,
+    /// Whether the node stays ready despite the trouble.
+    pub(super) is_confined: bool,
+    /// The groups whose local replicas cannot serve, although another replica can.
+    pub(super) bypassed: BTreeSet<GroupName>,
+}
+
+impl Situation<'_> {
+    pub(super) fn verdict(self) -> Verdict {
+        let Self {
+            me,
+            cluster,
+            groups,
+            ..
+        } = self;
+        // A node that only this one cannot reach still serves the others.
+        let table = &self.table.clone().seen_by_peers();
+        let is_served = |name: &&GroupName| {
+            let record = cluster.groups.get(name);
+            record.is_none_or(|it| {
+                cluster.meta.as_ref() == Some(name) || self.is_served_elsewhere(table, it)
+            })
+        };
+        let unable = groups.failed.keys().chain(&groups.catching_up);
+        let unopened = groups
+            .starting
+            .keys()
+            .filter(|it| self.has_failed_on(me, it));
+        let bypassed = unable
+            .clone()
+            .chain(unopened)
+            .chain(self.outvoted)
+            .filter(is_served);
+        // An outvoted replica still votes, so the next node of a rolling restart need not wait for it.
+        let absent = unable
+            .chain(&groups.no_quorum)
+            .chain(groups.starting.keys());
+        let (own, mut unserved): (BTreeSet<_>, _) = absent.partition(is_served);
+        let is_impaired = !own.is_empty() || !self.outvoted.is_empty();
+
+        unserved.extend(&groups.no_quorum);
+        let is_cut_off = cluster.meta.as_ref().is_none_or(|meta| own.contains(meta));
+        let serves_nothing = unserved.len() + 1 >= cluster.groups.len();
+        let is_starting = !self.has_served && !own.is_empty();
+        Verdict {
+            is_impaired,
+            is_confined: !(is_cut_off
+                || serves_nothing
+                || is_starting
+                || is_impaired && self.is_spare()),
+            bypassed: bypassed.cloned().collect(),
+        }
+    }
+
+    /// Returns whether a group has a working majority, and another voter that serves.
+    fn is_served_elsewhere(self, table: &Table, group: &GroupRecord) -> bool {
+        let verdict = table.judge(group.id, group.voters.iter().copied());
+        let mut others = verdict.serving().filter(|it| it.node != self.me);
+        others.any(|it| it.state == VoterState::Working) || !group.founded
+    }
+
+    /// Returns whether most members have no trouble of their own, and can take this node's requests.
+    fn is_spare(self) -> bool {
+        let is_member = |&node: &u64| self.cluster.standing(node) == Some(NodeStanding::Member);
+        let members = self.cluster.nodes.keys().copied().filter(is_member);
+        let sound = members
+            .clone()
+            .filter(|&it| it != self.me && self.table.is_sound(it));
+        sound.count() * 2 > members.count()
+    }
+
+    fn has_failed_on(self, node: u64, group: &GroupName) -> bool {
+        let group = self.cluster.groups.get(group);
+        group.is_some_and(|it| self.table.trouble(node, it.id) == Some(Trouble::Failed))
+    }
+
+    /// Returns whether `group` has failed on another node too. The cause is then in the group's log,
+    /// so a restart would not remove it.
+    pub(super) fn has_failed_elsewhere(self, group: &GroupName) -> bool {
+        let mut others = self.cluster.holders(group).filter(|&it| it != self.me);
+        others.any(|it| self.has_failed_on(it, group))
+    }
+}
+
+/// The registered nodes to which some peer has no link, each with the time since which that is so.
+#[derive(Debug, Default)]
+pub(super) struct Missed(BTreeMap<u64, Instant>);
+
+impl Missed {
+    /// Returns the nodes whose new groups a starting node need not wait for. A bootstrap node is never
+    /// replaced once it has registered, so its new groups may be unable to start until it returns.
+    ///
+    /// A node must be missed for the time `grace`, because a report may be older than its start.
+    pub(super) fn update(
+        &mut self,
+        cluster: &MetaState,
+        table: &Table,
+        grace: Duration,
+        now: Instant,
+    ) -> BTreeSet<u64> {
+        // With only the meta group, this node could serve nothing.
+        let serves = cluster.groups.values().filter(|it| it.founded).count() > 1;
+        let registered = cluster
+            .nodes
+            .iter()
+            .filter(|it| it.1.seated)
+            .map(|it| *it.0);
+        let missed = registered.filter(|&node| serves && table.is_reported_down(node));
+        let since = |node| self.0.get(&node).copied().unwrap_or(now);
+        self.0 = missed.map(|node| (node, since(node))).collect();
+        let lasting = self.0.iter().filter(|it| now - *it.1 >= grace);
+        lasting.map(|it| *it.0).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::plan::voters::factor_tests::cluster;
+
+    /// Returns whether node 1 stays ready, after `trouble` has put its first shard into some list.
+    fn is_ready(
+        cluster: &MetaState,
+        table: &Table,
+        has_served: bool,
+        trouble: impl Fn(&mut Assessment, GroupName),
+    ) -> bool {
+        let mut groups = Assessment::default();
+        trouble(&mut groups, first(cluster).0.clone());
+        let (me, groups, outvoted) = (1, &groups, &[]);
+        let situation = Situation {
+            me,
+            cluster,
+            table,
+            groups,
+            outvoted,
+            has_served,
+        };
+        situation.verdict().is_confined
+    }
+
+    fn first(cluster: &MetaState) -> (&GroupName, &GroupRecord) {
+        cluster
+            .groups
+            .iter()
+            .find(|it| it.0.shard().is_some())
+            .unwrap()
+    }
+
+    fn fail(groups: &mut Assessment, name: GroupName) {
+        groups.failed.insert(name, String::new());
+    }
+
+    #[test]
+    fn failed_replica_takes_its_node_out_only_if_most_nodes_are_better() {
+        let cluster = cluster(3, 3, 4).state();
+        let failed_on = |nodes: &[u64]| {
+            let failure = (first(&cluster).1.id, Trouble::Failed);
+            Table::default().with(nodes, |it| {
+                Arc::make_mut(&mut it.condition).troubles.extend([failure])
+            })
+        };
+        assert!(!is_ready(&cluster, &failed_on(&[1]), true, fail));
+        assert!(is_ready(&cluster, &failed_on(&[1, 2]), false, fail));
+        let both = failed_on(&[1]).with(&[2], |it| {
+            Arc::make_mut(&mut it.condition).is_impaired = true
+        });
+        assert!(is_ready(&cluster, &both, true, fail));
+        assert!(
+            !is_ready(&cluster, &both, false, fail),
+            "a rolling restart must wait"
+        );
+    }
+
+    #[test]
+    fn bootstrap_node_is_not_awaited_once_a_peer_has_missed_it_for_the_grace_period() {
+        let mut cluster = MetaState::clone(&cluster(3, 7, 4).state());
+        cluster.nodes.get_mut(&2).unwrap().seated = true;
+        let table = Table::default().with(&[4], |it| {
+            Arc::make_mut(&mut it.condition).down = [2, 3].into()
+        });
+        let (mut missed, start) = (Missed::default(), Instant::now());
+        let mut absent_at = |seconds, cluster: &MetaState, table: &Table| {
+            let now = start + Duration::from_secs(seconds);
+            Vec::from_iter(missed.update(cluster, table, Duration::from_secs(3), now))
+        };
+        assert!(absent_at(0, &cluster, &table).is_empty());
+        assert_eq!(absent_at(3, &cluster, &table), [2]);
+        assert!(absent_at(4, &cluster, &Table::default()).is_empty());
+        assert!(absent_at(5, &cluster, &table).is_empty());
+        cluster.groups.retain(|name, _| name.shard().is_none());
+        assert!(absent_at(9, &cluster, &table).is_empty());
+    }
+
+    #[test]
+    fn lost_quorum_keeps_a_node_ready_unless_it_is_cut_off_or_serves_nothing() {
+        let lose = |groups: &mut Assessment, name| groups.no_quorum.push(name);
+        let (large, small) = (cluster(3, 7, 4).state(), cluster(3, 7, 1).state());
+        let dead = Table::down(&[2, 3]).with(&[4], |it| {
+            Arc::make_mut(&mut it.condition).down = [2, 3].into()
+        });
+        assert!(is_ready(&large, &dead, false, lose));
+        assert!(!is_ready(&small, &dead, true, lose));
+        assert!(
+            !is_ready(&large, &Table::down(&[2, 3]), true, lose),
+            "only this node misses them"
+        );
+        let with_meta =
+            |groups: &mut Assessment, name| groups.no_quorum = vec![GroupName::meta(), name];
+        assert!(!is_ready(&large, &dead, true, with_meta));
+    }
+}

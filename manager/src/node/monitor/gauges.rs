@@ -1,0 +1,102 @@
+//! Publishes the health report as gauges.
+
+use metrics::Gauge;
+
+use crate::data::health::{CopyProgress, CopyStage, DiskWatch, Health, Reason};
+
+/// The gauges of the health report.
+#[derive(Debug)]
+pub(super) struct HealthGauges {
+    ready: Gauge,
+    without_leader: Gauge,
+    asleep: Gauge,
+    reasons: [Gauge; Reason::LABELS.len()],
+}
+
+impl HealthGauges {
+    pub(super) fn new() -> Self {
+        Self {
+            ready: metrics::gauge!("quicraft_ready"),
+            without_leader: metrics::gauge!("quicraft_groups_without_leader"),
+            asleep: metrics::gauge!("quicraft_groups_asleep"),
+            reasons: Reason::LABELS
+                .map(|label| metrics::gauge!("quicraft_health_reason", "reason" => label)),
+        }
+    }
+
+    pub(super) fn set(&self, health: &Health, asleep: usize) {
+        self.asleep.set(asleep as f64);
+        self.ready.set(u8::from(health.is_ready()));
+        let without_leader = health.groups_without_leader.len();
+        self.without_leader.set(without_leader as f64);
+        for (label, gauge) in Reason::LABELS.iter().zip(&self.reasons) {
+            let applies = health.reasons.iter().any(|it| it.label() == *label);
+            gauge.set(u8::from(applies));
+        }
+    }
+}
+
+/// The gauges of one disk.
+#[derive(Debug)]
+pub(super) struct DiskGauges {
+    free: Gauge,
+    reserve: Gauge,
+    copies: Vec<CopyGauges>,
+}
+
+/// The gauges of one stage of the copies on a disk.
+#[derive(Debug)]
+struct CopyGauges {
+    stage: CopyStage,
+    done: Gauge,
+    total: Gauge,
+    remaining: Gauge,
+}
+
+impl CopyGauges {
+    fn new(path: &str, stage: CopyStage) -> Self {
+        let labels = [
+            ("path", path.to_owned()),
+            ("stage", stage.label().to_owned()),
+        ];
+        Self {
+            stage,
+            done: metrics::gauge!("quicraft_copy_done_bytes", &labels),
+            total: metrics::gauge!("quicraft_copy_size_bytes", &labels),
+            remaining: metrics::gauge!("quicraft_copy_remaining_seconds", &labels),
+        }
+    }
+
+    fn set(&self, copies: &[CopyProgress]) {
+        let copies = || copies.iter().filter(|it| it.stage == self.stage);
+        self.done
+            .set(copies().map(|it| it.bytes).sum::<u64>() as f64);
+        self.total
+            .set(copies().map(|it| it.total).sum::<u64>() as f64);
+        let remaining = copies().filter_map(CopyProgress::remaining).max();
+        self.remaining.set(remaining.unwrap_or_default());
+    }
+}
+
+impl DiskGauges {
+    pub(super) fn new(disk: &DiskWatch) -> Self {
+        let labels = [("path", disk.path().display().to_string())];
+        let stages = CopyStage::ALL.iter();
+        Self {
+            copies: stages
+                .map(|&it| CopyGauges::new(&labels[0].1, it))
+                .collect(),
+            free: metrics::gauge!("quicraft_disk_free_bytes", &labels),
+            reserve: metrics::gauge!("quicraft_disk_reserve_bytes", &labels),
+        }
+    }
+
+    pub(super) fn set(&self, disk: &DiskWatch) {
+        let copies = disk.copies();
+        self.copies.iter().for_each(|it| it.set(&copies));
+        if let Some(level) = disk.level() {
+            self.free.set(level.free as f64);
+            self.reserve.set(level.reserve as f64);
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! Samples a manager's groups, links and cluster, and feeds the results into events, metrics and
+//! reports.
+
+use std::collections::BTreeMap;
+use std::ptr::addr_eq;
+use std::slice::from_ref;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
+use futures_util::{FutureExt as _, StreamExt as _};
+use quicraft_transport::TransportHandle;
+use tokio::sync::Notify;
+use tokio::sync::watch::Receiver;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::FormationReport;
+use super::event::{Event, Events};
+use super::formation::{FormationStage, FormationTrack};
+use super::gauges::{GroupGauges, NodeGauges};
+use super::group_track::{GroupTrack, Seen};
+use super::host::Host;
+use super::link_watch::LinkWatch;
+use super::report::{LinkReport, NodeReport};
+use super::standings::standing_changes;
+use crate::lock::lock;
+use crate::node::group_table::GroupTable;
+use crate::node::many::{Scan, pause_after_scan};
+use crate::raft_config::TimingWarning;
+use crate::{GroupName, GroupOperations, GroupSample, Meta, MetaState};
+
+/// The parts of a manager that the watcher reads.
+pub(crate) trait Watched: Send + Sync {
+    fn groups(&self) -> &GroupTable;
+    /// Returns the progress of cluster formation, if a cluster was started on this node.
+    fn formation(&self) -> Option<FormationReport>;
+    /// Returns the lowest application release in the cluster, if it is known.
+    fn lowest_release(&self) -> Option<u64>;
+}
+
+/// Runs the background tasks that produce a manager's events and metrics. Dropping the watcher
+/// stops those tasks.
+#[derive(Debug)]
+pub(crate) struct Watcher {
+    watch: Arc<Watch>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// The state shared by the watcher's tasks and the manager.
+#[derive(Debug)]
+struct Watch {
+    watched: OnceLock<Weak<dyn Watched>>,
+    transport: TransportHandle,
+    events: Events,
+    host: OnceLock<Host>,
+    meta: OnceLock<Meta>,
+    /// The groups that have started, but whose changes the watcher has not subscribed to yet.
+    added: Mutex<Vec<Weak<dyn GroupOperations>>>,
+    /// Notified when a group is added.
+    wake: Notify,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug)]
+struct Known {
+    groups: BTreeMap<GroupName, KnownGroup>,
+    links: LinkWatch,
+    gauges: NodeGauges,
+    formation: FormationTrack,
+    /// The lowest release that the last event reported.
+    release: Option<u64>,
+}
+
+#[derive(Debug)]
+struct KnownGroup {
+    group: Weak<dyn GroupOperations>,
+    config: Arc<openraft::Config>,
+    track: GroupTrack,
+    gauges: GroupGauges,
+}
+
+impl Watcher {
+    /// Creates a watcher that is idle until it is started.
+    pub(crate) fn new(transport: &TransportHandle) -> Self {
+        let watch = Arc::new(Watch {
+            watched: OnceLock::new(),
+            transport: transport.clone(),
+            events: Events::new(transport.node_id()),
+            host: OnceLock::new(),
+            meta: OnceLock::new(),
+            added: Mutex::default(),
+            wake: Notify::new(),
+            known: Mutex::new(Known {
+                groups: BTreeMap::new(),
+                links: LinkWatch::default(),
+                gauges: NodeGauges::new(),
+                formation: FormationTrack::new(),
+                release: None,
+            }),
+        });
+        Self {
+            watch,
+            tasks: Mutex::default(),
+        }
+    }
+
+    /// Starts a task that samples the manager's groups periodically, and also whenever a group
+    /// changes. `every` is the sampling interval.
+    ///
+    /// The task ends as soon as `watched` cannot be upgraded, so the manager must be fully
+    /// constructed before this call. Only the first call has an effect.
+    pub(crate) fn start(&self, every: Duration, watched: Weak<dyn Watched>) {
+        if self.watch.watched.set(watched).is_ok() {
+            self.spawn(look_at_groups(Arc::clone(&self.watch), every));
+        }
+    }
+
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
+        let runtime = self.watch.transport.runtime();
+        self.tasks().spawn_on(task, runtime);
+    }
+
+    fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
+        // The set is consistent between calls, even after a panic.
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the watcher's tasks have been started and are all still running.
+    pub(crate) fn runs(&self) -> bool {
+        let mut tasks = self.tasks();
+        tasks.try_join_next().is_none() && !tasks.is_empty()
+    }
+
+    pub(crate) fn events(&self) -> &Events {
+        &self.watch.events
+    }
+
+    /// Starts watching a group that has just started.
+    pub(crate) fn add(&self, group: Weak<dyn GroupOperations>) {
+        lock(&self.watch.added).push(group);
+        self.watch.wake.notify_one();
+    }
+
+    /// Starts watching the `meta` group's applied state. Only the first call has an effect.
+    pub(crate) fn follow(&self, meta: &Meta) {
+        if self.watch.meta.set(meta.clone()).is_ok() {
+            self.spawn(look_at_cluster(Arc::clone(&self.watch), meta.changes()));
+        }
+    }
+
+    /// Returns a current report of this node.
+    pub(crate) fn report(&self, watched: &dyn Watched) -> NodeReport {
+        self.watch.report(watched)
+    }
+
+    /// Stops the watcher's tasks, and resets the metrics of all groups to unknown values.
+    pub(crate) fn stop(&self) {
+        self.tasks().abort_all();
+        self.watch.look_at_active(&GroupTable::default());
+    }
+}
+
+async fn look_at_groups(watch: Arc<Watch>, every: Duration) {
+    let mut ticks = interval(every);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut moves: SelectAll<BoxStream<'static, GroupName>> = SelectAll::new();
+    let mut disturbed = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            biased;
+            _ = ticks.tick() => {
+                let Some(watched) = watch.watched() else { return };
+                disturbed.extend(watch.let_rest(watched.groups()));
+                watch.look_at_active(watched.groups());
+                // A formed cluster stays formed until the `meta` state changes.
+                if watch.known().formation.stage() != FormationStage::Formed {
+                    watch.look_at_formation(&*watched);
+                }
+                watch.look_at_release(&*watched);
+            }
+            Some(group) = disturbed.next() => {
+                let Some(watched) = watch.watched() else { return };
+                watched.groups().wake(&group);
+            }
+            () = watch.wake.notified() => moves.extend(watch.look_at_added()),
+            Some(group) = moves.next() => watch.look_again(&group),
+        }
+    }
+}
+
+/// Emits events for changes to the applied state of the `meta` group.
+async fn look_at_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>>) {
+    let mut known = Arc::clone(&changes.borrow_and_update());
+    while changes.changed().await.is_ok() {
+        let now = Arc::clone(&changes.borrow_and_update());
+        for event in standing_changes(&known, &now, watch.transport.node_id().get()) {
+            watch.events.raise(event);
+        }
+        known = now;
+        let Some(watched) = watch.watched() else {
+            return;
+        };
+        watch.look_at_formation(&*watched);
+        drop(watched);
+        pause_after_scan(Scan::Status, known.groups.len()).await;
+    }
+}
+
+impl Watch {
+    fn watched(&self) -> Option<Arc<dyn Watched>> {
+        self.watched.get()?.upgrade()
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        // Poisoning is harmless, because every group is sampled again each time.
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Samples the groups that were added, and returns a stream of change notifications for each.
+    fn look_at_added(&self) -> Vec<BoxStream<'static, GroupName>> {
+        let added = std::mem::take(&mut *lock(&self.added));
+        let added: Vec<_> = added.iter().filter_map(Weak::upgrade).collect();
+        self.known().look(&added, &self.events);
+        let moves = added.iter().map(|group| {
+            let name = group.name().clone();
+            group.moves().map(move |()| name.clone()).boxed()
+        });
+        moves.collect()
+    }
+
+    /// Samples one group after it has changed.
+    fn look_again(&self, name: &GroupName) {
+        let mut known = self.known();
+        let group = known.groups.get(name);
+        if let Some(group) = group.and_then(|group| group.group.upgrade()) {
+            known.look(&[group], &self.events);
+        }
+    }
+
+    /// Lets the active groups that have fallen asleep rest. Returns a future for each of them, which
+    /// yields the group's name when the group has to become active again.
+    fn let_rest(&self, table: &GroupTable) -> Vec<BoxFuture<'static, GroupName>> {
+        let resting = table.active().into_iter().filter_map(|group| {
+            let (disturbed, name) = (group.until_disturbed()?, group.name().clone());
+            let mut known = self.known();
+            known.look(from_ref(&group), &self.events);
+            let report = known.groups.get(&name)?.track.report()?;
+            table.rest(&group, report.followers.is_some());
+            Some(disturbed.map(|()| name).boxed())
+        });
+        resting.collect()
+    }
+
+    /// Samples the active groups and all links, and forgets groups that no longer exist.
+    fn look_at_active(&self, table: &GroupTable) -> Vec<LinkReport> {
+        let links = self.transport.status();
+        let mut known = self.known();
+        let (active, counts) = (table.active(), table.counts());
+        known.look(&active, &self.events);
+        if known.groups.len() > counts.all {
+            known.groups.retain(|name, _| table.is_running(name));
+        }
+        let Known {
+            groups,
+            links: watched,
+            gauges,
+            ..
+        } = &mut *known;
+        let active = active.iter().filter_map(|group| groups.get(group.name()));
+        let active: Vec<_> = active.collect();
+        gauges.set(
+            counts,
+            active.iter().filter_map(|group| group.track.report()),
+        );
+        let me = self.transport.node_id().get();
+        let timing = watched.observe(&links, |peer, round_trip| {
+            judge(&active, me, peer, round_trip)
+        });
+        for event in timing {
+            self.events.raise(event);
+        }
+        links.iter().map(LinkReport::of).collect()
+    }
+
+    /// Checks the progress of cluster formation, and emits an event if it has changed.
+    fn look_at_formation(&self, watched: &dyn Watched) -> Option<FormationReport> {
+        let report = watched.formation()?;
+        if let Some(event) = self.known().formation.turn(&report) {
+            self.events.raise(event);
+        }
+        Some(report)
+    }
+
+    fn look_at_release(&self, watched: &dyn Watched) {
+        let to = watched.lowest_release();
+        let mut known = self.known();
+        known.gauges.set_releases(self.transport.release(), to);
+        let from = std::mem::replace(&mut known.release, to);
+        if from != to {
+            self.events.raise(Event::ClusterReleaseChanged { from, to });
+        }
+    }
+
+    fn report(&self, watched: &dyn Watched) -> NodeReport {
+        let links = self.look_at_active(watched.groups());
+        self.known().look(&watched.groups().resting(), &self.events);
+        let formation = self.look_at_formation(watched);
+        let node = self.transport.node_id().get();
+        let meta = self.meta.get().map(Meta::state);
+        let known = self.known();
+        let reports = known
+            .groups
+            .values()
+            .filter_map(|group| group.track.report());
+        NodeReport {
+            node,
+            uid: meta.as_ref().map_or(0, |meta| meta.uid),
+            boot: self.transport.boot(),
+            standing: meta.and_then(|meta| meta.standing(node)),
+            formation: known.formation.stage(),
+            pending: formation.map_or_else(BTreeMap::new, |formation| formation.pending()),
+            groups: reports.cloned().collect(),
+            timing: known.links.warnings(),
+            links,
+            host: self.host.get_or_init(Host::new).facts(),
+        }
+    }
+}
+
+/// Returns a warning if `round_trip` is too long for the timeouts of a group in which both this
+/// node and `peer` are voters.
+///
+/// If several groups are affected, the warning is for the group with the shortest heartbeat
+/// interval.
+fn judge(
+    groups: &[&KnownGroup],
+    me: u64,
+    peer: u64,
+    round_trip: Duration,
+) -> Option<TimingWarning> {
+    let votes = |group: &&KnownGroup| {
+        let report = group.track.report();
+        report.is_some_and(|report| {
+            let voters = &report.status.voters;
+            voters.contains(&me) && voters.contains(&peer)
+        })
+    };
+    let shared = groups.iter().copied().filter(votes);
+    let unsafe_for = shared.filter_map(|group| TimingWarning::of(peer, &group.config, round_trip));
+    unsafe_for.min_by_key(|warning| warning.heartbeat)
+}
+
+impl KnownGroup {
+    fn new(group: &Arc<dyn GroupOperations>, sample: &GroupSample) -> Self {
+        Self {
+            group: Arc::downgrade(group),
+            config: Arc::clone(&sample.config),
+            track: GroupTrack::default(),
+            gauges: GroupGauges::new(group.name()),
+        }
+    }
+
+    /// Returns whether this is `group`, and not an earlier group with the same name.
+    fn is(&self, group: &Arc<dyn GroupOperations>) -> bool {
+        // The weak reference keeps the allocation alive, so no other group can have the same
+        // address.
+        addr_eq(self.group.as_ptr(), Arc::as_ptr(group))
+    }
+
+    /// Returns the changes since the previous sample, and updates the group's metrics.
+    fn observe(&mut self, sample: GroupSample) -> Seen {
+        let is_unused = sample.unused;
+        let seen = self.track.observe(sample, Instant::now());
+        if let Some(report) = self.track.report() {
+            self.gauges.set(seen.elections, report, is_unused);
+        }
+        seen
+    }
+}
+
+impl Known {
+    /// Samples `groups` and emits events for their changes.
+    fn look(&mut self, groups: &[Arc<dyn GroupOperations>], events: &Events) {
+        // Collect by follower, so that one event covers all affected groups.
+        let mut died: BTreeMap<u64, (Duration, Vec<GroupName>)> = BTreeMap::new();
+        let mut back: BTreeMap<u64, Vec<GroupName>> = BTreeMap::new();
+        for group in groups {
+            let (name, sample) = (group.name(), group.sample());
+            let seen = match self.groups.get_mut(name).filter(|known| known.is(group)) {
+                Some(known) => known.observe(sample),
+                None => {
+                    let mut known = KnownGroup::new(group, &sample);
+                    let seen = known.observe(sample);
+                    self.groups.insert(name.clone(), known);
+                    seen
+                }
+            };
+            for event in seen.events {
+                events.raise(event);
+            }
+            for (peer, silent) in seen.died {
+                let (_, groups) = died.entry(peer).or_insert((silent, Vec::new()));
+                groups.push(name.clone());
+            }
+            for peer in seen.back {
+                back.entry(peer).or_default().push(name.clone());
+            }
+        }
+        for (peer, (silent, groups)) in died {
+            events.raise(Event::PeerDead {
+                peer,
+                groups,
+                silent,
+            });
+        }
+        for (peer, groups) in back {
+            events.raise(Event::PeerAlive { peer, groups });
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! One comparison of a group's replicas (PROTOCOL.md, M8).
+//!
+//! The leader prepares every member, writes a blank entry at which the members take their digests,
+//! collects the digests, and sends all of them to every member. Each member then draws its own
+//! conclusion. A member that misses a step is left out, and never delays the group's commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, join_all};
+use quicraft_storage::Digests;
+use quicraft_transport::NodeId;
+use quicraft_transport::link::{CallLane, Request};
+use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::comparison::{DIGEST_FAILED, NO_DIGEST};
+use super::{Comparison, Findings, ReplicaDigest};
+use crate::requests::forward::{MemberError, Origin, encoded, method};
+use crate::{GroupClient, GroupProgress, OperationError};
+
+/// The first protocol version that can compare replicas.
+const COMPARES_SINCE: u16 = 6;
+
+/// The first protocol version whose digests are computed as this node computes them.
+const SAME_DIGESTS_SINCE: u16 = 7;
+
+/// A request from the leader to a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Take a digest at the first blank entry after this index.
+    Prepare { after: u64 },
+    /// Respond with that digest and the entry's index, once it has been computed.
+    Collect,
+    /// Act on the result.
+    Conclude(Comparison),
+    /// Stop treating this node as outvoted, because an operator has found its state to be right.
+    Trust { node: u64 },
+}
+
+/// A member's response to a [`Step`], or the reason why the member cannot take part. Only
+/// [`Step::Collect`] has a value.
+pub(crate) type Response = Result<Option<(u64, ReplicaDigest)>, String>;
+
+/// The local replica's part in comparisons.
+pub(crate) struct Participant {
+    origin: Arc<Origin>,
+    digests: Option<Digests>,
+    pub(crate) findings: Arc<Findings>,
+    /// Held while this node runs a comparison as the leader.
+    leading: Mutex<()>,
+    /// The index of the latest comparison that has been concluded.
+    concluded: Mutex<u64>,
+}
+
+impl Participant {
+    pub(crate) fn new(
+        origin: &Arc<Origin>,
+        digests: Option<Digests>,
+        findings: &Arc<Findings>,
+    ) -> Self {
+        let this = Self {
+            origin: Arc::clone(origin),
+            digests,
+            findings: Arc::clone(findings),
+            leading: Mutex::new(()),
+            concluded: Mutex::new(0),
+        };
+        if this.digests.is_some() {
+            this.set_outvoted(this.findings.open(this.origin.id, &this.origin.name));
+        }
+        this
+    }
+
+    /// Runs a comparison as the leader. `progress` returns the leader's current view of the group,
+    /// and `write_blank` commits a blank entry.
+    pub(crate) async fn lead(
+        &self,
+        progress: &(dyn Fn() -> Result<GroupProgress, MemberError> + Sync),
+        write_blank: BoxFuture<'_, Result<(), MemberError>>,
+        deadline: Instant,
+    ) -> Result<Comparison, MemberError> {
+        let busy = |_| MemberError::NotNow("another comparison is running".to_owned());
+        let _turn = timeout_at(deadline, self.leading.lock())
+            .await
+            .map_err(busy)?;
+        let (progress, config) = (progress()?, &self.origin.config);
+        let soon = |limit| deadline.min(Instant::now() + limit);
+        let members: BTreeSet<_> = progress.lag.keys().copied().collect();
+        let (after, mut skipped) = (progress.last_log_index.unwrap_or(0), BTreeMap::new());
+
+        let prepare = Step::Prepare { after };
+        let prepared = self.ask_all(&members, &prepare, soon(config.ask_timeout), &mut skipped);
+        let prepared: BTreeSet<_> = prepared.await.into_keys().collect();
+        if !prepared.is_empty() {
+            let written = timeout_at(soon(config.step_timeout), write_blank).await;
+            written.map_err(|_| MemberError::late())??;
+        }
+        let taken = self
+            .ask_all(&prepared, &Step::Collect, deadline, &mut skipped)
+            .await;
+        let index = taken
+            .values()
+            .flatten()
+            .map(|it| it.0)
+            .min()
+            .unwrap_or(after);
+        let mut digests = BTreeMap::new();
+        for (node, taken) in taken {
+            match taken.filter(|it| it.0 == index) {
+                Some((_, digest)) => drop(digests.insert(node, digest)),
+                None => {
+                    drop(skipped.insert(node, "it took its digest at another entry".to_owned()))
+                }
+            }
+        }
+        let mut comparison = Comparison {
+            group: self.origin.name.clone(),
+            index,
+            voters: progress.voters.into_iter().collect(),
+            digests,
+            skipped,
+        };
+        comparison.discount(&self.findings.outvoted_in(self.origin.id));
+        // A member that misses the result learns it from a later comparison.
+        let (conclude, missed) = (Step::Conclude(comparison.clone()), &mut BTreeMap::new());
+        self.ask_all(&prepared, &conclude, soon(config.ask_timeout), missed)
+            .await;
+        Ok(comparison)
+    }
+
+    /// Tells `members` that the replica on `node` is right. Fails unless `node` has learned that.
+    pub(crate) async fn trust(
+        &self,
+        members: &BTreeSet<u64>,
+        node: u64,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
+        let (step, mut missed) = (Step::Trust { node }, BTreeMap::new());
+        let deadline = deadline.min(Instant::now() + self.origin.config.ask_timeout);
+        self.ask_all(members, &step, deadline, &mut missed).await;
+        let why = missed.get(&node).map(|why| format!("node {node}: {why}"));
+        why.map_or(Ok(()), |why| Err(MemberError::NotNow(why)))
+    }
+
+    /// Sends `step` to `nodes` concurrently. Returns the values, and adds the errors to `skipped`.
+    async fn ask_all(
+        &self,
+        nodes: &BTreeSet<u64>,
+        step: &Step,
+        deadline: Instant,
+        skipped: &mut BTreeMap<u64, String>,
+    ) -> BTreeMap<u64, Option<(u64, ReplicaDigest)>> {
+        let responses = join_all(nodes.iter().map(|&node| self.ask(node, step, deadline)));
+        let mut values = BTreeMap::new();
+        for (&node, response) in nodes.iter().zip(responses.await) {
+            match response {
+                Ok(value) => drop(values.insert(node, value)),
+                Err(why) => drop(skipped.insert(node, why)),
+            }
+        }
+        values
+    }
+
+    async fn ask(&self, node: u64, step: &Step, deadline: Instant) -> Response {
+        let origin = &self.origin;
+        if node == origin.me() {
+            return self.serve(step, deadline).await;
+        }
+        let peer = origin
+            .handle
+            .peer(NodeId::new(node).map_err(|it| it.to_string())?);
+        // Waiting for a node that is down would cost a timeout in every group.
+        if !peer.is_linked() {
+            return Err("it is not connected".to_owned());
+        }
+        if let Some(version) = peer.version().filter(|&it| it < SAME_DIGESTS_SINCE) {
+            return Err(format!(
+                "it uses protocol version {version}, whose digests cannot be compared with those \
+                 of version {SAME_DIGESTS_SINCE}"
+            ));
+        }
+        let body = encoded(step).map_err(|error| error.in_full())?;
+        let request = Request::new(origin.id, method::DIGEST, body);
+        let response = peer.call(CallLane::Call, request, deadline).await;
+        let response = response.map_err(|error| error.to_string())?;
+        RaftCodec::decode(&response).map_err(|error| error.in_full())?
+    }
+
+    /// Takes one step of a comparison for a leader whose link has the protocol version `version`.
+    pub(crate) async fn serve_peer(
+        &self,
+        step: &Step,
+        version: u16,
+        deadline: Instant,
+    ) -> Response {
+        if version < SAME_DIGESTS_SINCE {
+            return Err(format!(
+                "its digests cannot be compared with those of protocol version {version}"
+            ));
+        }
+        self.serve(step, deadline).await
+    }
+
+    /// Takes one step of a comparison on this replica.
+    async fn serve(&self, step: &Step, deadline: Instant) -> Response {
+        let digests = self.digests.as_ref().ok_or(NO_DIGEST)?;
+        match step {
+            Step::Prepare { after } => {
+                // This comparison spoils an earlier one, so it must not miss a digest that is failing.
+                let patience = self.origin.config.ask_timeout * 3 / 4;
+                drop(timeout(patience, digests.taken()).await);
+                let is_busy = || "it is still computing an earlier digest".to_owned();
+                digests.request(*after).then_some(None).ok_or_else(is_busy)
+            }
+            Step::Collect => self.collect(digests, deadline).await.map(Some),
+            Step::Conclude(comparison) => {
+                let mut concluded = self.concluded.lock().await;
+                // A result that has been delayed must not replace a newer one.
+                if comparison.index > *concluded {
+                    *concluded = comparison.index;
+                    self.set_outvoted(self.findings.record(self.origin.id, comparison));
+                    self.findings.store().await;
+                }
+                Ok(None)
+            }
+            &Step::Trust { node } => {
+                let _concluded = self.concluded.lock().await;
+                self.findings.trust(self.origin.id, node);
+                if node == self.origin.me() {
+                    self.set_outvoted(false);
+                }
+                self.findings.store().await;
+                Ok(None)
+            }
+        }
+    }
+
+    async fn collect(
+        &self,
+        digests: &Digests,
+        deadline: Instant,
+    ) -> Result<(u64, ReplicaDigest), String> {
+        let reached = timeout(self.origin.config.step_timeout, digests.reached()).await;
+        reached.map_err(|_| "it has not applied the log in time")?;
+        let taken = timeout_at(deadline, digests.taken()).await;
+        let taken = taken.map_err(|_| "it has not computed its digest in time")?;
+        let taken = taken.ok_or("it has just loaded a snapshot or restarted")?;
+        self.findings.add_spent(taken.took);
+        let value = taken
+            .value
+            .map_err(|error| format!("{DIGEST_FAILED}{error}"))?;
+        let (release, value) = (self.origin.handle.release(), value.ok_or(NO_DIGEST)?);
+        Ok((taken.index, ReplicaDigest { release, value }))
+    }
+
+    fn set_outvoted(&self, is_outvoted: bool) {
+        self.origin.set_outvoted(is_outvoted);
+        if let Some(digests) = &self.digests {
+            digests.set_suspect(is_outvoted);
+        }
+    }
+}
+
+/// Has the leader of a group compare its replicas.
+pub(crate) async fn request(
+    group: &GroupClient,
+    deadline: Instant,
+) -> Result<Comparison, OperationError> {
+    // The deadline allows for a large state, so first check that waiting is worthwhile.
+    let origin = &group.origin;
+    let progress = group.progress(deadline.min(Instant::now() + origin.config.step_timeout));
+    let leader = progress.await?.leader;
+    let peer = NodeId::new(leader).ok().filter(|_| leader != origin.me());
+    match peer.and_then(|it| origin.handle.peer(it).version()) {
+        Some(version) if version < COMPARES_SINCE => Err(origin.failed(format_args!(
+            "its leader, node {leader}, uses protocol version {version}, but comparisons need \
+             version {COMPARES_SINCE}; upgrade that node"
+        ))),
+        _ => {
+            // Every group is compared eventually, which must not give each one a time series.
+            let compared = group.request(method::COMPARE, &(), deadline, |_| false);
+            Ok(compared.await?.1)
+        }
+    }
+}

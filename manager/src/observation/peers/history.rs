@@ -1,0 +1,120 @@
+//! Follows one node over time, for the verdicts that depend on how long something has lasted. This
+//! module does no I/O.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::data::zones::Zone;
+
+/// How long a node must work before its earlier failures are forgotten. A node that fails again
+/// sooner, like one that its service manager keeps restarting, has not recovered.
+const STEADY: Duration = Duration::from_secs(10);
+
+/// How often the time for which a node is avoided can double.
+const STRIKES_MAX: u32 = 6;
+
+/// Whether a node has finished joining, and its zone.
+pub(super) type Place = (bool, Option<Zone>);
+
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The node's place, and the time at which it last changed.
+    place: Option<(Place, Instant)>,
+    /// The first and the latest failure since the node last worked steadily.
+    failures: Option<(Instant, Instant)>,
+    given_up: Option<GivenUp>,
+}
+
+/// The moves to one incarnation of a node that have been given up in a row.
+#[derive(Clone, Copy, Debug)]
+struct GivenUp {
+    boot: Option<u128>,
+    count: u32,
+    latest: Instant,
+}
+
+impl History {
+    /// Records the node's place, and returns the time since it last changed.
+    pub(super) fn placed_for(&mut self, place: Place, now: Instant) -> Duration {
+        self.place.take_if(|known| known.0 != place);
+        now - self.place.get_or_insert((place, now)).1
+    }
+
+    /// Records whether the node works, and returns whether it has been failing for `limit`.
+    pub(super) fn is_lost(&mut self, is_working: bool, limit: Duration, now: Instant) -> bool {
+        match is_working {
+            true => drop(self.failures.take_if(|it| now - it.1 >= STEADY.min(limit))),
+            false => self.failures.get_or_insert((now, now)).1 = now,
+        }
+        let failures = self.failures;
+        failures.is_some_and(|(first, latest)| latest - first >= limit)
+    }
+
+    /// Records that a move to the incarnation `boot` of the node has been given up.
+    pub(super) fn give_up(&mut self, boot: Option<u128>, now: Instant) {
+        self.given_up = Some(GivenUp {
+            boot,
+            count: self.strikes().saturating_add(1).min(STRIKES_MAX),
+            latest: now,
+        });
+    }
+
+    /// Records that a move to the node has succeeded.
+    pub(super) const fn succeed(&mut self) {
+        self.given_up = None;
+    }
+
+    /// Returns the number of moves to the node that have been given up in a row.
+    pub(super) fn strikes(&self) -> u32 {
+        self.given_up.map_or(0, |it| it.count)
+    }
+
+    /// Returns whether the node should receive no replica for now. That lasts for `pause` after a
+    /// move has been given up, twice as long after each further one, and ends with a restart.
+    pub(super) fn is_avoided(
+        &mut self,
+        boot: impl FnOnce() -> Option<u128>,
+        pause: Duration,
+        now: Instant,
+    ) -> bool {
+        self.given_up.take_if(|it| it.boot != boot());
+        let given_up = self.given_up;
+        given_up.is_some_and(|it| now - it.latest < pause * (1 << (it.count - 1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Returns the seconds at which a node counts as lost, if it works at the given seconds.
+    fn lost(works: impl Fn(u32) -> bool) -> Vec<u32> {
+        let (mut history, start) = (History::default(), Instant::now());
+        let is_lost = |&at: &u32| history.is_lost(works(at), 15 * SECOND, start + at * SECOND);
+        (0..40).filter(is_lost).collect()
+    }
+
+    #[test]
+    fn node_is_lost_from_the_limit_until_it_has_worked_steadily() {
+        assert_eq!(lost(|at| at > 14), [0; 0]);
+        assert_eq!(lost(|at| at > 20), Vec::from_iter(15..30));
+        assert_eq!(lost(|at| at % 5 != 0), Vec::from_iter(15..40));
+        assert_eq!(lost(|at| at % 11 != 0), [0; 0]);
+    }
+
+    #[test]
+    fn node_is_avoided_twice_as_long_after_each_failed_move_until_it_restarts() {
+        let (mut history, now) = (History::default(), Instant::now());
+        for seconds in [1, 2, 4, 8, 16, 32, 32] {
+            history.give_up(Some(7), now);
+            let end = now + seconds * SECOND;
+            assert!(history.is_avoided(|| Some(7), SECOND, end - SECOND / 2));
+            assert!(!history.is_avoided(|| Some(7), SECOND, end));
+        }
+        assert!(!history.is_avoided(|| Some(8), SECOND, now));
+        assert_eq!(history.strikes(), 0);
+    }
+}

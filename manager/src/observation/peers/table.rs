@@ -1,0 +1,247 @@
+//! The table of observations, and the verdicts that follow from it. This module does no I/O.
+//!
+//! The verdicts only rank candidates. They never decide whether a node may vote, whether a read is
+//! current or whether data may be deleted, so a wrong verdict costs an election or a delay at most.
+//! A node about which nothing is known counts as fit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quicraft_storage::{CopyProgress, CopyStage};
+
+use super::report::{Condition, Disk, Trouble};
+use crate::requests::control::Links;
+
+/// How well a node responds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Link {
+    #[default]
+    Up,
+    /// The node repeatedly responds much later than usual.
+    Slow,
+    Down,
+}
+
+/// The suitability of a replica as its group's leader, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fitness {
+    #[default]
+    Fit,
+    /// The replica can lead, but its node is slow, low on space, or about to stop.
+    Impaired,
+    /// The replica would respond only after it has applied its backlog.
+    Lagging,
+    Unable,
+}
+
+/// Everything that is known about one node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Row {
+    pub(crate) link: Link,
+    pub(crate) disk: Disk,
+    /// Whether the node is drained, or is being removed.
+    pub(crate) is_stopping: bool,
+    /// Whether the node has not worked for so long that its replicas should be rebuilt elsewhere.
+    pub(crate) is_lost: bool,
+    /// Whether a move to the node has recently been given up.
+    pub(crate) is_avoided: bool,
+    pub(crate) condition: Arc<Condition>,
+}
+
+impl Row {
+    /// Returns whether the node as a whole does its work.
+    pub(super) fn is_working(&self) -> bool {
+        self.link != Link::Down && self.disk != Disk::Stalled && !self.condition.is_out
+    }
+
+    /// Returns the values that change only when something happens to the node.
+    fn summary(&self) -> impl PartialEq {
+        let flags = [
+            self.is_stopping,
+            self.is_lost,
+            self.is_avoided,
+            self.condition.is_out,
+        ];
+        (self.link, self.disk, flags, &self.condition.troubles)
+    }
+}
+
+/// The observations of all nodes at one moment.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Table {
+    pub(crate) rows: BTreeMap<u64, Row>,
+    /// The group ID and the node of each replica that this node has seen outvoted.
+    pub(crate) outvoted: BTreeSet<(u64, u64)>,
+    /// The links of the nodes that were asked for them, by reporting node.
+    pub(crate) links: BTreeMap<u64, Links>,
+    /// The IDs of the groups whose leader the controller could not find.
+    pub(crate) leaderless: BTreeSet<u64>,
+    /// Whether a node has joined or changed its zone within the rebalancing delay.
+    pub(crate) is_growing: bool,
+}
+
+impl Table {
+    /// Returns whether the verdicts about all nodes and replicas are the same as in `other`.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        let [own, theirs] = [self, other].map(|it| it.rows.iter().map(|it| (it.0, it.1.summary())));
+        self.outvoted == other.outvoted && self.leaderless == other.leaderless && own.eq(theirs)
+    }
+
+    fn holds(&self, node: u64, is_fine: impl Fn(&Row) -> bool) -> bool {
+        self.rows.get(&node).is_none_or(is_fine)
+    }
+
+    /// Returns whether `node` is connected and responds.
+    pub(crate) fn is_up(&self, node: u64) -> bool {
+        self.holds(node, |row| row.link != Link::Down)
+    }
+
+    /// Returns whether another node that responds has no link to `node` either.
+    pub(crate) fn is_reported_down(&self, node: u64) -> bool {
+        let mut rows = self.rows.values().filter(|row| row.link != Link::Down);
+        rows.any(|row| row.condition.down.contains(&node))
+    }
+
+    /// Returns this table with every node counted as up that only this node cannot reach.
+    pub(crate) fn seen_by_peers(mut self) -> Self {
+        let nodes = self.rows.keys().copied();
+        let hidden = Vec::from_iter(nodes.filter(|&it| !self.is_reported_down(it)));
+        for node in hidden {
+            self.rows.entry(node).or_default().link = Link::Up;
+        }
+        self
+    }
+
+    /// Returns whether either of two nodes reports that it has no link to the other.
+    pub(super) fn is_cut(&self, one: u64, other: u64) -> bool {
+        [(one, other), (other, one)]
+            .iter()
+            .any(|(from, to)| match self.links.get(from) {
+                Some(links) => links.get(to) == Some(&None),
+                None => !self.holds(*from, |row| !row.condition.down.contains(to)),
+            })
+    }
+
+    /// See [`Condition::is_out`].
+    pub(super) fn is_out(&self, node: u64) -> bool {
+        !self.holds(node, |row| !row.condition.is_out)
+    }
+
+    /// Returns whether `node` works, and serves every group that other nodes serve.
+    pub(crate) fn is_sound(&self, node: u64) -> bool {
+        self.holds(node, |row| row.is_working() && !row.condition.is_impaired)
+    }
+
+    /// Returns whether `node` is drained, or is being removed.
+    pub(crate) fn is_stopping(&self, node: u64) -> bool {
+        !self.holds(node, |row| !row.is_stopping)
+    }
+
+    pub(crate) fn is_lost(&self, node: u64) -> bool {
+        !self.holds(node, |row| !row.is_lost)
+    }
+
+    pub(crate) fn disk(&self, node: u64) -> Disk {
+        self.rows.get(&node).map_or(Disk::Working, |row| row.disk)
+    }
+
+    /// See [`Condition::room`].
+    pub(crate) fn room(&self, node: u64) -> Option<i64> {
+        self.rows.get(&node)?.condition.room
+    }
+
+    /// Returns the trouble of the replica that `node` has of the group with the ID `group`.
+    pub(crate) fn trouble(&self, node: u64, group: u64) -> Option<Trouble> {
+        let row = self.rows.get(&node);
+        let reported = row.and_then(|row| row.condition.troubles.get(&group).copied());
+        let is_outvoted = self.outvoted.contains(&(group, node));
+        reported.max(is_outvoted.then_some(Trouble::Outvoted))
+    }
+
+    /// Records the `trouble` of a replica, unless a worse one is known.
+    pub(crate) fn add_trouble(&mut self, node: u64, group: u64, trouble: Trouble) {
+        let condition = Arc::make_mut(&mut self.rows.entry(node).or_default().condition);
+        let worst = condition.troubles.entry(group).or_insert(trouble);
+        *worst = trouble.max(*worst);
+    }
+
+    /// Returns whether `node` stores the entries of a group, and so counts towards its majority.
+    pub(crate) fn can_store(&self, node: u64, group: u64) -> bool {
+        let trouble = self.trouble(node, group);
+        self.is_up(node)
+            && self.disk(node) != Disk::Stalled
+            && !matches!(trouble, Some(Trouble::Full | Trouble::Failed))
+    }
+
+    /// Returns whether `node` may be given a replica or a vote.
+    pub(crate) fn may_receive(&self, node: u64) -> bool {
+        self.holds(node, |row| {
+            row.is_working() && row.disk == Disk::Working && !row.is_lost && !row.is_avoided
+        })
+    }
+
+    /// Returns the suitability of `node` as the leader of a group. This node's link to `node` does
+    /// not count, because only the group's leader needs that link for a transfer.
+    pub(crate) fn fitness(&self, node: u64, group: u64) -> Fitness {
+        let of_node = self.rows.get(&node).map_or(Fitness::Fit, |row| {
+            let is_impaired = row.link == Link::Slow || row.is_stopping;
+            match (row.disk, is_impaired) {
+                (Disk::Stalled, _) => Fitness::Unable,
+                (Disk::Low, _) | (_, true) => Fitness::Impaired,
+                (Disk::Working, false) => Fitness::Fit,
+            }
+        });
+        of_node.max(match self.trouble(node, group) {
+            None => Fitness::Fit,
+            Some(Trouble::Behind | Trouble::Stuck) => Fitness::Lagging,
+            Some(Trouble::Outvoted | Trouble::Full | Trouble::Failed) => Fitness::Unable,
+        })
+    }
+
+    /// Returns the stages of copies that the nodes report, each with its node.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = (u64, CopyProgress)> {
+        let rows = self.rows.iter().filter(|(_, row)| row.link != Link::Down);
+        rows.flat_map(|(&node, row)| row.condition.copies.iter().map(move |&it| (node, it)))
+    }
+
+    /// Returns the most advanced stage and its bytes, among the stages of `group` that `counts`
+    /// accepts together with their node.
+    pub(crate) fn furthest_copy(
+        &self,
+        group: u64,
+        counts: impl Fn(u64, CopyStage) -> bool,
+    ) -> Option<(CopyStage, u64)> {
+        let copies = self
+            .copies()
+            .filter(|(node, it)| it.group == group && counts(*node, it.stage));
+        copies.map(|(_, it)| (it.stage, it.bytes)).max()
+    }
+
+    /// Returns the progress of an operation, if some node reports that it is carrying it out.
+    pub(crate) fn progress_of(&self, operation: u64) -> Option<&str> {
+        let mut rows = self.rows.values().filter(|row| row.link != Link::Down);
+        rows.find_map(|row| row.condition.operations.get(&operation).map(String::as_str))
+    }
+}
+
+#[cfg(test)]
+impl Table {
+    /// Returns this table after `change` has been applied to the rows of `nodes`.
+    pub(crate) fn with(mut self, nodes: &[u64], change: impl Fn(&mut Row)) -> Self {
+        for &node in nodes {
+            change(self.rows.entry(node).or_default());
+        }
+        self
+    }
+
+    /// Returns this table with the link between two nodes down.
+    pub(crate) fn cut(mut self, one: u64, other: u64) -> Self {
+        self.links.entry(one).or_default().insert(other, None);
+        self
+    }
+
+    /// Returns a table in which only `nodes` have a problem: they are down.
+    pub(crate) fn down(nodes: &[u64]) -> Self {
+        Self::default().with(nodes, |row| row.link = Link::Down)
+    }
+}

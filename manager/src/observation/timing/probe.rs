@@ -1,0 +1,353 @@
+//! Probes the nodes that share a group with this node, and responds to their probes.
+
+use std::collections::BTreeMap;
+use std::mem::replace;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+use quicraft_transport::link::{CallLane, Request};
+use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::service::{CallContext, Service};
+use quicraft_transport::task::detach;
+use quicraft_transport::{
+    CallError, GroupId, NodeId, Peer, Refusal, RefusalCode, TransportHandle, chance,
+};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::detector::Detector;
+use super::lateness::{Lateness, Traffic};
+use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
+use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
+use super::{PeerView, Role, Signals};
+use crate::data::config::PROBES;
+use crate::lock::lock;
+use crate::requests::forward::encoded;
+
+/// The method of a probe. No group serves it, in case a node with fixed timing runs a group with
+/// the ID [`PROBES`].
+const PROBE: u16 = 0x200;
+
+/// The first protocol version with probes.
+const FIRST_VERSION: u16 = 5;
+
+/// The state of adaptive timing that all groups of a node share.
+pub(crate) struct Probes {
+    transport: TransportHandle,
+    timeout_min: Duration,
+    roles: Mutex<OwnRoles>,
+    groups: Mutex<BTreeMap<u64, Arc<Signals>>>,
+    peers: Mutex<BTreeMap<u64, Weak<PeerProbe>>>,
+    /// The earliest time at which another idle group may start an election.
+    next_election: Mutex<Instant>,
+    started: Instant,
+}
+
+/// The liveness and roles of one peer. The peer is probed until this value is dropped.
+pub(crate) struct PeerProbe(Mutex<Probed>);
+
+struct Probed {
+    detector: Detector,
+    lateness: Lateness,
+    /// The result of [`Probes::is_slow`], as of the last update.
+    is_slow: bool,
+    /// `None` if the peer uses fixed timing, or has not responded yet.
+    roles: Option<PeerRoles>,
+}
+
+/// The groups that the outcome of a probe affects.
+enum Affected {
+    All,
+    Only(Vec<u64>),
+}
+
+impl Probes {
+    pub(crate) fn new(transport: TransportHandle, timeout_min: Duration) -> Self {
+        Self {
+            transport,
+            timeout_min,
+            roles: Mutex::new(OwnRoles::new(chance::random())),
+            groups: Mutex::default(),
+            peers: Mutex::default(),
+            next_election: Mutex::new(Instant::now()),
+            started: Instant::now(),
+        }
+    }
+
+    /// Returns the shortest possible failure timeout.
+    pub(crate) const fn timeout_min(&self) -> Duration {
+        self.timeout_min
+    }
+
+    /// Returns the longest failure timeout of any peer.
+    pub(crate) fn longest_timeout(&self) -> Duration {
+        let peers = lock(&self.peers);
+        let probes = peers.values().filter_map(Weak::upgrade);
+        let timeouts = probes.map(|probe| lock(&probe.0).detector.timeout());
+        timeouts.fold(self.timeout_min, Duration::max)
+    }
+
+    /// Returns the nodes that are being probed.
+    pub(crate) fn peers(&self) -> Vec<u64> {
+        let peers = lock(&self.peers);
+        let probed = peers.iter().filter(|(_, probe)| probe.strong_count() > 0);
+        probed.map(|(&node, _)| node).collect()
+    }
+
+    /// Adds a group, whose `signals` are then notified of changes in its peers.
+    pub(crate) fn open(&self, group: GroupId, signals: Arc<Signals>) {
+        lock(&self.groups).insert(group.get(), signals);
+    }
+
+    /// Reports this node's role in a group to its peers, or its absence after the group has stopped.
+    /// Does nothing if the group has been opened again with other `signals`.
+    pub(crate) fn announce(&self, group: GroupId, signals: &Arc<Signals>, role: Role) {
+        let (mut groups, group) = (lock(&self.groups), group.get());
+        if groups
+            .get(&group)
+            .is_some_and(|it| Arc::ptr_eq(it, signals))
+        {
+            lock(&self.roles).set(group, role);
+            if role == Role::Absent {
+                groups.remove(&group);
+            }
+        }
+    }
+
+    /// Starts probing `node`, unless another group already does.
+    pub(crate) fn watch(self: &Arc<Self>, node: NodeId) -> Arc<PeerProbe> {
+        let mut peers = lock(&self.peers);
+        if let Some(probe) = peers.get(&node.get()).and_then(Weak::upgrade) {
+            return probe;
+        }
+        let probe = Arc::new(PeerProbe(Mutex::new(self.unprobed())));
+        peers.retain(|_, probe| probe.strong_count() > 0);
+        peers.insert(node.get(), Arc::downgrade(&probe));
+        let probing = Arc::clone(self).probe(self.transport.peer(node), Arc::downgrade(&probe));
+        detach(self.transport.runtime(), probing);
+        probe
+    }
+
+    /// Returns the liveness of `node` and its role in `group`. A node that has not been probed yet counts
+    /// as alive.
+    pub(crate) fn view(&self, node: u64, group: GroupId) -> PeerView {
+        match self.peer(node) {
+            Some(probe) => lock(&probe.0).view(group),
+            None => self.unprobed().view(group),
+        }
+    }
+
+    /// Returns whether `node` is slow, while a majority of this node and its peers is punctual. If
+    /// most peers are late, the cause is this node or the whole network.
+    pub(crate) fn is_slow(&self, node: u64) -> bool {
+        self.peer(node).is_some_and(|probe| lock(&probe.0).is_slow)
+    }
+
+    fn is_majority_punctual(&self) -> bool {
+        let is_punctual = |it: &Probed| it.detector.is_alive() && it.lateness.is_punctual();
+        let peers = lock(&self.peers);
+        let probes = peers.values().filter_map(Weak::upgrade);
+        let (all, punctual) = probes.fold((1, 1), |(all, punctual), probe| {
+            (
+                all + 1,
+                punctual + usize::from(is_punctual(&lock(&probe.0))),
+            )
+        });
+        punctual > all / 2
+    }
+
+    /// Returns the time since `node` last responded, if it is alive and reports that it runs
+    /// `group`.
+    pub(crate) fn since_confirmed(&self, node: u64, group: GroupId) -> Option<Duration> {
+        let probe = self.peer(node)?;
+        let probed = lock(&probe.0);
+        let view = probed.view(group);
+        (view.is_present() && view.role.is_some()).then(|| probed.detector.silence())
+    }
+
+    /// Returns the time from which all groups of this node count their ticks.
+    pub(crate) const fn started(&self) -> Instant {
+        self.started
+    }
+
+    /// Reserves the next free time at which an idle group may start an election.
+    pub(crate) fn reserve_election(&self, now: Instant) -> Instant {
+        let mut next = lock(&self.next_election);
+        let reserved = now.max(*next);
+        *next = reserved + IDLE_ELECTION_INTERVAL;
+        reserved
+    }
+
+    fn peer(&self, node: u64) -> Option<Arc<PeerProbe>> {
+        lock(&self.peers).get(&node)?.upgrade()
+    }
+
+    const fn unprobed(&self) -> Probed {
+        Probed {
+            detector: Detector::new(self.timeout_min),
+            lateness: Lateness::new(),
+            is_slow: false,
+            roles: None,
+        }
+    }
+
+    /// Probes `peer` once per interval, with one probe in flight, until no group needs it.
+    async fn probe(self: Arc<Self>, peer: Peer, probe: Weak<PeerProbe>) -> Option<()> {
+        let mut ticks = interval(self.unprobed().detector.interval());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticks.tick().await;
+        let tick = |probed: &mut Probed| {
+            probed.detector.tick(peer.rtt());
+            Affected::Only(Vec::new())
+        };
+        let mut previous = Traffic::of(&peer.status());
+        while let Some(cursor) = probe.upgrade().map(|probe| lock(&probe.0).cursor()) {
+            let before = Traffic::of(&peer.status());
+            let (sent, mut asking) = (Instant::now(), pin!(ask(&peer, cursor)));
+            let response = loop {
+                tokio::select! {
+                    biased;
+                    response = &mut asking => break response,
+                    _ = ticks.tick() => self.update(&peer, &probe, tick)?,
+                }
+            };
+            if let Ok(changes) = response {
+                let (round_trip, after) = (sent.elapsed(), Traffic::of(&peer.status()));
+                let load = after.load_since(before, previous);
+                self.update(&peer, &probe, |it| {
+                    it.lateness
+                        .responded(round_trip, load, after, self.timeout_min);
+                    it.responded(round_trip, changes)
+                })?;
+            }
+            previous = before;
+            ticks.tick().await;
+            self.update(&peer, &probe, tick)?;
+        }
+        None
+    }
+
+    /// Applies `change` to the state of a peer, and wakes the groups that it affects. Returns `None`
+    /// if no group needs the peer any longer.
+    fn update(
+        &self,
+        peer: &Peer,
+        probe: &Weak<PeerProbe>,
+        change: impl FnOnce(&mut Probed) -> Affected,
+    ) -> Option<()> {
+        let probe = probe.upgrade()?;
+        // The check of the majority locks every probe, so it must run while this one is unlocked.
+        let is_late = lock(&probe.0).lateness.is_slow();
+        let slow = is_late && self.is_majority_punctual();
+        let mut probed = lock(&probe.0);
+        let before = (
+            probed.detector.is_alive(),
+            replace(&mut probed.is_slow, slow),
+        );
+        let mut affected = change(&mut probed);
+        let (alive, timeout) = (probed.detector.is_alive(), probed.detector.timeout());
+        drop(probed);
+        if (alive, slow) != before {
+            affected = Affected::All;
+            tracing::debug!(
+                target: "quicraft::timing",
+                node = %self.transport.node_id(), peer = %peer.id(), alive, slow, ?timeout,
+                "the condition of a peer has changed"
+            );
+        }
+        let groups = lock(&self.groups);
+        match affected {
+            Affected::All => groups.values().for_each(|it| it.record_peer_change()),
+            Affected::Only(changed) => {
+                let changed = changed.iter().filter_map(|group| groups.get(group));
+                changed.for_each(|it| it.record_peer_change());
+            }
+        }
+        Some(())
+    }
+}
+
+impl Probed {
+    fn cursor(&self) -> Cursor {
+        let roles = self.roles.as_ref();
+        roles.map(PeerRoles::cursor).unwrap_or_default()
+    }
+
+    fn view(&self, group: GroupId) -> PeerView {
+        PeerView {
+            alive: self.detector.is_alive(),
+            timeout: self.detector.timeout(),
+            round_trip: self.detector.round_trip(),
+            role: self.roles.as_ref().map(|roles| roles.get(group.get())),
+        }
+    }
+
+    /// Records a response. `changes` is `None` if the peer uses fixed timing.
+    fn responded(&mut self, round_trip: Duration, changes: Option<Changes>) -> Affected {
+        self.detector.responded(round_trip);
+        let has_switched = changes.is_some() != self.roles.is_some();
+        let changed = match changes {
+            Some(changes) => self.roles.get_or_insert_default().apply(changes),
+            None => {
+                self.roles = None;
+                Vec::new()
+            }
+        };
+        match has_switched {
+            true => Affected::All,
+            false => Affected::Only(changed),
+        }
+    }
+}
+
+/// The peer did not respond to a probe.
+struct NoResponse;
+
+/// Sends one probe. Returns `None` if the peer is alive but uses fixed timing.
+async fn ask(peer: &Peer, cursor: Cursor) -> Result<Option<Changes>, NoResponse> {
+    if peer.is_linked() && peer.version().is_some_and(|it| it < FIRST_VERSION) {
+        return Ok(None);
+    }
+    let request = Request::new(PROBES, PROBE, encoded(&cursor).map_err(|_| NoResponse)?);
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    match peer.call(CallLane::Control, request, deadline).await {
+        Ok(response) => RaftCodec::decode(&response)
+            .map_err(|_| NoResponse)
+            .map(Some),
+        Err(CallError::Refused { refusal, .. })
+            if matches!(
+                refusal.code,
+                RefusalCode::UnknownGroup | RefusalCode::UnknownMethod
+            ) =>
+        {
+            Ok(None)
+        }
+        Err(_) => Err(NoResponse),
+    }
+}
+
+impl Probes {
+    fn respond(&self, method: u16, body: &[u8]) -> Result<Bytes, Refusal> {
+        if method != PROBE {
+            let text = format!("method {method} is not a probe");
+            return Err(Refusal::new(RefusalCode::UnknownMethod, text));
+        }
+        let known = RaftCodec::decode(body)
+            .map_err(|error| Refusal::new(RefusalCode::Undecodable, error.in_full()))?;
+        let changes = lock(&self.roles).since(known);
+        encoded(&changes).map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
+    }
+}
+
+impl Service for Probes {
+    fn call(
+        &self,
+        context: CallContext,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        ready(self.respond(context.method, &body)).boxed()
+    }
+}

@@ -1,0 +1,291 @@
+//! Limits the requests that this node makes to a group, and builds the errors for those requests.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quicraft_transport::connection_state::Backoff;
+use quicraft_transport::{GroupId, LinkState, NodeId, TransportHandle};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
+use tokio::time::{Instant, timeout_at};
+
+use super::MemberError;
+use super::group_queue::GroupQueue;
+use super::leader_queue::LeaderQueues;
+use super::meter::CommandMeter;
+use crate::data::config::RaftManagerConfig;
+use crate::data::health::{Reason, nodes};
+use crate::lock::lock;
+use crate::{GroupName, NodeAt, OperationError, RequestError};
+
+/// Returns `true` if `node` is the local node or is currently connected to the local node.
+pub(crate) fn reaches(handle: &TransportHandle, node: u64) -> bool {
+    let id = NodeId::new(node);
+    id.is_ok_and(|id| id == handle.node_id() || handle.peer(id).is_linked())
+}
+
+/// Describes why `node` does not respond, including any refusal of this node.
+pub(crate) fn link_problem(transport: &TransportHandle, node: u64) -> String {
+    match NodeId::new(node).map(|node| transport.peer(node).status().state) {
+        Ok(LinkState::Down(cause) | LinkState::Parked(cause)) => cause,
+        _ => "it does not respond".to_owned(),
+    }
+}
+
+/// The maximum number of unreachable peers that one error names. This covers a group of five.
+const PEERS_NAMED_MAX: usize = 4;
+
+/// The problems in the node's latest health report, for the errors of its requests. Clones share the
+/// same problems.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Concerns(Arc<Mutex<Vec<Reason>>>);
+
+impl Concerns {
+    pub(crate) fn set(&self, reasons: Vec<Reason>) {
+        *lock(&self.0) = reasons;
+    }
+
+    fn text(&self) -> String {
+        Vec::from_iter(lock(&self.0).iter().map(Reason::to_string)).join("; and ")
+    }
+
+    /// Adds the problems to the `text` of an error in `group`. If one of them explains the error, it
+    /// comes first, because the short form of an error shows only the first clause.
+    fn explain(&self, group: &GroupName, text: String) -> String {
+        let cause = lock(&self.0).iter().find_map(|it| it.cause_in(group));
+        let cause = cause.map(|it| it + "; ").unwrap_or_default();
+        match self.text().as_str() {
+            "" => text,
+            concerns => format!("{cause}{text}; this node reports that {concerns}"),
+        }
+    }
+}
+
+/// The state shared by all requests that this node makes to one group. The node does not have to
+/// host the group.
+pub(crate) struct Origin {
+    pub(crate) name: GroupName,
+    pub(crate) id: GroupId,
+    pub(crate) handle: TransportHandle,
+    pub(crate) config: Arc<RaftManagerConfig>,
+    pub(crate) meter: CommandMeter,
+    requests: Arc<Semaphore>,
+    pub(super) leaders: Arc<LeaderQueues>,
+    /// The leader may refuse one kind of request and serve the others, so each kind has its own queue.
+    pub(super) proposals: Arc<GroupQueue>,
+    pub(super) reads: Arc<GroupQueue>,
+    pub(super) queries: Arc<GroupQueue>,
+    /// Whether the application's proposals and reads are refused. Membership changes and leadership
+    /// transfers are still allowed.
+    refusing: AtomicBool,
+    /// Whether this node was removed from its cluster, so that no peer responds to it.
+    removed: AtomicBool,
+    /// Whether the local replica stores no more entries, because its disk is almost full.
+    spared: AtomicBool,
+    /// Whether the state of the local replica differs from that of the majority.
+    outvoted: AtomicBool,
+    concerns: Concerns,
+}
+
+impl Origin {
+    pub(crate) fn new(
+        name: GroupName,
+        id: GroupId,
+        handle: TransportHandle,
+        config: Arc<RaftManagerConfig>,
+        concerns: Concerns,
+        leaders: Arc<LeaderQueues>,
+    ) -> Self {
+        Self {
+            requests: Arc::new(Semaphore::new(config.requests_max)),
+            leaders,
+            proposals: Arc::default(),
+            reads: Arc::default(),
+            queries: Arc::default(),
+            meter: CommandMeter::new(&name),
+            refusing: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
+            spared: AtomicBool::new(false),
+            outvoted: AtomicBool::new(false),
+            concerns,
+            name,
+            id,
+            handle,
+            config,
+        }
+    }
+
+    pub(crate) fn me(&self) -> u64 {
+        self.handle.node_id().get()
+    }
+
+    /// Acquires a permit for one request that is queued or in flight.
+    pub(super) fn admit(&self) -> Result<OwnedSemaphorePermit, RequestError> {
+        let permit = Arc::clone(&self.requests).try_acquire_owned();
+        permit.map_err(|error| match error {
+            TryAcquireError::Closed => self.stopped(),
+            TryAcquireError::NoPermits => self.overloaded(self.config.requests_max),
+        })
+    }
+
+    pub(super) fn overloaded(&self, limit: usize) -> RequestError {
+        let group = self.name.clone();
+        RequestError::Overloaded { group, limit }
+    }
+
+    /// Returns whether the node's latest health report has any problem.
+    pub(super) fn has_concerns(&self) -> bool {
+        !lock(&self.concerns.0).is_empty()
+    }
+
+    /// Refuses all further proposals and reads from the application.
+    pub(crate) fn refuse(&self) {
+        self.refusing.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that this node was removed from its cluster. New requests are refused, and requests
+    /// that are looking for a leader give up.
+    pub(crate) fn mark_removed(&self) {
+        self.refuse();
+        self.removed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`Origin::mark_removed`] was called.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the local replica refuses entries and snapshots to save disk space.
+    pub(crate) fn set_spared(&self, is_spared: bool) {
+        self.spared.store(is_spared, Ordering::Relaxed);
+    }
+
+    /// Returns the value of the last call to [`Origin::set_spared`].
+    pub(crate) fn is_spared(&self) -> bool {
+        self.spared.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the local replica refuses requests because it differs from the majority.
+    pub(crate) fn set_outvoted(&self, is_outvoted: bool) {
+        self.outvoted.store(is_outvoted, Ordering::Relaxed);
+    }
+
+    /// Returns the value of the last call to [`Origin::set_outvoted`].
+    pub(crate) fn is_outvoted(&self) -> bool {
+        self.outvoted.load(Ordering::Relaxed)
+    }
+
+    /// Checks that the application may start a proposal or a read.
+    pub(crate) fn accepts(&self) -> Result<(), RequestError> {
+        if self.refusing.load(Ordering::Relaxed) {
+            return Err(self.stopped());
+        }
+        if self.is_outvoted() {
+            let (group, node) = (self.name.clone(), self.me());
+            return Err(RequestError::Outvoted { group, node });
+        }
+        Ok(())
+    }
+
+    /// Waits until no request is in flight or `deadline` passes. Returns the number of requests
+    /// that are still in flight.
+    pub(crate) async fn settle(&self, deadline: Instant) -> usize {
+        let all = self.config.requests_max;
+        let idle = self
+            .requests
+            .acquire_many(u32::try_from(all).unwrap_or(u32::MAX));
+        match timeout_at(deadline, idle).await {
+            Ok(_) => 0,
+            Err(_) => all.saturating_sub(self.requests.available_permits()),
+        }
+    }
+
+    /// Refuses all further requests.
+    pub(crate) fn close(&self) {
+        self.requests.close();
+    }
+
+    /// Returns whether all further requests are refused.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.requests.is_closed()
+    }
+
+    pub(crate) fn backoff(&self) -> Backoff {
+        Backoff::new(self.config.retry_min, self.config.retry_max)
+    }
+
+    /// Returns the ID and last known address of `node`, for use in an error.
+    pub(crate) fn node_at(&self, node: u64) -> NodeAt {
+        NodeAt::of(&self.handle, node)
+    }
+
+    /// Returns the error for a group that is stopping on this node.
+    pub(crate) fn stopped(&self) -> RequestError {
+        let group = self.name.clone();
+        RequestError::Stopped { group }
+    }
+
+    /// Returns the error for a request that no node served in time.
+    pub(crate) fn no_leader(
+        &self,
+        leader: Option<u64>,
+        waited: Duration,
+        last: String,
+    ) -> RequestError {
+        RequestError::NoLeader {
+            group: self.name.clone(),
+            leader: leader.map(|node| self.node_at(node)),
+            waited,
+            last: self.concerns.explain(&self.name, last),
+        }
+    }
+
+    /// Adds those of `voters` to which there is no link to `text`, each with the cause. The health
+    /// report lists the causes only after its grace period, and they are not repeated then.
+    pub(super) fn with_unreachable(&self, text: String, mut voters: Vec<u64>) -> String {
+        voters.retain(|&it| !reaches(&self.handle, it));
+        voters.truncate(PEERS_NAMED_MAX);
+        if voters.is_empty() {
+            return text;
+        }
+        let cause = |&it: &u64| format!("; node {it}: {}", link_problem(&self.handle, it));
+        let concerns = self.concerns.text();
+        let causes = voters.iter().map(cause).filter(|it| !concerns.contains(it));
+        let text = format!("this node cannot reach {}; {text}", nodes(&voters));
+        causes.fold(text, |all, it| all + &it)
+    }
+
+    /// Converts the error from one attempt into the error that the application sees. `asked` is the
+    /// node that the attempt was sent to.
+    pub(crate) fn error(&self, asked: u64, error: MemberError) -> RequestError {
+        let (group, asked) = (self.name.clone(), self.node_at(asked));
+        match error {
+            MemberError::TooLarge { size, limit } => RequestError::TooLarge { group, size, limit },
+            MemberError::Unsendable(reason) => RequestError::Unsendable { group, reason },
+            MemberError::Failed(reason) => RequestError::Failed {
+                group,
+                asked,
+                reason,
+            },
+            other => RequestError::Unknown {
+                group,
+                asked,
+                reason: self.concerns.explain(&self.name, other.to_string()),
+            },
+        }
+    }
+
+    /// Returns the error for an operation that did not finish within `limit`.
+    pub(crate) fn timed_out(&self, limit: Duration) -> OperationError {
+        let group = self.name.clone();
+        OperationError::Timeout { group, limit }
+    }
+
+    /// Returns the error for a group that has failed on this node.
+    pub(crate) fn failed(&self, reason: impl ToString) -> OperationError {
+        OperationError::Failed {
+            group: self.name.clone(),
+            reason: reason.to_string(),
+        }
+    }
+}
