@@ -18,7 +18,7 @@ const JOBS: usize = 20;
 const LEASE: Duration = Duration::from_secs(30);
 
 #[derive(Default, Serialize, Deserialize)]
-struct Queue {
+pub(crate) struct Queue {
     waiting: VecDeque<String>,
     /// The jobs that workers have leased, by token. A token is never reused.
     leased: BTreeMap<u64, Lease>,
@@ -32,14 +32,14 @@ struct Lease {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Command {
+pub(crate) enum Command {
     Submit { job: String },
     Lease,
     Complete { token: u64 },
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Response {
+pub(crate) enum Response {
     Done,
     Leased { token: u64, job: String },
     NoJob,
@@ -65,6 +65,11 @@ impl StateMachine for Queue {
                 None => Response::LeaseExpired,
             },
         }
+    }
+
+    /// Workers must be able to drain the queue while a disk is low on space.
+    fn frees_space(command: &Command) -> bool {
+        matches!(command, Command::Lease | Command::Complete { .. })
     }
 
     fn next_timer(&self) -> Option<SystemTime> {

@@ -11,6 +11,10 @@ mod durable;
 mod failures;
 mod file_state;
 mod isolation;
+#[path = "../../examples/job_queue.rs"]
+#[expect(dead_code, reason = "the example has its own entry point")]
+mod job_queue;
+mod jobs;
 mod limits;
 #[path = "../../examples/notes.rs"]
 #[expect(dead_code, reason = "the example has its own entry point")]
