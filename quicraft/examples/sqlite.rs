@@ -1,29 +1,27 @@
-//! A replicated SQLite database that continues from its own file after a restart. Run it with
+//! An example of [`DurableStateMachine`]: a replicated SQLite database that continues from its own
+//! file after a restart. It is a starting point for your own code, not a SQL product. Run it with
 //! `cargo run -p quicraft --example sqlite`. All nodes must use the same version of SQLite.
 //!
 //! A command is a [`Script`], which runs as one transaction and returns the rows of each statement. A
-//! script that fails changes nothing. A query is a script that only reads.
-//!
-//! Every replica must get the same result, so a script is refused if it:
+//! script that fails changes nothing. A query is a script that only reads. A script is refused if it:
 //!
 //! - Controls transactions, or uses `ATTACH`, `VACUUM`, `ANALYZE`, temporary objects, virtual tables
 //!   other than FTS5 and R*Tree, the table `_bookmarks`, or a pragma that does not describe the schema.
-//! - Calls `random`, `randomblob` or `total_changes`. Pass such values as parameters.
+//! - Calls `random`, `randomblob` or `total_changes`, even in a default. Pass such values as parameters.
 //! - Uses `'now'`, `'localtime'` or `'utc'`. Use `CURRENT_TIMESTAMP`, which is the command's time.
-//! - Uses the largest row ID, after which SQLite would choose row IDs at random.
-//! - Exceeds one of the limits below.
+//! - Makes SQLite choose at random, by using the largest row ID or storing six columns of one name.
+//! - Declares a deferred foreign key. Other foreign keys are enforced, even by `DROP TABLE`.
+//! - Exceeds one of the limits below. Only queries may use `EXPLAIN`.
 //!
-//! Only queries may use `EXPLAIN` and `sqlite_master.rootpage`. Commands must not read the internal
-//! tables of FTS5, whose layout may differ between replicas. Foreign keys are not enforced, because
-//! a deferred one would fail the commit of a whole batch. A single script must not write more than
-//! the disk's reserve, because a full disk stops the shard on that node.
+//! Two rules are not checked. Commands must not read FTS5's internal tables or a view's `table_info`,
+//! which may differ between replicas. A script needs disk space for two copies of each page that it
+//! changes, and these must fit in the disk's reserve, because a full disk stops the shard.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
 
 use quicraft::{
     Bookmark, Context, Digest, DurableStateMachine, NodeBuilder, Queryable, StreamingStateMachine,
@@ -33,8 +31,8 @@ use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{Action, AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
-use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Batch, Connection, ErrorCode, OpenFlags, Statement, ffi, params_from_iter};
+use rusqlite::types::{self, ToSqlOutput, ValueRef};
+use rusqlite::{Batch, Connection, ErrorCode, OpenFlags, Result, Statement, ffi, params_from_iter};
 use serde::{Deserialize, Serialize};
 
 /// The most statements in one script.
@@ -47,17 +45,19 @@ const VALUE_BYTES: usize = 16;
 /// The most steps of SQLite's virtual machine in one script, which take a few seconds. Unlike a
 /// timeout, this ends an endless script at the same point on every replica. Only the steps inside FTS5
 /// vary slightly, so keep scripts that use it well below the limit.
-const STEPS_MAX: u32 = 200_000_000;
+const STEPS_MAX: u64 = 200_000_000;
 /// The number of steps between two checks of that limit.
-const STEPS_PER_CHECK: u16 = 10_000;
+const STEPS_PER_CHECK: u16 = 100;
+/// A recursive statement may store rows without end, so each of its steps counts five times. If a row
+/// exceeds this size, the script starts again with twice the row limit, and each step counts once for
+/// every 16 bytes of that limit. SQLite does not reliably enforce a limit that is smaller than a page.
+const SMALL_ROW_BYTES: i32 = 4 << 10;
+/// The number of free pages that one transaction returns to the disk.
+const VACUUM_PAGES: u32 = 256;
 
-/// The number of bytes after which a file that is being loaded is synced. One large sync would delay
-/// the log.
-const SYNC_BYTES: u64 = 16 << 20;
-
-/// `auto_vacuum` returns the space of deleted rows to the disk.
-const SETUP: &str = "PRAGMA auto_vacuum = FULL; PRAGMA journal_mode = WAL;
-    PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = OFF; PRAGMA journal_size_limit = 16777216;
+/// `auto_vacuum` also gives each table the same root page on every replica.
+const SETUP: &str = "PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON; PRAGMA journal_size_limit = 16777216;
     CREATE TABLE IF NOT EXISTS _bookmarks (number INTEGER PRIMARY KEY, bytes BLOB)";
 
 /// One synchronous write also syncs all earlier commits.
@@ -112,13 +112,24 @@ pub(crate) struct Rows {
     pub(crate) changed: u64,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// What SQLite's callbacks know about the running script.
+#[derive(Default)]
+struct Progress {
+    /// The row limit of recursive statements, or 0 between scripts.
+    row_bytes: i32,
+    /// The command's time, in Unix seconds. A query has none.
+    time: Option<i64>,
+    steps: u64,
+    /// How many times each step of the current statement counts.
+    step_cost: u32,
+    has_last_id: bool,
+    is_recursive: bool,
+    /// The tables that the current statement creates or alters.
+    tables: Vec<String>,
 }
 
-fn unix_seconds(time: SystemTime) -> u64 {
-    let elapsed = time.duration_since(SystemTime::UNIX_EPOCH);
-    elapsed.unwrap_or_default().as_secs()
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn refusal(reason: impl Into<String>) -> rusqlite::Error {
@@ -127,7 +138,7 @@ fn refusal(reason: impl Into<String>) -> rusqlite::Error {
 }
 
 /// Returns the reason for an error that every replica gets, or else the error itself.
-fn explain(error: rusqlite::Error) -> rusqlite::Result<String> {
+fn explain(error: rusqlite::Error) -> Result<String> {
     use ErrorCode::{AuthorizationForStatementDenied, ConstraintViolation, DatabaseLocked};
     use ErrorCode::{OperationInterrupted, ParameterOutOfRange, TooBig, TypeMismatch, Unknown};
 
@@ -148,9 +159,8 @@ fn explain(error: rusqlite::Error) -> rusqlite::Result<String> {
     }
 }
 
-/// Returns whether an action has the same effect on every replica. `may_see_pages` allows reading the
-/// page numbers in the schema.
-fn is_allowed(context: &AuthContext<'_>, may_see_pages: bool) -> bool {
+/// Returns whether an action has the same effect on every replica.
+fn is_allowed(context: &AuthContext<'_>) -> bool {
     use AuthAction as A;
 
     // Virtual tables and `ALTER TABLE` use the last three themselves.
@@ -161,26 +171,15 @@ fn is_allowed(context: &AuthContext<'_>, may_see_pages: bool) -> bool {
         A::Transaction { .. } | A::Savepoint { .. } | A::Attach { .. } | A::Analyze { .. } => false,
         A::Unknown { .. } | A::CreateTempTrigger { .. } => false,
         A::Insert { .. } if context.database_name == Some("temp") => false,
-        A::Pragma {
-            pragma_name,
-            pragma_value,
-        } => {
-            is_in(PRAGMAS, pragma_name)
-                && (pragma_value.is_none() || !is_in("page_size", pragma_name))
-        }
+        A::Pragma { pragma_name, .. } => is_in(PRAGMAS, pragma_name),
         A::CreateVtable { module_name, .. } => is_in("fts5 fts5vocab rtree", module_name),
-        A::Read {
-            table_name: "sqlite_master",
-            column_name: "rootpage",
-        } => may_see_pages,
         A::Read { table_name, .. } => !is_in("dbstat pragma_data_version", table_name),
         _ => true,
     }
 }
 
-/// Replaces the functions whose results would differ between replicas. `time` is the time of the
-/// current script, in Unix seconds.
-fn replace_functions(sql: &Connection, time: &Arc<AtomicU64>) -> rusqlite::Result<()> {
+/// Replaces the functions whose results would differ between replicas.
+fn replace_functions(sql: &Connection, progress: &Arc<Mutex<Progress>>) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     for name in ["random", "randomblob", "total_changes", "fts3_tokenizer"] {
         let refuse = move || refusal(format!("{name}() differs between replicas"));
@@ -188,23 +187,18 @@ fn replace_functions(sql: &Connection, time: &Arc<AtomicU64>) -> rusqlite::Resul
     }
     // This connection still has the original functions.
     let original = Arc::new(Mutex::new(Connection::open_in_memory()?));
-    for (name, format) in [
-        ("current_date", "%F"),
-        ("current_time", "%T"),
-        ("current_timestamp", "%F %T"),
-    ] {
-        let (original, time) = (Arc::clone(&original), Arc::clone(time));
-        sql.create_scalar_function(name, 0, flags, move |_| {
-            let seconds = time.load(Ordering::Relaxed);
-            let query = format!("SELECT strftime('{format}', {seconds}, 'unixepoch')");
-            lock(&original).query_one(&query, [], |row| row.get::<_, String>(0))
+    for (unit, format) in [("date", "%F"), ("time", "%T"), ("timestamp", "%F %T")] {
+        let (original, progress) = (Arc::clone(&original), Arc::clone(progress));
+        sql.create_scalar_function(&*format!("current_{unit}"), 0, flags, move |_| {
+            // A query uses the node's clock.
+            let query = "SELECT strftime(?, ifnull(?, unixepoch()), 'unixepoch')";
+            let arguments = (format, lock(&progress).time);
+            lock(&original).query_one(query, arguments, |row| row.get::<_, String>(0))
         })?;
     }
     for name in "date time datetime julianday unixepoch strftime timediff".split(' ') {
-        let (original, flags) = (
-            Arc::clone(&original),
-            flags | FunctionFlags::SQLITE_DETERMINISTIC,
-        );
+        let original = Arc::clone(&original);
+        let flags = flags | FunctionFlags::SQLITE_DETERMINISTIC;
         sql.create_scalar_function(name, -1, flags, move |call| {
             let arguments = Vec::from_iter((0..call.len()).map(|at| call.get_raw(at)));
             if uses_clock(name, &arguments) {
@@ -214,9 +208,7 @@ fn replace_functions(sql: &Connection, time: &Arc<AtomicU64>) -> rusqlite::Resul
             }
             let query = format!("SELECT {name}({})", vec!["?"; arguments.len()].join(", "));
             let arguments = params_from_iter(arguments.into_iter().map(ToSqlOutput::Borrowed));
-            lock(&original).query_one(&query, arguments, |row| {
-                row.get::<_, rusqlite::types::Value>(0)
-            })
+            lock(&original).query_one(&query, arguments, |row| row.get::<_, types::Value>(0))
         })?;
     }
     Ok(())
@@ -224,83 +216,70 @@ fn replace_functions(sql: &Connection, time: &Arc<AtomicU64>) -> rusqlite::Resul
 
 /// Returns whether a call of the date function `name` would use the clock or the time zone.
 fn uses_clock(name: &str, arguments: &[ValueRef<'_>]) -> bool {
-    let starts_with = |value: &ValueRef<'_>, word: &str| {
-        let start = value.as_bytes().ok().and_then(|it| it.get(..word.len()));
-        start.is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let arguments = arguments
-        .get(usize::from(name == "strftime")..)
-        .unwrap_or_default();
+    let arguments = arguments.iter().skip(usize::from(name == "strftime"));
     let times = if name == "timediff" { 2 } else { 1 };
-    let is_local = |value| {
-        ["now", "localtime", "utc"]
-            .iter()
-            .any(|it| starts_with(value, it))
-    };
-    arguments.is_empty()
-        || arguments.iter().any(is_local)
-        || arguments
-            .iter()
-            .take(times)
-            .any(|it| starts_with(it, "subsec"))
+    arguments.len() == 0
+        || arguments.enumerate().any(|(at, value)| {
+            let text = value.as_bytes().unwrap_or_default().to_ascii_lowercase();
+            let is = |word: &str| text.starts_with(word.as_bytes());
+            is("now") || is("localtime") || is("utc") || at < times && is("subsec")
+        })
 }
 
-/// Runs a script under the restrictions that keep replicas equal. The caller must undo a script that
-/// fails.
-fn run(
-    sql: &Connection,
-    script: &Script,
-    is_query: bool,
-    steps_max: u32,
-) -> rusqlite::Result<Outcome> {
-    // SQLite itself reads page numbers in a statement that drops something.
-    let [is_dropping, has_last_id] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
-    let dropping = Arc::clone(&is_dropping);
-    sql.authorizer(Some(move |context: AuthContext<'_>| {
-        if let AuthAction::DropTable { .. } | AuthAction::DropIndex { .. } = context.action {
-            dropping.store(true, Ordering::Relaxed);
-        }
-        match is_allowed(&context, is_query || dropping.load(Ordering::Relaxed)) {
-            true => Authorization::Allow,
-            false => Authorization::Deny,
-        }
-    }))?;
-    let last_id = Arc::clone(&has_last_id);
-    sql.update_hook(Some(move |_: Action, _: &str, _: &str, id: i64| {
-        last_id.fetch_or(id == i64::MAX, Ordering::Relaxed);
-    }))?;
-    let mut steps = 0_u32;
-    sql.progress_handler(
-        STEPS_PER_CHECK.into(),
-        Some(move || {
-            steps = steps.saturating_add(STEPS_PER_CHECK.into());
-            steps > steps_max
-        }),
-    )?;
-    let length = sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, ROW_BYTES_MAX)?;
-
-    let results = run_statements(sql, script, is_query, &is_dropping);
-
-    sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, length)?;
-    sql.progress_handler(0, None::<fn() -> bool>)?;
-    sql.update_hook(None::<fn(Action, &str, &str, i64)>)?;
-    sql.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
-    match results {
-        // Anything that followed may have depended on a random row ID.
-        _ if has_last_id.load(Ordering::Relaxed) => {
-            Ok(Err("the largest row ID is reserved".to_owned()))
-        }
-        Ok(results) => Ok(Ok(results)),
-        Err(error) => explain(error).map(Err),
+/// Refuses a table with a deferred foreign key, a default that fails or a random column name.
+fn check_table(sql: &Connection, table: &str) -> Result<()> {
+    // A violation would fail the commit of the whole batch.
+    let deferred = "SELECT 1 FROM sqlite_master
+        WHERE name = ? AND sql LIKE '%REFERENCES%DEFERRABLE%INITIALLY%DEFERRED%'";
+    if sql.prepare(deferred)?.exists([table])? {
+        return Err(refusal("a foreign key cannot be INITIALLY DEFERRED"));
     }
+    let mut has_five_duplicates = false;
+    sql.pragma(None, "table_xinfo", table, |column| {
+        // SQLite renames duplicate columns from `id:1` to `id:4`, and then uses random numbers.
+        let name: String = column.get("name")?;
+        let number = name.rsplit_once(':').and_then(|it| it.1.parse().ok());
+        if has_five_duplicates && number > Some(4_u32) {
+            return Err(refusal("six columns have the same name; rename them"));
+        }
+        has_five_duplicates |= number == Some(4);
+        let default: Option<String> = column.get("dflt_value")?;
+        let call = default.filter(|it| it.contains('('));
+        call.map_or(Ok(()), |it| sql.execute_batch(&format!("SELECT {it}")))
+    })
 }
 
-fn run_statements(
-    sql: &Connection,
-    (text, parameters): &Script,
-    is_query: bool,
-    is_dropping: &AtomicBool,
-) -> rusqlite::Result<Vec<Rows>> {
+/// Installs the callbacks that restrict scripts and record their progress.
+fn watch_scripts(sql: &Connection, shared: &Arc<Mutex<Progress>>) -> Result<()> {
+    let progress = Arc::clone(shared);
+    sql.authorizer(Some(move |context: AuthContext<'_>| {
+        let mut progress = lock(&progress);
+        match context.action {
+            _ if progress.row_bytes == 0 => {}
+            _ if !is_allowed(&context) => return Authorization::Deny,
+            AuthAction::Recursive => progress.is_recursive = true,
+            AuthAction::CreateTable { table_name } | AuthAction::AlterTable { table_name, .. } => {
+                progress.tables.push(table_name.to_owned());
+            }
+            _ => {}
+        }
+        Authorization::Allow
+    }))?;
+    let progress = Arc::clone(shared);
+    sql.update_hook(Some(move |_: Action, _: &str, _: &str, id: i64| {
+        lock(&progress).has_last_id |= id == i64::MAX;
+    }))?;
+    let progress = Arc::clone(shared);
+    let count_steps = move || {
+        let mut progress = lock(&progress);
+        progress.steps += u64::from(STEPS_PER_CHECK) * u64::from(progress.step_cost);
+        progress.steps > STEPS_MAX
+    };
+    sql.progress_handler(STEPS_PER_CHECK.into(), Some(count_steps))
+}
+
+/// Runs the statements of a script. The caller must undo a script that fails.
+fn run(sql: &Connection, (text, values): &Script, progress: &Mutex<Progress>) -> Result<Vec<Rows>> {
     if text.contains('\0') {
         return Err(refusal("the script contains a NUL character"));
     }
@@ -309,35 +288,41 @@ fn run_statements(
     if words.any(|it| it.eq_ignore_ascii_case("_bookmarks")) {
         return Err(refusal("the name _bookmarks is reserved"));
     }
-    let (mut statements, mut parameters) = (Batch::new(sql, text), parameters.iter());
+    let is_query = lock(progress).time.is_none();
+    let (mut statements, mut parameters) = (Batch::new(sql, text), values.iter());
     let (mut results, mut room) = (Vec::new(), RESULT_BYTES_MAX);
     while let Some(mut statement) = statements.next()? {
         if results.len() == STATEMENTS_MAX {
-            return Err(refusal(format!(
-                "the script has more than {STATEMENTS_MAX} statements"
-            )));
+            return Err(refusal(format!("more than {STATEMENTS_MAX} statements")));
         }
         if is_query && !statement.readonly() {
             return Err(refusal("a query cannot change the database"));
         }
-        if !is_query
-            && (statement.is_explain() != 0 || statement.column_names() == ["data_version"])
-        {
-            return Err(refusal(
-                "the result would differ between replicas; use a query",
-            ));
+        let is_local = statement.is_explain() != 0 || statement.column_names() == ["data_version"];
+        if is_local && !is_query {
+            return Err(refusal("the result differs between replicas; use a query"));
         }
         for index in 1..=statement.parameter_count() {
             let missing = || refusal("the script has too few parameters");
             statement.raw_bind_parameter(index, parameters.next().ok_or_else(missing)?.to_sql())?;
         }
+        let (row_bytes, step_cost) = match &*lock(progress) {
+            it if !it.is_recursive => (ROW_BYTES_MAX, 1),
+            it if it.row_bytes == SMALL_ROW_BYTES => (it.row_bytes, 5),
+            it => (it.row_bytes, it.row_bytes.unsigned_abs() / 16),
+        };
+        lock(progress).step_cost = step_cost;
+        sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, row_bytes)?;
         let before = sql.total_changes();
         let mut rows = collect(&mut statement, &mut room)?;
         if !statement.readonly() && sql.total_changes() != before {
             rows.changed = sql.changes();
         }
+        let tables = std::mem::take(&mut lock(progress).tables);
+        tables.iter().try_for_each(|it| check_table(sql, it))?;
+        sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, i32::MAX)?;
+        lock(progress).is_recursive = false;
         results.push(rows);
-        is_dropping.store(false, Ordering::Relaxed);
     }
     match parameters.next() {
         Some(_) => Err(refusal("the script has too many parameters")),
@@ -346,13 +331,13 @@ fn run_statements(
 }
 
 /// Runs a statement, and subtracts the size of its result from `room`.
-fn collect(statement: &mut Statement<'_>, room: &mut usize) -> rusqlite::Result<Rows> {
+fn collect(statement: &mut Statement<'_>, room: &mut usize) -> Result<Rows> {
     let mut count = |bytes: usize| {
         let too_large = || refusal(format!("the result exceeds {RESULT_BYTES_MAX} bytes"));
         *room = room
             .checked_sub(VALUE_BYTES + bytes)
             .ok_or_else(too_large)?;
-        rusqlite::Result::Ok(())
+        Result::<()>::Ok(())
     };
     let mut result = Rows::default();
     for name in statement.column_names() {
@@ -365,7 +350,7 @@ fn collect(statement: &mut Statement<'_>, room: &mut usize) -> rusqlite::Result<
             let value = row.get_ref(at)?;
             count(value.as_bytes().map_or(0, <[u8]>::len)).map(|()| Value::new(value))
         });
-        result.rows.push(values.collect::<rusqlite::Result<_>>()?);
+        result.rows.push(values.collect::<Result<_>>()?);
     }
     Ok(result)
 }
@@ -410,14 +395,36 @@ fn write_contents(sql: &Connection, output: &mut dyn Write) -> Local<()> {
     Ok(())
 }
 
-/// Replaces the contents of the file `path` with `input`.
+/// Moves the write-ahead log to the database file. Returns 0, or the log's size if a reader prevents that.
+fn move_wal(sql: &Connection) -> Result<u64> {
+    let page_bytes: u32 = sql.query_one("PRAGMA page_size", [], |row| row.get(0))?;
+    let frames = |row: &rusqlite::Row<'_>| Ok((row.get(1)?, row.get(2)?));
+    let (all, moved): (u32, u32) = sql.query_one("PRAGMA wal_checkpoint(PASSIVE)", [], frames)?;
+    // The log has a header of 32 bytes, and each frame one of 24.
+    let bytes = 32 + u64::from(all) * u64::from(24 + page_bytes);
+    Ok(if moved < all { bytes } else { 0 })
+}
+
+/// Replaces the contents of a file, and syncs every 16 MiB, because one large sync would delay the log.
 fn write_file(path: &Path, mut input: impl Read) -> io::Result<()> {
     let mut file = io::BufWriter::with_capacity(1 << 20, File::create(path)?);
-    while io::copy(&mut input.by_ref().take(SYNC_BYTES), &mut file)? > 0 {
+    while io::copy(&mut input.by_ref().take(16 << 20), &mut file)? > 0 {
         file.flush()?;
         file.get_ref().sync_data()?;
     }
     Ok(())
+}
+
+fn connect(path: &Path, cache_kib: u32, progress: &Arc<Mutex<Progress>>) -> Result<Connection> {
+    let sql = Connection::open(path)?;
+    // This setting applies to the whole process, so it names the directory that holds all shards.
+    let directory = path.ancestors().nth(2).and_then(Path::to_str);
+    sql.pragma_update(None, "temp_store_directory", directory.unwrap_or_default())?;
+    sql.execute_batch(&format!("{SETUP}; PRAGMA cache_size = -{cache_kib}"))?;
+    sql.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+    replace_functions(&sql, progress)?;
+    watch_scripts(&sql, progress)?;
+    Ok(sql)
 }
 
 pub(crate) struct Database {
@@ -427,11 +434,9 @@ pub(crate) struct Database {
     /// open for longer than the connection.
     file: Arc<Mutex<File>>,
     cache_kib: u32,
-    pub(crate) steps_max: u32,
-    /// The time of the running script, in Unix seconds.
-    time: Arc<AtomicU64>,
+    progress: Arc<Mutex<Progress>>,
     /// The scripts that have succeeded in the open transaction, with their times.
-    batch: Vec<(Script, u64)>,
+    batch: Vec<(Script, i64)>,
 }
 
 /// The files of a database, which a read transaction keeps consistent.
@@ -448,16 +453,8 @@ impl Database {
         lock(&self.sql)
     }
 
-    fn connect(&self) -> rusqlite::Result<Connection> {
-        let sql = Connection::open(&self.path)?;
-        sql.execute_batch(&format!("{SETUP}; PRAGMA cache_size = -{}", self.cache_kib))?;
-        sql.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-        replace_functions(&sql, &self.time)?;
-        Ok(sql)
-    }
-
     /// Returns a connection that keeps seeing the database as it is now.
-    fn reader(&self) -> rusqlite::Result<Connection> {
+    fn reader(&self) -> Result<Connection> {
         let reader = Connection::open_with_flags(&self.path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         reader.execute_batch("BEGIN; SELECT 1 FROM _bookmarks WHERE number < 0")?;
         Ok(reader)
@@ -469,75 +466,70 @@ impl Database {
             sql.execute_batch("BEGIN")?;
             // Some failures, such as that of `INSERT OR ROLLBACK`, also undo the earlier scripts.
             for (script, time) in &self.batch {
-                self.execute(sql, script, *time)??;
+                self.execute(sql, script, Some(*time))??;
             }
         }
         Ok(())
     }
 
-    /// Runs a script in the open transaction, and undoes it if it fails.
-    fn execute(&self, sql: &Connection, script: &Script, time: u64) -> rusqlite::Result<Outcome> {
-        self.time.store(time, Ordering::Relaxed);
-        // The write resets `last_insert_rowid()` and `changes()`, which differ after a restart.
-        sql.execute_batch("SAVEPOINT script; REPLACE INTO _bookmarks VALUES (0, NULL)")?;
-        let outcome = run(sql, script, false, self.steps_max)?;
-        if outcome.is_ok() {
-            sql.execute_batch("RELEASE script")?;
-        } else if !sql.is_autocommit() {
-            sql.execute_batch("ROLLBACK TO script; RELEASE script")?;
+    /// Runs a script, and undoes it if it fails. A script without a `time` is a query.
+    fn execute(&self, sql: &Connection, script: &Script, time: Option<i64>) -> Result<Outcome> {
+        let mut row_bytes = SMALL_ROW_BYTES;
+        loop {
+            sql.execute_batch("SAVEPOINT script")?;
+            if time.is_some() {
+                // The write resets `last_insert_rowid()` and `changes()`, which differ after a restart.
+                sql.execute_batch("REPLACE INTO _bookmarks VALUES (0, NULL)")?;
+            }
+            lock(&self.progress).time = time;
+            lock(&self.progress).row_bytes = row_bytes;
+            let results = run(sql, script, &self.progress);
+            let progress = std::mem::take(&mut *lock(&self.progress));
+            sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, i32::MAX)?;
+            let error = match results {
+                // Anything that followed may have depended on a random row ID.
+                _ if progress.has_last_id => refusal("the largest row ID is reserved"),
+                Err(error) => error,
+                Ok(results) => {
+                    // The pragma ignores violations of the deferred keys of an older database.
+                    sql.execute_batch("RELEASE script; PRAGMA defer_foreign_keys = OFF")?;
+                    return Ok(Ok(results));
+                }
+            };
+            if !sql.is_autocommit() {
+                sql.execute_batch("ROLLBACK TO script; RELEASE script")?;
+            }
+            let is_too_big = error.sqlite_error_code() == Some(ErrorCode::TooBig);
+            if !is_too_big || !progress.is_recursive || row_bytes == ROW_BYTES_MAX {
+                return explain(error).map(Err);
+            }
+            row_bytes *= 2;
         }
-        Ok(outcome)
     }
 
-    /// Returns whether a script has failed with `SQLITE_FULL` because it has used up an
-    /// `AUTOINCREMENT` counter. To rule out a full disk, the script runs again without any writes.
-    fn exhausts_counter(&self, sql: &Connection, script: &Script, time: u64) -> Local<bool> {
+    fn apply_script(&self, script: &Script, time: i64) -> Local<Outcome> {
+        let sql = self.sql();
+        self.begin(&sql)?;
+        let code = |outcome: &Result<Outcome>| outcome.as_ref().err()?.sqlite_error_code();
+        let outcome = self.execute(&sql, script, Some(time));
+        if code(&outcome) != Some(ErrorCode::DiskFull) {
+            return Ok(outcome?);
+        }
+        // SQLite reports an exhausted `AUTOINCREMENT` counter as a full disk. To tell them apart, the
+        // script runs again without writing to the disk.
         if !sql.is_autocommit() {
             sql.execute_batch("ROLLBACK")?;
         }
-        let trial = self.connect()?;
+        let trial = connect(&self.path, self.cache_kib, &self.progress)?;
         trial.execute_batch("PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")?;
         self.begin(&trial)?;
         let creates_counter = script.0.to_ascii_uppercase().contains("AUTOINCREMENT");
         let has_counter = creates_counter || trial.table_exists(None, "sqlite_sequence")?;
-        Ok(has_counter
-            && self
-                .execute(&trial, script, time)
-                .is_err_and(|it| is_full(&it)))
-    }
-
-    fn apply_script(&self, script: &Script, time: u64) -> Local<Outcome> {
-        let sql = self.sql();
-        self.begin(&sql)?;
-        match self.execute(&sql, script, time) {
-            Err(error) if is_full(&error) && self.exhausts_counter(&sql, script, time)? => {
-                Ok(Err("an AUTOINCREMENT counter has no values left".to_owned()))
-            }
-            outcome => Ok(outcome?),
+        match has_counter && code(&self.execute(&trial, script, Some(time))) == code(&outcome) {
+            true => Ok(Err("an AUTOINCREMENT counter has no values left".into())),
+            false => Ok(outcome?),
         }
     }
-
-    fn capture(&self) -> Local<Checkpoint> {
-        let sql = self.sql();
-        let page_bytes: u32 = sql.query_one("PRAGMA page_size", [], |row| row.get(0))?;
-        let frames = |row: &rusqlite::Row<'_>| Ok((row.get(1)?, row.get(2)?));
-        let (all, moved): (u32, u32) =
-            sql.query_one("PRAGMA wal_checkpoint(PASSIVE)", [], frames)?;
-        // If all frames have moved to the database file, the reader keeps that file unchanged.
-        // Otherwise it preserves the frames, which cover every page that may still change. The log
-        // has a header of 32 bytes, and each frame one of 24.
-        let bytes = 32 + u64::from(all) * u64::from(24 + page_bytes);
-        let wal = File::open(self.path.with_extension("sqlite-wal"))?;
-        Ok(Checkpoint {
-            _reader: self.reader()?,
-            wal: wal.take(if moved < all { bytes } else { 0 }),
-            file: Arc::clone(&self.file),
-        })
-    }
-}
-
-fn is_full(error: &rusqlite::Error) -> bool {
-    error.sqlite_error_code() == Some(ErrorCode::DiskFull)
 }
 
 impl StreamingStateMachine for Database {
@@ -546,7 +538,8 @@ impl StreamingStateMachine for Database {
     type Checkpoint = Checkpoint;
 
     fn apply_with_context(&mut self, script: Script, context: &Context) -> io::Result<Outcome> {
-        let time = unix_seconds(context.time());
+        let elapsed = context.time().duration_since(UNIX_EPOCH);
+        let time = elapsed.unwrap_or_default().as_secs().cast_signed();
         let outcome = self.apply_script(&script, time).map_err(io::Error::other)?;
         if outcome.is_ok() {
             self.batch.push((script, time));
@@ -554,11 +547,16 @@ impl StreamingStateMachine for Database {
         Ok(outcome)
     }
 
+    /// Accepts only deletes that change few pages: a whole table, one ID, or at most 250 rows.
     fn frees_space((text, _): &Script) -> bool {
-        let mut verbs = text
-            .split(';')
-            .filter_map(|it| it.split_whitespace().next());
-        verbs.all(|it| it.eq_ignore_ascii_case("DELETE") || it.eq_ignore_ascii_case("DROP"))
+        let text = text.to_lowercase().replace('=', " = ").replace(')', " ");
+        let is_cheap = |statement: &str| match Vec::from_iter(statement.split_whitespace())[..] {
+            [] | ["drop", ..] | ["delete", "from", _] => true,
+            ["delete", "from", _, "where", "id" | "rowid", "=", _] => true,
+            ["delete", .., "limit", rows] => rows.parse().is_ok_and(|rows: u16| rows <= 250),
+            _ => false,
+        };
+        text.split(';').all(is_cheap)
     }
 
     fn digest(&self) -> io::Result<Option<Digest>> {
@@ -569,7 +567,15 @@ impl StreamingStateMachine for Database {
     }
 
     fn checkpoint(&self) -> io::Result<Checkpoint> {
-        self.capture().map_err(io::Error::other)
+        // If all frames have moved to the database file, the reader keeps that file unchanged.
+        // Otherwise it preserves the frames, which cover every page that may still change.
+        let sql = self.sql();
+        let wal_bytes = move_wal(&sql).map_err(io::Error::other)?;
+        Ok(Checkpoint {
+            _reader: self.reader().map_err(io::Error::other)?,
+            wal: File::open(self.path.with_extension("sqlite-wal"))?.take(wal_bytes),
+            file: Arc::clone(&self.file),
+        })
     }
 
     /// Streams the files themselves, which needs no temporary copy.
@@ -588,7 +594,8 @@ impl StreamingStateMachine for Database {
         let wal = (&mut *input).take(u64::from_le_bytes(wal_bytes));
         write_file(&self.path.with_extension("sqlite-wal"), wal)?;
         write_file(&self.path, input)?;
-        *self.sql() = self.connect().map_err(io::Error::other)?;
+        let sql = connect(&self.path, self.cache_kib, &self.progress);
+        *self.sql() = sql.map_err(io::Error::other)?;
         Ok(())
     }
 }
@@ -598,23 +605,15 @@ impl DurableStateMachine for Database {
     type Settings = u32;
 
     fn open(directory: &Path, &cache_kib: &u32) -> io::Result<Self> {
-        let path = directory.join("data.sqlite");
-        let file = File::options()
-            .read(true)
-            .append(true)
-            .create(true)
-            .open(&path)?;
-        let database = Self {
-            sql: Mutex::new(Connection::open_in_memory().map_err(io::Error::other)?),
+        let (path, progress) = (directory.join("data.sqlite"), Arc::default());
+        Ok(Self {
+            sql: Mutex::new(connect(&path, cache_kib, &progress).map_err(io::Error::other)?),
+            file: Arc::new(Mutex::new(File::open(&path)?)),
             path,
-            file: Arc::new(Mutex::new(file)),
             cache_kib,
-            steps_max: STEPS_MAX,
-            time: Arc::default(),
+            progress,
             batch: Vec::new(),
-        };
-        *database.sql() = database.connect().map_err(io::Error::other)?;
-        Ok(database)
+        })
     }
 
     fn bookmarks(&self) -> io::Result<Vec<Vec<u8>>> {
@@ -630,11 +629,18 @@ impl DurableStateMachine for Database {
             if bookmark.replaces_earlier() {
                 sql.execute("DELETE FROM _bookmarks", [])?;
             }
-            sql.execute(
-                "INSERT INTO _bookmarks VALUES (NULL, ?)",
-                [bookmark.bytes()],
-            )?;
-            Ok(sql.execute_batch("COMMIT")?)
+            let insert = "INSERT INTO _bookmarks VALUES (NULL, ?)";
+            sql.execute(insert, [bookmark.bytes()])?;
+            sql.execute_batch("COMMIT")?;
+            // Shrinking the file moves pages through the write-ahead log, which must stay small.
+            let free_pages: u32 = sql.query_one("PRAGMA freelist_count", [], |row| row.get(0))?;
+            for _ in 0..free_pages / VACUUM_PAGES {
+                if move_wal(sql)? > 0 {
+                    break;
+                }
+                sql.pragma(None, "incremental_vacuum", VACUUM_PAGES, |_| Ok(()))?;
+            }
+            Ok(())
         };
         commit(&self.sql()).map_err(io::Error::other)?;
         self.batch.clear();
@@ -651,12 +657,9 @@ impl Queryable for Database {
     type Query = Script;
     type Output = Outcome;
 
-    #[expect(clippy::disallowed_methods, reason = "a query has no time of its own")]
     fn query(&self, script: &Script) -> Outcome {
-        let sql = self.sql();
-        self.time
-            .store(unix_seconds(SystemTime::now()), Ordering::Relaxed);
-        run(&sql, script, true, self.steps_max).map_err(|error| error.to_string())?
+        let outcome = self.execute(&self.sql(), script, None);
+        outcome.map_err(|error| error.to_string())?
     }
 }
 
@@ -681,12 +684,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     cluster.kill(2).await?;
     cluster.restart(2).await?;
-    for node in cluster.nodes() {
-        let shard = node.shards::<Database>("sql")?.for_key("");
-        let total = ("SELECT sum(balance) FROM accounts".to_owned(), Vec::new());
-        assert_eq!(shard.query(total).await??[0].rows, [[Value::Integer(100)]]);
-    }
+    let total = ("SELECT sum(balance) FROM accounts".to_owned(), Vec::new());
+    assert_eq!(shard.query(total).await??[0].rows, [[Value::Integer(100)]]);
     cluster.compare_replicas().await?;
-    writeln!(io::stdout(), "all four nodes see a total balance of 100")?;
+    writeln!(io::stdout(), "the total balance is still 100")?;
     Ok(cluster.shutdown().await?)
 }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::Path;
+use std::process::Command;
+use std::time::SystemTime;
 
 use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
@@ -26,15 +28,22 @@ fn script(text: &str) -> Script {
 }
 
 fn open(directory: &Path) -> Database {
-    let mut database = Database::open(directory, &1_024).unwrap();
-    database.steps_max = 500_000;
-    database
+    Database::open(directory, &1_024).unwrap()
 }
 
 fn apply(database: &mut Database, text: &str) -> Outcome {
     database
         .apply_with_context(script(text), &Context::default())
         .unwrap()
+}
+
+#[track_caller]
+fn assert_refused(database: &mut Database, text: &str, reason: &str) {
+    let outcome = apply(database, text);
+    assert!(
+        outcome.as_ref().is_err_and(|it| it.contains(reason)),
+        "{text:.200}: {outcome:?}"
+    );
 }
 
 /// Returns the first value in the result of the last statement.
@@ -66,7 +75,7 @@ fn refused_script_changes_nothing_and_keeps_the_earlier_scripts_of_its_batch() {
     let directory = tempfile::tempdir().unwrap();
     let mut database = open(directory.path());
     apply(&mut database, SCHEMA).unwrap();
-    let endless_insert = format!("{ENDLESS} INSERT INTO t (v) SELECT i FROM n");
+    let endless_insert = format!("{ENDLESS} INSERT INTO t (v) SELECT format('%050000d', i) FROM n");
     let (endless_result, many) = (
         format!("{ENDLESS} SELECT zeroblob(9999) FROM n"),
         "SELECT 1;".repeat(1_000),
@@ -92,10 +101,7 @@ fn refused_script_changes_nothing_and_keeps_the_earlier_scripts_of_its_batch() {
         ("SELECT length(zeroblob(20000000))", "too big"),
         ("SELECT ?", "too few parameters"),
         ("SELECT 1\0", "NUL"),
-        (
-            "CREATE TABLE u (v DEFAULT (random())); INSERT INTO u DEFAULT VALUES",
-            "differs",
-        ),
+        ("SELECT random()", "differs"),
         ("SELECT datetime('NOW')", "clock"),
         ("SELECT strftime('%s')", "clock"),
         ("SELECT time(0, 'localtime')", "clock"),
@@ -110,21 +116,14 @@ fn refused_script_changes_nothing_and_keeps_the_earlier_scripts_of_its_batch() {
         ("PRAGMA max_page_count = 1", "replicated database"),
         ("SELECT * FROM pragma_page_count", "replicated database"),
         ("SELECT count(*) FROM dbstat", "replicated database"),
-        ("SELECT rootpage FROM sqlite_schema", "replicated database"),
         ("DROP TABLE [_BOOKMARKS]", "reserved"),
         (
             "CREATE TABLE u (number INTEGER PRIMARY KEY, bytes BLOB); INSERT INTO u SELECT * FROM _bookmarks",
             "reserved",
         ),
     ] {
-        let outcome = apply(
-            &mut database,
-            &format!("INSERT INTO t (v) VALUES ('undone'); {statement}"),
-        );
-        assert!(
-            outcome.as_ref().is_err_and(|it| it.contains(reason)),
-            "{statement:.80}: {outcome:?}"
-        );
+        let statements = format!("INSERT INTO t (v) VALUES ('undone'); {statement}");
+        assert_refused(&mut database, &statements, reason);
         assert_eq!(
             value(apply(&mut database, "SELECT group_concat(v) FROM t")),
             text("first")
@@ -173,8 +172,254 @@ fn ordinary_statements_are_accepted() {
     let results = database.query(&("SELECT ?; SELECT ?, ?, ?".to_owned(), values.clone()));
     let rows = results.unwrap().into_iter().flat_map(|it| it.rows.concat());
     assert_eq!(rows.collect::<Vec<_>>(), values);
-    let frees_space = |text| Database::frees_space(&script(text));
-    assert!(frees_space("delete FROM t; DROP TABLE t;") && !frees_space("DELETE FROM t; REINDEX"));
+}
+
+#[test]
+fn low_disk_accepts_only_deletes_that_change_few_pages() {
+    for (text, is_accepted) in [
+        ("delete FROM t; DROP TABLE t;", true),
+        (
+            "DELETE FROM t WHERE id = 7; DELETE FROM t WHERE rowid=?",
+            true,
+        ),
+        (
+            "DELETE FROM t WHERE id IN (SELECT id FROM t LIMIT 250)",
+            true,
+        ),
+        (
+            "DELETE FROM t WHERE id IN (SELECT id FROM t LIMIT 251)",
+            false,
+        ),
+        (
+            "DELETE FROM t WHERE id IN (SELECT id FROM t LIMIT -1)",
+            false,
+        ),
+        ("DELETE FROM t WHERE id <= 55000", false),
+        ("DELETE FROM t WHERE id % 3 = 0", false),
+        ("DELETE FROM t WHERE kind = 'old'", false),
+        ("DELETE FROM t; REINDEX", false),
+    ] {
+        assert_eq!(Database::frees_space(&script(text)), is_accepted, "{text}");
+    }
+}
+
+#[test]
+fn large_update_does_not_use_the_temporary_directory_of_the_system() {
+    // SQLite reads its environment once, so the update runs in another process.
+    if std::env::var_os("IS_SQL_CHILD").is_none() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = fs::File::open(temporary.path()).unwrap();
+        directory.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let output = Command::new(std::env::current_exe().unwrap())
+            .arg("large_update_does_not_use_the_temporary_directory_of_the_system")
+            .env("IS_SQL_CHILD", "1")
+            .env("SQLITE_TMPDIR", temporary.path())
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(report.contains("ok. 1 passed"), "{report}");
+        let modified = directory.metadata().unwrap().modified().unwrap();
+        return assert_eq!(modified, SystemTime::UNIX_EPOCH);
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = open(directory.path());
+    let fill = format!("CREATE TABLE t AS {ENDLESS} SELECT zeroblob(100) AS v FROM n LIMIT 2000");
+    apply(&mut database, &fill).unwrap();
+    let updated = apply(&mut database, "UPDATE t SET v = 1").unwrap();
+    assert_eq!(updated[0].changed, 2_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_delete_shrinks_the_file_without_filling_the_wal() {
+    let declare = |node: NodeBuilder| node.durable_shards::<Database>("sql", 1, 1_024);
+    let cluster = TestCluster::start(1, declare).await.unwrap();
+    let shard = shard(cluster.node(1));
+    // The read waits for the commit.
+    let run = async |text: &str| {
+        shard.propose(script(text)).await.unwrap().unwrap();
+        shard.read(|_| ()).await.unwrap();
+    };
+    let directory = cluster.directory(1).join("state/2.durable");
+    let mib = |name: &str| fs::metadata(directory.join(name)).unwrap().len() >> 20;
+    run("CREATE TABLE t (v)").await;
+    for _ in 0..30 {
+        run(&format!(
+            "{ENDLESS} INSERT INTO t SELECT zeroblob(4000) FROM n LIMIT 256"
+        ))
+        .await;
+    }
+
+    // While a reader holds the write-ahead log, shrinking the file would only need more space.
+    let reader = shard.read(|it| it.digest()).await.unwrap().unwrap();
+    run("DELETE FROM t WHERE rowid <= 15 * 256").await;
+    assert!(mib("data.sqlite-wal") < 8, "{} MiB", mib("data.sqlite-wal"));
+    drop(reader);
+    run("DELETE FROM t WHERE rowid = 30 * 256").await;
+    assert!(mib("data.sqlite-wal") < 8, "{} MiB", mib("data.sqlite-wal"));
+    assert!(mib("data.sqlite") < 18, "{} MiB", mib("data.sqlite"));
+    cluster.shutdown().await.unwrap();
+}
+
+#[test]
+fn recursion_over_a_cycle_is_refused_however_fast_its_rows_grow() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = open(directory.path());
+    let schema = "CREATE TABLE folders (id INTEGER PRIMARY KEY, parent, path);
+        INSERT INTO folders VALUES (1, 3, 'home'), (2, 1, 'projects'), (3, 2, 'archive')";
+    apply(&mut database, schema).unwrap();
+    let tree = |path: &str| {
+        format!(
+            "WITH RECURSIVE tree (id, path) AS (VALUES (1, '/') UNION ALL
+                SELECT f.id, {path} FROM folders f JOIN tree ON f.parent = tree.id)"
+        )
+    };
+    let growing = tree("tree.path || f.path");
+    let sorted = database.query(&script(&format!(
+        "{growing} SELECT id FROM tree ORDER BY path"
+    )));
+    assert_eq!(sorted.unwrap_err(), "the script takes too many steps");
+    let update = "UPDATE folders SET path = tree.path FROM tree WHERE tree.id = folders.id";
+    for path in [
+        "tree.path || f.path",
+        "tree.path || tree.path",
+        "zeroblob(1000000)",
+    ] {
+        assert_refused(&mut database, &format!("{} {update}", tree(path)), "too ");
+    }
+    let repair = format!("UPDATE folders SET parent = NULL WHERE id = 1; {growing} {update}");
+    assert_eq!(apply(&mut database, &repair).unwrap()[1].changed, 3);
+}
+
+#[test]
+fn recursion_with_large_rows_takes_effect_once_and_does_not_limit_later_statements() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = open(directory.path());
+    let statements = format!(
+        "CREATE TABLE t (v); INSERT INTO t VALUES ('x');
+        {ENDLESS} INSERT INTO t SELECT format('%0*d', i * 100000, 0) FROM n LIMIT 4;
+        INSERT INTO t VALUES (zeroblob(2000000)); SELECT sum(length(v)) FROM t"
+    );
+    let total = value(apply(&mut database, &statements));
+    assert_eq!(total, Value::Integer(3_000_001));
+}
+
+#[test]
+fn table_is_refused_if_sqlite_would_name_a_column_at_random() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = open(directory.path());
+    let join = |tables| {
+        let aliases = Vec::from_iter((0..tables).map(|at| format!("t AS t{at}")));
+        format!("SELECT * FROM {}", aliases.join(" JOIN "))
+    };
+    let schema = format!("CREATE TABLE t (id); CREATE VIEW six AS {}", join(6));
+    apply(&mut database, &schema).unwrap();
+    for source in [join(6), join(7), "SELECT * FROM six".to_owned()] {
+        assert_refused(
+            &mut database,
+            &format!("CREATE TABLE u AS {source}"),
+            "same name",
+        );
+    }
+    apply(&mut database, &format!("CREATE TABLE u AS {}", join(5))).unwrap();
+    apply(&mut database, "CREATE TABLE hours ([9:30], [10:30])").unwrap();
+}
+
+#[test]
+fn table_is_refused_if_its_default_would_fail_every_insert() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = open(directory.path());
+    let schema =
+        "CREATE TABLE t (a DEFAULT (date(CURRENT_TIMESTAMP)), b DEFAULT word, c DEFAULT ':(')";
+    apply(&mut database, schema).unwrap();
+    for (default, reason) in [
+        ("datetime('now')", "clock"),
+        ("unixepoch()", "clock"),
+        ("date(CURRENT_DATE, 'localtime')", "clock"),
+        ("hex(randomblob(16))", "differs"),
+        ("uuid()", "no such function"),
+        ("zeroblob(20000000)", "too big"),
+    ] {
+        for statement in [
+            format!("CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT, v DEFAULT ({default}))"),
+            format!("ALTER TABLE t ADD v DEFAULT ({default})"),
+        ] {
+            assert_refused(&mut database, &statement, reason);
+        }
+    }
+    apply(&mut database, "INSERT INTO t DEFAULT VALUES").unwrap();
+}
+
+#[test]
+fn foreign_keys_are_enforced_and_cannot_be_deferred() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut database = open(directory.path());
+    let schema = format!(
+        "{SCHEMA}; CREATE TABLE children (parent REFERENCES t ON DELETE CASCADE);
+        INSERT INTO children VALUES (1)"
+    );
+    apply(&mut database, &schema).unwrap();
+    let key = "parent_id REFERENCES t deferrable initially\n deferred";
+    for statement in [
+        "INSERT INTO children VALUES (2)".to_owned(),
+        format!("CREATE TABLE u ({key})"),
+        format!("ALTER TABLE Children ADD {key}"),
+    ] {
+        let outcome = apply(&mut database, &statement);
+        assert!(outcome.unwrap_err().to_lowercase().contains("foreign key"));
+    }
+    let children = apply(
+        &mut database,
+        "DELETE FROM t; SELECT count(*) FROM children",
+    );
+    assert_eq!(value(children), Value::Integer(0));
+}
+
+#[test]
+fn database_of_version_0_1_4_keeps_working_with_tables_that_are_now_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let old = "PRAGMA auto_vacuum = FULL; PRAGMA journal_mode = WAL; PRAGMA foreign_keys = OFF;
+        CREATE TABLE _bookmarks (number INTEGER PRIMARY KEY, bytes BLOB);
+        CREATE TABLE t (id INTEGER PRIMARY KEY, at DEFAULT (unixepoch()),
+            parent REFERENCES t DEFERRABLE INITIALLY DEFERRED);
+        INSERT INTO t VALUES (1, 0, 7)";
+    let file = Connection::open(directory.path().join("data.sqlite"));
+    file.unwrap().execute_batch(old).unwrap();
+    let mut database = open(directory.path());
+    apply(
+        &mut database,
+        "CREATE TABLE u (v); INSERT INTO t VALUES (2, 0, 7)",
+    )
+    .unwrap();
+    database.sql().execute_batch("COMMIT").unwrap();
+    let count = database.query(&script("SELECT count(*) FROM t"));
+    assert_eq!(value(count), Value::Integer(2));
+    let mode = database
+        .sql()
+        .query_one("PRAGMA auto_vacuum", [], |row| row.get(0));
+    assert_eq!(mode, Ok(2), "the database must use incremental vacuum");
+}
+
+#[test]
+fn root_pages_do_not_depend_on_batches_or_free_pages() {
+    let root_pages = |after_each_script: &str| {
+        let directory = tempfile::tempdir().unwrap();
+        let mut database = open(directory.path());
+        for at in 1..12 {
+            let statements = format!(
+                "CREATE TABLE t{at} (v UNIQUE); INSERT INTO t{at} VALUES (zeroblob(50000));
+                DROP TABLE IF EXISTS t{}",
+                at / 2
+            );
+            apply(&mut database, &statements).unwrap();
+            let sql = database.sql();
+            plain_rows(&sql, after_each_script).unwrap();
+        }
+        apply(&mut database, "SELECT name, rootpage FROM sqlite_schema").unwrap()
+    };
+    assert_eq!(
+        root_pages(""),
+        root_pages("COMMIT; PRAGMA incremental_vacuum; BEGIN")
+    );
 }
 
 #[test]
