@@ -18,7 +18,7 @@ use crate::StreamingStateMachine;
 /// the log or from another node.
 ///
 /// All methods run on threads that may block. An error stops the shard on this node. The `sqlite`
-/// example is a complete implementation.
+/// example shows an implementation.
 #[expect(clippy::missing_errors_doc, reason = "the trait documents all errors")]
 pub trait DurableStateMachine: StreamingStateMachine {
     /// The settings that all shards of this type share on one node, such as a cache size. They may

@@ -205,8 +205,8 @@ impl DiskWatch {
             let size = *copies.size();
             if size.is_durable && !size.is_refused && copies.is_active() {
                 level.free = level.free.saturating_add(size.of_snapshot());
-            } else if size.to_copy() > 0 {
-                needs.push((group, size.to_copy(), size.is_durable));
+            } else if size.space_to_copy() > 0 {
+                needs.push((group, size.space_to_copy(), size.is_durable));
             }
         });
         let missing = needs.into_iter().map(|(group, bytes, is_durable)| {

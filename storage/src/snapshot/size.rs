@@ -74,7 +74,7 @@ impl StateSize {
     }
 
     /// Returns the disk space that is needed to receive and load a snapshot of `length` bytes.
-    pub(crate) const fn to_receive(&self, length: u64) -> u64 {
+    pub(crate) const fn space_to_receive(&self, length: u64) -> u64 {
         match self.is_durable {
             true => length.saturating_add(length.saturating_sub(self.bytes)),
             false => length,
@@ -82,9 +82,9 @@ impl StateSize {
     }
 
     /// Returns the disk space that the next copy needs, in either direction.
-    pub(crate) fn to_copy(&self) -> u64 {
+    pub(crate) fn space_to_copy(&self) -> u64 {
         self.of_snapshot()
-            .max(self.to_receive(self.refused_incoming))
+            .max(self.space_to_receive(self.refused_incoming))
     }
 }
 
@@ -104,8 +104,11 @@ mod tests {
     fn only_a_durable_state_needs_space_to_load_a_snapshot() {
         let mut in_memory = StateSize::default();
         in_memory.set_written(30);
-        assert_eq!(in_memory.to_receive(100), 100);
-        assert_eq!([10, 100].map(|it| durable(30).to_receive(it)), [10, 170]);
+        assert_eq!(in_memory.space_to_receive(100), 100);
+        assert_eq!(
+            [10, 100].map(|it| durable(30).space_to_receive(it)),
+            [10, 170]
+        );
     }
 
     #[test]
@@ -123,9 +126,9 @@ mod tests {
     fn refused_incoming_snapshot_counts_until_the_state_changes() {
         let mut size = durable(30);
         size.refused_incoming = 100;
-        assert_eq!(size.to_copy(), 170);
+        assert_eq!(size.space_to_copy(), 170);
         size.set_files(40);
-        assert_eq!(size.to_copy(), 40);
+        assert_eq!(size.space_to_copy(), 40);
     }
 
     #[tokio::test(start_paused = true)]

@@ -236,7 +236,7 @@ impl SnapshotIo for Snapshots {
     }
 
     async fn receive(&self, length: u64) -> io::Result<IncomingSnapshot> {
-        let space = self.copies().size().to_receive(length);
+        let space = self.copies().size().space_to_receive(length);
         let draft = self.draft(space).await;
         self.copies().size().refused_incoming = if lacks_room(&draft) { length } else { 0 };
         Ok(IncomingSnapshot {

@@ -123,7 +123,7 @@ async fn large_entries_of_several_groups_are_each_sent_once_on_a_slow_path() {
     let sent = lanes
         .filter(|it| it.lane == Lane::Append)
         .map(|it| it.sent_bytes);
-    assert_below(sent.sum::<u64>(), 3 * 910 << 10);
+    assert_below(sent.sum::<u64>(), (3 * 910) << 10);
 }
 
 #[tokio::test(start_paused = true)]

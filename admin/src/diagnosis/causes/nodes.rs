@@ -122,11 +122,8 @@ pub(super) fn symptoms(overview: &Overview) -> Vec<Cause> {
 
 /// Returns the cause for a health reason of the nodes `ids`, and its direct effect.
 fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
-    let (named, are, have) = (
-        nodes(ids),
-        nodes_do(ids, "is", "are"),
-        nodes_do(ids, "has", "have"),
-    );
+    let named = nodes(ids);
+    let (are, have) = (nodes_do(ids, "is", "are"), nodes_do(ids, "has", "have"));
     let (text, remedy, effect) = match reason {
         "disk_stalled" => (
             format!("{have} a disk that does not respond"),

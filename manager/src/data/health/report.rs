@@ -362,17 +362,7 @@ impl fmt::Display for Reason {
             Self::NoQuorum {
                 groups,
                 unavailable,
-            } => {
-                write!(f, "there is no quorum in {}", named(groups))?;
-                for (node, cause) in unavailable {
-                    write!(f, "; node {node}: {cause}")?;
-                }
-                f.write_str(
-                    "; check that the voters run, that UDP reaches them and that they accept this \
-                     node (docs/runbook/not-ready.md); as a last resort, if a majority of them is \
-                     lost for good, see docs/runbook/lost-majority.md, which can lose writes",
-                )
-            }
+            } => write_no_quorum(f, groups, unavailable),
             Self::CatchingUp { groups } => {
                 write!(f, "the node is catching up in {}", named(groups))
             }
@@ -415,11 +405,7 @@ impl fmt::Display for Reason {
                  restored or recovered, stop all of them before you empty their data directories, \
                  and otherwise correct the member list"
             ),
-            Self::Restored => f.write_str(
-                "the node was restored from a copy, and does not vote until it has caught up; if a \
-                 group has no majority without it, run `quicraft finish-restore` on it, which can \
-                 lose writes",
-            ),
+            Self::Restored => f.write_str(RESTORED),
             Self::WrongClock { .. } => write!(
                 f,
                 "the node's clock is {}, so it may refuse valid certificates; correct the clock",
@@ -433,6 +419,27 @@ impl fmt::Display for Reason {
             ),
         }
     }
+}
+
+/// The text of [`Reason::Restored`].
+const RESTORED: &str = "the node was restored from a copy, and does not vote until it has caught up; \
+    if a group has no majority without it, run `quicraft finish-restore` on it, which can lose writes";
+
+/// Writes the text of [`Reason::NoQuorum`].
+fn write_no_quorum(
+    f: &mut fmt::Formatter<'_>,
+    groups: &[GroupName],
+    unavailable: &BTreeMap<u64, String>,
+) -> fmt::Result {
+    write!(f, "there is no quorum in {}", named(groups))?;
+    for (node, cause) in unavailable {
+        write!(f, "; node {node}: {cause}")?;
+    }
+    f.write_str(
+        "; check that the voters run, that UDP reaches them and that they accept this node \
+         (docs/runbook/not-ready.md); as a last resort, if a majority of them is lost for good, see \
+         docs/runbook/lost-majority.md, which can lose writes",
+    )
 }
 
 /// Formats IDs as `node 1` or `nodes 1, 2`.
