@@ -547,12 +547,11 @@ impl StreamingStateMachine for Database {
         Ok(outcome)
     }
 
-    /// Accepts only deletes that change few pages: a whole table, one ID, or at most 250 rows.
+    /// Accepts deletes of one ID or of at most 250 rows. The text alone does not show their triggers.
     fn frees_space((text, _): &Script) -> bool {
         let text = text.to_lowercase().replace('=', " = ").replace(')', " ");
         let is_cheap = |statement: &str| match Vec::from_iter(statement.split_whitespace())[..] {
-            [] | ["drop", ..] | ["delete", "from", _] => true,
-            ["delete", "from", _, "where", "id" | "rowid", "=", _] => true,
+            [] | ["delete", "from", _, "where", "id" | "rowid", "=", _] => true,
             ["delete", .., "limit", rows] => rows.parse().is_ok_and(|rows: u16| rows <= 250),
             _ => false,
         };

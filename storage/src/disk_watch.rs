@@ -13,11 +13,11 @@ use quicraft_transport::GroupId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::copies::AllCopies;
 use crate::limits::{FILL_RATE_MAX, RESERVE_BYTES, SPACE_INTERVAL_MAX, SPACE_INTERVAL_MIN};
 use crate::lock::lock;
 use crate::progress::Meters;
-use crate::snapshot::AllCopies;
-use crate::{CopyProgress, SnapshotErrors};
+use crate::{CopyProgress, CopyStage, SnapshotErrors};
 
 /// The size and the free space of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -200,6 +200,13 @@ impl DiskWatch {
         let Some(mut level) = self.level() else {
             return BTreeMap::new();
         };
+        for copy in self.copies() {
+            level.free = level.free.saturating_add(match copy.stage {
+                CopyStage::Receiving => copy.bytes,
+                CopyStage::Loading => copy.total,
+                CopyStage::Saving | CopyStage::Sending => 0,
+            });
+        }
         let mut needs = Vec::new();
         self.0.copies.for_each(|group, copies| {
             let size = *copies.size();
@@ -275,11 +282,15 @@ impl DiskWatch {
     ///
     /// This method is cancel safe.
     pub async fn claim(&self, bytes: u64) -> Option<SpaceClaim> {
-        self.claim_leaving(Margin::HalfReserve, bytes).await
+        self.claim_leaving(Margin::HalfReserve, bytes).await.ok()
     }
 
-    /// Works like [`Self::claim`] with the given `margin`.
-    pub(crate) async fn claim_leaving(&self, margin: Margin, bytes: u64) -> Option<SpaceClaim> {
+    /// Works like [`Self::claim`] with the given `margin`. The error is the number of missing bytes.
+    pub(crate) async fn claim_leaving(
+        &self,
+        margin: Margin,
+        bytes: u64,
+    ) -> Result<SpaceClaim, u64> {
         // A file that is completed during the measurement may be missing from the result.
         let claimed = lock(&self.0.state).claimed;
         self.claim_in(self.measure().await, claimed, bytes, bytes, margin)
@@ -294,22 +305,22 @@ impl DiskWatch {
         bytes: u64,
         size: u64,
         margin: Margin,
-    ) -> Option<SpaceClaim> {
+    ) -> Result<SpaceClaim, u64> {
         let free = space.map_or(u64::MAX, |space| space.free);
         let mut state = lock(&self.0.state);
         let level = DiskLevel {
             free: free.saturating_sub(claimed.max(state.claimed)),
             reserve: state.level.map_or(0, |level| level.reserve),
         };
-        (level.missing_for(bytes, size, margin) == 0).then(|| {
-            state.claimed += bytes;
-            let disk = self.clone();
-            SpaceClaim {
-                disk,
-                bytes,
-                size,
-                margin,
-            }
+        if let missing @ 1.. = level.missing_for(bytes, size, margin) {
+            return Err(missing);
+        }
+        state.claimed += bytes;
+        Ok(SpaceClaim {
+            disk: self.clone(),
+            bytes,
+            size,
+            margin,
         })
     }
 
@@ -395,7 +406,7 @@ impl SpaceClaim {
         let claim = self
             .disk
             .claim_in(self.disk.0.space(), claimed, bytes, size, self.margin);
-        claim.map(|claim| *self = claim).is_some()
+        claim.map(|claim| *self = claim).is_ok()
     }
 }
 
@@ -476,10 +487,10 @@ mod tests {
             free.store(free_bytes, Ordering::Relaxed);
             disk.update(None).await.unwrap();
             copies.size().set_files(most);
-            assert!(claim(most).await.is_some());
+            assert!(claim(most).await.is_ok());
             assert_eq!(disk.missing_for_copies(), BTreeMap::new());
             copies.size().set_files(most + 5);
-            assert!(claim(most + 1).await.is_none());
+            assert_eq!(claim(most + 1).await.err(), Some(1));
             assert_eq!(disk.missing_for_copies(), [(group, 5)].into());
         }
         drop(copies);

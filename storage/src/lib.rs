@@ -54,6 +54,7 @@
 //! # }
 //! ```
 
+mod copies;
 mod disk;
 mod disk_watch;
 mod error;
@@ -69,6 +70,7 @@ mod snapshot;
 mod snapshot_errors;
 mod storage;
 
+pub use copies::Copies;
 pub use disk_watch::LogSizes;
 pub use disk_watch::{DiskLevel, DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
 pub use error::StorageError;
@@ -78,6 +80,6 @@ pub use progress::{CopyProgress, CopyStage};
 pub use runner::SimulatedWork;
 #[doc(hidden)]
 pub use shield::shield;
-pub use snapshot::{Copies, IncomingSnapshot, SnapshotData, Snapshots};
+pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;

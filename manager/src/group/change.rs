@@ -153,7 +153,7 @@ where
         };
         let (mut leader, mut changed) = (view.me, None);
         if step == GroupStep::AddLearner && !goal.dry {
-            raft.prefer_copy().await;
+            Box::pin(raft.prefer_copy(aim.node, deadline)).await;
         } else if matches!(step, GroupStep::AwaitLag { .. })
             && let Some(missing) = raft.missing_for_copy_to(&id)
         {

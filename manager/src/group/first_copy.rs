@@ -1,11 +1,15 @@
 //! Decides how a new member of a group gets its state: from the whole log, or from a copy.
 
+use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use tokio::time::Instant;
 
 use super::local_raft::{LocalRaft, matched};
 use crate::data::change::GroupRefusal;
+use crate::data::health::Vitals;
+use crate::requests::control::{self, halfway_to, method};
 use crate::requests::forward::MemberError;
 
 /// The first protocol version that knows [`GroupRefusal::NoRoomForCopy`].
@@ -35,9 +39,9 @@ pub(super) fn for_version(error: MemberError, version: u16) -> MemberError {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Makes this leader send a copy to members without any state, if that is cheaper and fits on its
-    /// disk. openraft sends one only if it lacks an entry, so this purges the first entry.
-    pub(super) async fn prefer_copy(&self) {
+    /// Makes this leader send a copy to the new member `node`, if that is cheaper and fits on both
+    /// disks. openraft sends one only if it lacks an entry, so this purges the first entry.
+    pub(super) async fn prefer_copy(&self, node: u64, deadline: Instant) {
         let (Some(sizes), Some(copies)) = (&self.log_sizes, &self.copies) else {
             return;
         };
@@ -48,12 +52,26 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 Some(_) => return,
             }
         };
-        if is_copy_cheaper(copies.state_bytes(), entries, sizes.bytes(0..entries))
-            && self.missing_for_copy().is_none()
+        let state_bytes = copies.state_bytes();
+        if !is_copy_cheaper(state_bytes, entries, sizes.bytes(0..entries))
+            || self.missing_for_copy().is_some()
         {
-            // If the Raft has stopped, the change that follows reports that.
-            drop(Box::pin(self.trigger().purge_log(0)).await);
+            return;
         }
+        // The node holds the snapshot and the state at the same time, which a replay avoids. Its
+        // reserve is assumed to equal this node's.
+        let reserve = sizes.disk().level().map_or(0, |it| it.needed(true));
+        let needed = state_bytes.saturating_mul(2).saturating_add(reserve);
+        if self.free_bytes_of(node, halfway_to(deadline)).await >= Some(needed) {
+            // If the Raft has stopped, the change that follows reports that.
+            drop(self.trigger().purge_log(0).await);
+        }
+    }
+
+    async fn free_bytes_of(&self, node: u64, deadline: Instant) -> Option<u64> {
+        let transport = &self.origin.handle;
+        let reply = control::call(transport, node, method::VITALS, Bytes::new(), deadline);
+        Vitals::decode(&reply.await.ok()?)?.free_bytes
     }
 
     /// Returns the space that is missing, if `member` waits for a copy that this leader has refused.

@@ -274,6 +274,9 @@ async fn copy_that_does_not_fit_is_announced_and_refused_until_it_fits() {
     eventually(|| missing() > Some(free / 2)).await;
     assert!(first.health().is_ready());
     assert_eq!(probe.counts(), [0, 0]);
+    let rebuilt = first.rebuild_replica(shard(&first).name(), 1).await;
+    let error = format!("{:#}", rebuilt.unwrap_err());
+    assert!(error.contains("MiB more for the copy"), "{error}");
 
     let error = format!("{:#}", cluster.add_node().await.unwrap_err());
     assert!(error.contains("MiB more for a copy"), "{error}");

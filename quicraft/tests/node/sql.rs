@@ -177,7 +177,9 @@ fn ordinary_statements_are_accepted() {
 #[test]
 fn low_disk_accepts_only_deletes_that_change_few_pages() {
     for (text, is_accepted) in [
-        ("delete FROM t; DROP TABLE t;", true),
+        // With a foreign key, SQLite deletes the rows of these one by one.
+        ("DELETE FROM t", false),
+        ("DROP TABLE t;", false),
         (
             "DELETE FROM t WHERE id = 7; DELETE FROM t WHERE rowid=?",
             true,

@@ -136,6 +136,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             Some(_) => snapshots.draft(expected).await?,
             None => snapshots.growing_draft(expected).await?,
         };
+        snapshots.copies().size().is_refused = false;
         let applied = Arc::clone(&self.0.applied).read_owned().await;
         self.check()?;
         let (this, runner) = (self.clone(), self.0.snapshots.runner());

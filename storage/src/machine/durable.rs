@@ -20,10 +20,11 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Applied, Durable, Machine, State, encode};
+use crate::copies::Holder;
 use crate::limits::{REBUILD_PAUSE, UNREAD_SNAPSHOT_LIFETIME};
 use crate::lock::lock;
 use crate::log_store::{GroupLog, LogProgress};
-use crate::snapshot::{Contents, Holder, StorageId};
+use crate::snapshot::{Contents, StorageId};
 use crate::{SnapshotData, Snapshots, StorageError};
 
 /// The size of the files is updated after a commit, unless less time has passed than the last update

@@ -258,8 +258,8 @@ impl Snapshots {
         let watch = &self.directory.watch;
         let margin = watch.margin_for(self.copies.size().is_durable);
         let claim = watch.claim_leaving(margin, bytes).await;
-        self.create(claim.ok_or_else(|| no_room(bytes))?, None)
-            .await
+        let claim = claim.map_err(|missing| no_room(bytes, Some(missing)))?;
+        self.create(claim, None).await
     }
 
     /// Starts a new snapshot whose size is unknown, but is expected to be about `bytes` bytes.
@@ -274,7 +274,7 @@ impl Snapshots {
             .lock_owned()
             .await;
         let claim = self.directory.watch.claim(0).await;
-        self.create(claim.ok_or_else(|| no_room(0))?, Some(turn))
+        self.create(claim.ok_or_else(|| no_room(0, None))?, Some(turn))
             .await
     }
 

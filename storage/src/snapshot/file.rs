@@ -36,11 +36,14 @@ fn block_checksum(position: u64, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
     hasher.finalize().to_le_bytes()
 }
 
-/// Returns the error for a snapshot of at least `bytes` bytes that might fill the disk.
-pub(super) fn no_room(bytes: u64) -> io::Error {
+/// Returns the error for a snapshot of at least `bytes` bytes that might fill the disk. `missing` is the
+/// free space that it lacks, if that is known.
+pub(super) fn no_room(bytes: u64, missing: Option<u64>) -> io::Error {
+    let amount = missing.map(|it| format!(" by {} MiB", it.div_ceil(1 << 20)));
     let message = format!(
-        "the disk has no room for a snapshot of {bytes} bytes or more; delete data or enlarge the \
-         disk"
+        "the disk has no room for a snapshot of {bytes} bytes or more in addition to its reserve; \
+         delete data or enlarge the disk{}",
+        amount.unwrap_or_default()
     );
     io::Error::new(io::ErrorKind::StorageFull, message)
 }
@@ -97,7 +100,7 @@ impl FileWriter {
         if let Some(claim) = &mut self.claim
             && !claim.extend(self.written, length as u64)
         {
-            return Err(no_room(self.written + length as u64));
+            return Err(no_room(self.written + length as u64, None));
         }
         self.block.extend(block_checksum(self.written, &self.block));
         self.file.write(offset_after(self.written), &self.block)?;

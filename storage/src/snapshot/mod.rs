@@ -18,15 +18,11 @@
 //! Only the data is sent to other nodes. Every block is verified when it is read, so damaged data
 //! is neither loaded nor sent. A running group replaces a damaged snapshot with a new one.
 
-mod copies;
 mod directory;
 mod file;
 mod memory;
-mod size;
 mod transfer;
 
-pub use copies::Copies;
-pub(crate) use copies::{AllCopies, Holder};
 pub use directory::Snapshots;
 pub(crate) use directory::{Draft, SnapshotDirectory, StorageId, Suspicion};
 pub(crate) use file::{Contents, lacks_room};

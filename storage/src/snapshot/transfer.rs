@@ -12,8 +12,9 @@ use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use super::{Contents, Copies, Draft, Holder, Snapshots, lacks_room};
+use super::{Contents, Draft, Snapshots, lacks_room};
 use crate::CopyStage;
+use crate::copies::{Copies, Holder};
 use crate::error::Damage;
 use crate::limits::DEFERRED_SNAPSHOT_LIFETIME;
 use crate::progress::Meter;

@@ -59,7 +59,7 @@ impl Controller {
         }
     }
 
-    /// Makes one attempt to finish an operation, and returns its ID.
+    /// Tries to finish an operation until it has ended, and returns its ID.
     async fn attempt_operation(&self, Operation { id, intent, .. }: Operation) -> u64 {
         let (cluster, node) = (&self.cluster, self.cluster.me());
         // Some stuck groups must not keep the others waiting, but a snapshot may take very long.
@@ -67,8 +67,10 @@ impl Controller {
             Intent::Rebuild { .. } => WAIT_MAX,
             _ => cluster.config().change_timeout,
         };
-        let options = ChangeOptions::until(Instant::now() + timeout);
-        if let Err(error) = self.membership.resume(id, &options).await {
+        let options = || ChangeOptions::until(Instant::now() + timeout);
+        while let Err(error) = self.membership.resume(id, &options()).await
+            && !cluster.stop.is_cancelled()
+        {
             tracing::info!(
                 target: "quicraft::cluster", node, %error, "operation {id} ({intent}) is not done"
             );

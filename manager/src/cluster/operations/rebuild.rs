@@ -143,6 +143,9 @@ async fn accept(
             chosen => break chosen.map_err(refused)?,
         }
     };
+    check_room(cluster, group, [source, node])
+        .await
+        .map_err(refused)?;
     Ok(Intent::Rebuild {
         group: group.clone(),
         node,
@@ -150,6 +153,28 @@ async fn accept(
         source,
         is_trusted: named.is_some(),
     })
+}
+
+/// Fails if one of `nodes` reports that its disk has no room for a copy of `group`. The replica would
+/// otherwise be deleted, and stay empty.
+async fn check_room(cluster: &Cluster, group: &GroupName, nodes: [u64; 2]) -> Result<(), String> {
+    for node in nodes {
+        let vitals = cluster
+            .monitor
+            .vitals_of(node, cluster.ask_deadline())
+            .await;
+        let mut symptoms = vitals.into_iter().flat_map(|it| it.symptoms);
+        if let Some(symptom) =
+            symptoms.find(|it| it.reason == "no_room_for_copy" && it.groups.contains(group))
+        {
+            return Err(format!(
+                "the disk of node {node} needs up to {} more for the copy; see \
+                 docs/runbook/full-disk.md",
+                symptom.detail
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the node to copy the replica of `node` from, or the reason why there can be no copy.

@@ -19,12 +19,8 @@ pub(super) fn reasons(
         groups: errors.keys().cloned().collect(),
         error: error.in_full(),
     });
-    // A low disk is already reported, with the space that it needs.
-    let others = disks.iter().filter(|it| !it.is_low());
-    let missing = by_name(
-        local,
-        others.flat_map(DiskWatch::missing_for_copies).collect(),
-    );
+    let missing = disks.iter().flat_map(DiskWatch::missing_for_copies);
+    let missing = by_name(local, missing.collect());
     let refused = missing.values().max().map(|&most| Reason::NoRoomForCopy {
         groups: missing.keys().cloned().collect(),
         missing: most,

@@ -1,7 +1,9 @@
 //! Records which copies use a group's snapshots, and so need the log entries that follow them.
 //!
 //! A copy is a transfer to a follower, a backup, or a request from a replica that has lost its files.
-//! All of them read a snapshot through [`Snapshots`](super::Snapshots).
+//! All of them read a snapshot through [`Snapshots`](crate::Snapshots).
+
+mod size;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +15,7 @@ use quicraft_transport::{GroupId, NodeId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use super::size::StateSize;
+use self::size::StateSize;
 use crate::lock::lock;
 
 /// The cost of copying one group's state, and the copies that are in progress, from
@@ -115,7 +117,7 @@ impl Copies {
         lock(&self.0.size)
     }
 
-    pub(super) fn new_reader(&self) -> Holder {
+    pub(crate) fn new_reader(&self) -> Holder {
         Holder::Reader(self.0.readers.fetch_add(1, Ordering::Relaxed))
     }
 
