@@ -233,7 +233,11 @@ fn large_update_does_not_use_the_temporary_directory_of_the_system() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_delete_shrinks_the_file_without_filling_the_wal() {
-    let declare = |node: NodeBuilder| node.durable_shards::<Database>("sql", 1, 1_024);
+    let declare = |node: NodeBuilder| {
+        // A comparison in the background would be another reader.
+        let node = node.configure_manager(|config| config.compare_interval = None);
+        node.durable_shards::<Database>("sql", 1, 1_024)
+    };
     let cluster = TestCluster::start(1, declare).await.unwrap();
     let shard = shard(cluster.node(1));
     // The read waits for the commit.
