@@ -208,7 +208,7 @@ impl DiskWatch {
             });
         }
         let mut needs = Vec::new();
-        self.0.copies.for_each(|group, copies| {
+        self.0.copies.for_each(&mut |group, copies| {
             let size = *copies.size();
             if size.is_durable && !size.is_refused && copies.is_active() {
                 level.free = level.free.saturating_add(size.of_snapshot());

@@ -186,7 +186,7 @@ impl AllCopies {
     }
 
     /// Calls `visit` for each group.
-    pub(crate) fn for_each(&self, mut visit: impl FnMut(GroupId, Copies)) {
+    pub(crate) fn for_each(&self, visit: &mut dyn FnMut(GroupId, Copies)) {
         lock(&self.0).retain(|&group, shared| {
             let visited = shared.upgrade().map(|it| visit(group, Copies(it)));
             visited.is_some()

@@ -243,7 +243,7 @@ impl Snapshots {
     pub(crate) async fn in_memory_turn<T>(&self, save: impl Future<Output = T>) -> T {
         let total = || {
             let (all, mut total) = (self.directory.watch.all_copies(), 0);
-            all.for_each(|_, copies| {
+            all.for_each(&mut |_, copies| {
                 let size = copies.size();
                 total += if size.is_durable { 0 } else { size.bytes };
             });

@@ -10,7 +10,9 @@ use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use quicraft_transport::frame::PROTOCOL_VERSION;
-use quicraft_transport::openraft_010::{SnapshotIo, ValueEncoder, ValueForm, decode_value};
+use quicraft_transport::openraft_010::{
+    LargeValue, SnapshotIo, ValueEncoder, ValueForm, decode_own, decode_value,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
@@ -210,22 +212,44 @@ impl GroupSnapshot {
 // The readers and writers are generic, so they would compile the codecs of these two types again.
 impl BackupHeader {
     pub(super) fn encode(&self) -> io::Result<Bytes> {
-        encode(self)
+        encode_own(self)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> io::Result<Self> {
-        decode(bytes)
+        decode_tagged_own(bytes)
     }
 }
 
 impl GroupHead {
     pub(crate) fn encode(&self) -> io::Result<Bytes> {
-        encode(self)
+        encode_own(self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
-        decode(bytes)
+        decode_tagged_own(bytes)
     }
+}
+
+/// The tag of a value in MessagePack (protocol rule R19).
+const MESSAGE_PACK: u8 = 0;
+
+/// Works like [`encode`] for one of this module's types, which never needs another encoding than
+/// MessagePack. The other encodings would take longer to compile than the rest of the module.
+fn encode_own<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Bytes> {
+    let bytes = LargeValue::encode(value).and_then(|it| it.verify_with(decode_own));
+    let bytes = bytes.map_err(io::Error::other)?;
+    Ok([&[MESSAGE_PACK][..], &bytes].concat().into())
+}
+
+/// Decodes the output of [`encode_own`].
+fn decode_tagged_own<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    let value = bytes.strip_prefix(&[MESSAGE_PACK]).ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the value is not in MessagePack",
+        )
+    })?;
+    decode_own(value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Encodes a value with its field names.
