@@ -139,7 +139,7 @@ impl Task {
             *lock(&self.timers.transferring_since) = None;
         }
         let (next, role) = if server.state == ServerState::Leader {
-            self.elections.stop(now);
+            self.end_election(now);
             let (next, serves) = self.lead(raft, now, voters);
             match serves {
                 true => (next, Role::Leader { vote }),
@@ -150,7 +150,7 @@ impl Task {
             let is_confirmed = tenure == Tenure::Confirmed;
             self.timers.confirmed.store(is_confirmed, Ordering::SeqCst);
             if tenure.holds_at(now) {
-                self.elections.stop(now);
+                self.end_election(now);
             }
             // A slow leader is replaced only if a majority agrees, because a pre-vote comes first.
             let is_slow = leader.is_some_and(|it| self.timers.is_slow(it));
@@ -172,6 +172,13 @@ impl Task {
         };
         self.announce(role, next.at.is_none(), now);
         next
+    }
+
+    /// Records that the group has a leader.
+    fn end_election(&mut self, now: Instant) {
+        if let Some(took) = self.elections.stop(now) {
+            self.timers.probes.record_election(took);
+        }
     }
 
     /// Probes exactly `nodes` on behalf of this group.
@@ -298,7 +305,7 @@ impl Task {
             rank: u32::try_from(rank).unwrap_or(u32::MAX),
             round_trip: slowest.map_or(Duration::ZERO, |it| it.round_trip),
             timeout: slowest.map_or_else(|| timers.probes.timeout_min(), |it| it.timeout),
-            last_election: self.elections.last(),
+            last_election: self.elections.last().max(timers.probes.last_election()),
             urgent: used.is_some_and(|at| at.elapsed() < URGENT_FOR),
             random: chance::random(),
         }

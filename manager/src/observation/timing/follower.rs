@@ -57,7 +57,7 @@ pub(crate) struct Surroundings {
     pub(crate) round_trip: Duration,
     /// The longest failure timeout among the voters of that quorum.
     pub(crate) timeout: Duration,
-    /// The duration of the group's last successful election.
+    /// The duration of the last successful election in this group or on this node, whichever is longer.
     pub(crate) last_election: Duration,
     /// Whether the group is in use, and so does not queue with the idle groups.
     pub(crate) urgent: bool,
@@ -127,11 +127,12 @@ impl ElectionClock {
         self.voted = None;
     }
 
-    /// Records that the group has a leader.
-    pub(crate) fn stop(&mut self, now: Instant) {
-        if let Some(voted) = self.voted.take() {
-            self.last = (now - voted).min(ELECTION_PAUSE_MAX);
-        }
+    /// Records that the group has a leader. Returns the duration of the election that this ends, if
+    /// there was one.
+    pub(crate) fn stop(&mut self, now: Instant) -> Option<Duration> {
+        let voted = self.voted.take()?;
+        self.last = (now - voted).min(ELECTION_PAUSE_MAX);
+        Some(self.last)
     }
 
     /// Returns the time from this node's vote until it knew the winner, in the last election that had
@@ -322,10 +323,10 @@ mod tests {
     fn election_may_take_twice_as_long_as_the_last_one() {
         let (now, mut clock) = (Instant::now(), ElectionClock::default());
         clock.start(now);
-        clock.stop(now + 2_000 * MS);
+        assert_eq!(clock.stop(now + 2_000 * MS), Some(2_000 * MS));
         clock.start(now);
         clock.cancel();
-        clock.stop(now + 60_000 * MS);
+        assert_eq!(clock.stop(now + 60_000 * MS), None);
         let facts = Surroundings {
             last_election: clock.last(),
             ..LEADERLESS

@@ -43,6 +43,8 @@ pub(crate) struct Probes {
     peers: Mutex<BTreeMap<u64, Weak<PeerProbe>>>,
     /// The earliest time at which another idle group may start an election.
     next_election: Mutex<Instant>,
+    /// The duration of the last successful election in any of this node's groups.
+    last_election: Mutex<Duration>,
     started: Instant,
 }
 
@@ -73,6 +75,7 @@ impl Probes {
             groups: Mutex::default(),
             peers: Mutex::default(),
             next_election: Mutex::new(Instant::now()),
+            last_election: Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -179,6 +182,17 @@ impl Probes {
         let reserved = now.max(*next);
         *next = reserved + IDLE_ELECTION_INTERVAL;
         reserved
+    }
+
+    /// Records the duration of a successful election. The groups of a node share their disks, so it
+    /// also predicts the elections of the other groups.
+    pub(crate) fn record_election(&self, took: Duration) {
+        *lock(&self.last_election) = took;
+    }
+
+    /// Returns the duration of the last successful election in any of this node's groups.
+    pub(crate) fn last_election(&self) -> Duration {
+        *lock(&self.last_election)
     }
 
     fn peer(&self, node: u64) -> Option<Arc<PeerProbe>> {

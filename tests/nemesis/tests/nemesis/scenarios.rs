@@ -177,3 +177,34 @@ fn majority_elects_leaders_on_slow_disks() {
     let steps = [(1, Step::Transfer(0, 1))];
     assert_serves(&steps, LastingFault::Crash(Some(900)));
 }
+
+/// The first election on slow disks outlasts the failure timeout, so the voters interrupt it with
+/// further elections. The next group must not have to learn the same lesson.
+#[test]
+fn second_group_needs_only_one_election_on_slow_disks() {
+    let steps = [
+        (1, Step::Transfer(0, 1)),
+        (1, Step::Transfer(1, 1)),
+        (3, Step::SlowDisk(1, 1_500)),
+        (3, Step::SlowDisk(2, 1_500)),
+        (3, Step::SlowDisk(3, 1_500)),
+        (4, Step::Transfer(0, 2)),
+        (20, Step::Transfer(1, 2)),
+        (30, Step::HealthyDisk(1)),
+    ];
+    let mut case = case(Kind::Losses, Preset::Adaptive, &steps);
+    (case.spec.groups, case.is_traced) = (2, true);
+    let report = launcher().play(&case).unwrap();
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+
+    // The meta group has the ID 1, so the second group has the ID 3.
+    let term_in = |event: &String| -> Option<u64> {
+        let (_, leader) = event.split_once("group 3 is led by ")?;
+        leader.rsplit(' ').next()?.parse().ok()
+    };
+    let is_transfer = |event: &String| event.ends_with("Transfer(1, 2)");
+    let transfer = report.events.iter().position(is_transfer).unwrap();
+    let (before, after) = report.events.split_at(transfer);
+    let old_term = before.iter().rev().find_map(term_in).unwrap();
+    assert_eq!(after.iter().find_map(term_in), Some(old_term + 1));
+}
