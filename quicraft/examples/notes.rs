@@ -80,6 +80,10 @@ impl Queryable for Notes {
     fn has_answer(&self, name: &String) -> bool {
         self.0.contains_key(name)
     }
+
+    fn is_quick(_: &String) -> bool {
+        true
+    }
 }
 
 /// Runs one node of a replicated store of notes

@@ -1,7 +1,10 @@
 //! The trouble of one shard does not reach the other shards or the probes.
 
+use std::panic::catch_unwind;
+
 use quicraft::testing::TestCluster;
-use quicraft::{ErrorKind, Node};
+use quicraft::{ErrorKind, Node, Queryable, StateMachine};
+use tokio::runtime::Handle;
 
 use crate::{Counters, counters, eventually};
 
@@ -43,5 +46,44 @@ async fn shard_that_has_failed_everywhere_leaves_the_nodes_in_service() {
     assert!(results.eq([Err(ErrorKind::ShardFailed), Ok(1)]));
     for id in 1..=3 {
         cluster.stop(id).await.unwrap();
+    }
+}
+
+/// A state whose query says whether it is quick, and returns whether it was allowed to block.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Blocking;
+
+impl StateMachine for Blocking {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, (): ()) {}
+}
+
+impl Queryable for Blocking {
+    type Query = bool;
+    type Output = bool;
+
+    fn query(&self, _: &bool) -> bool {
+        // `block_on` panics on a thread that still runs a worker.
+        catch_unwind(|| Handle::current().block_on(async {})).is_ok()
+    }
+
+    fn is_quick(is_quick: &bool) -> bool {
+        *is_quick
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_quick_query_keeps_its_worker() {
+    let cluster = TestCluster::start(1, |node| {
+        node.shards::<Blocking>("blocking", 1).queries::<Blocking>()
+    });
+    let cluster = cluster.await.unwrap();
+    let shards = cluster.node(1).shards::<Blocking>("blocking").unwrap();
+    for is_quick in [false, true] {
+        let shard = shards.get(0).unwrap();
+        let may_block = tokio::spawn(async move { shard.query(is_quick).await });
+        assert_eq!(may_block.await.unwrap().unwrap(), !is_quick);
     }
 }
