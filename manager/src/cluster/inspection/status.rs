@@ -14,7 +14,7 @@ use crate::requests::control::method;
 use crate::requests::forward::link_problem;
 
 /// The age up to which a refused handshake explains why a node is unreachable. A node that is
-/// refused tries again sooner than this.
+/// refused tries again sooner than this, unless it has parked the link.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// How long a node that has shut down gracefully is expected to come back by itself.
@@ -69,10 +69,11 @@ impl Cluster {
         let status = self.transport().peer(NodeId::new(peer).ok()?).status();
         let (refusal, close) = (status.last_refusal?, status.last_close);
         let is_stale = refusal.reason == CloseCode::StaleIncarnation.label();
+        let is_parked = matches!(status.state, LinkState::Parked(_));
         // A stale node stops dialling, and a node that is stale itself reports that in its health.
         let is_recent = match is_stale {
             true => !refusal.by_peer,
-            false => refusal.at.elapsed() < REFUSAL_AGE_MAX,
+            false => is_parked || refusal.at.elapsed() < REFUSAL_AGE_MAX,
         };
         let has_linked_since =
             status.state == LinkState::Up || close.is_some_and(|it| it.at > refusal.at);

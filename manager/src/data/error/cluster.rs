@@ -322,6 +322,9 @@ pub fn handshake_advice(code: &str) -> &'static str {
     if code == CloseCode::WrongCluster.label() {
         "it belongs to another cluster, so check its address, or empty its data directory and list \
          some existing members"
+    } else if code.eq_ignore_ascii_case(CloseCode::Revoked.label()) {
+        "issue a new certificate for the node whose certificate is revoked, unless that node should \
+         stay out of the cluster"
     } else if code.chars().any(char::is_lowercase) {
         "check that both nodes have valid certificates from the same CA, and correct clocks"
     } else {
