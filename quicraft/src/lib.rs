@@ -26,7 +26,7 @@
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), quicraft::Error> {
 //! let node = Node::builder("data")
-//!     .credentials("certs")
+//!     .credentials("node-1")
 //!     .members([(1, "a:7001"), (2, "b:7001"), (3, "c:7001")])
 //!     .shards::<Counters>("counters", 100)
 //!     .start()

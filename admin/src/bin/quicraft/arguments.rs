@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
@@ -126,7 +127,7 @@ pub(crate) enum Command {
         /// Name of the set of shards, such as `orders`
         name: String,
         /// Number of replicas
-        replicas: usize,
+        replicas: NonZeroUsize,
     },
     /// Show or control the automatic moves of replicas and leaders
     Rebalance {

@@ -219,7 +219,9 @@ fn bytes(number: u64) -> String {
         .into_iter()
         .find(|it| number >> it.0 >= 10)
         .unwrap_or((10, "KiB"));
-    format!("{} {unit}", number.div_ceil(1 << shift))
+    // Round as the status page does, but show only nothing as zero.
+    let rounded = number.saturating_add(1 << (shift - 1)) >> shift;
+    format!("{} {unit}", rounded.max(number.min(1)))
 }
 
 /// Breaks `text` into lines that fit the screen. The first line starts with `first`, and the others

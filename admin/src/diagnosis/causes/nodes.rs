@@ -227,7 +227,8 @@ pub(super) fn broken_links(overview: &Overview) -> Option<Cause> {
     let ids = BTreeSet::from_iter(pairs.iter().flatten().copied());
     let cause = Cause::new(
         text,
-        "check that UDP passes between them in both directions",
+        "check that UDP passes between them in both directions, that `quicraft members` shows their \
+         correct addresses, and that neither logs a refusal of the other",
     );
     let cause = cause.affecting(Effect::Unlinked, &ids);
     (!ids.is_empty()).then_some(Cause {

@@ -302,7 +302,7 @@ pub enum MetaRefusal {
     #[error("{0}")]
     Invalid(String),
     /// The node is not in the cluster.
-    #[error("node {node} is not in the cluster; add it first")]
+    #[error("node {node} is not a member of the cluster")]
     UnknownNode {
         /// The node's ID.
         node: u64,

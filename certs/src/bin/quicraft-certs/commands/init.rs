@@ -116,7 +116,8 @@ impl Layout {
             }));
             report.take_warnings(node);
         }
-        report.line("run `quicraft-certs refresh` every day to renew the CRL and the certificates");
+        report
+            .line("renew the CRL and the certificates daily; see `quicraft-certs refresh --help`");
         report.field("cluster", cluster.as_str());
         report.field("ca", certs.to_string());
         report.field("ca_key", authority.text("ca_key"));
@@ -173,8 +174,7 @@ impl Created {
                     "path_exists",
                     path,
                     "exists; use a different --out, or add a node to an existing cluster with \
-                     `quicraft-certs node issue`; if an earlier init was interrupted, delete the \
-                     safe, certs and node-N directories that it left",
+                     `quicraft-certs node issue`",
                 ),
                 _ => failed(path, error),
             })?;

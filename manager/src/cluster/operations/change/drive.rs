@@ -240,13 +240,13 @@ impl<'a> Change<'a> {
         let (change, done) = (&*self, &AtomicUsize::new(0));
         let report = &|waiting: &str| {
             let done = done.load(Ordering::Relaxed);
-            let verb = if target == Target::NoVote {
-                "demoted"
+            let step = if target == Target::NoVote {
+                "demotion"
             } else {
-                "changed"
+                "change"
             };
             change.report(format_args!(
-                "node {} is {verb} in {done} of {total} groups{waiting}",
+                "the {step} of node {} is done in {done} of {total} groups{waiting}",
                 change.node
             ));
         };
