@@ -98,7 +98,7 @@ fire: ## Kill and stop a node, fill and break its disk, and drop its packets, un
 
 BENCH := cargo run --quiet --release --locked -p quicraft-bench --
 
-# Takes about 12 minutes on two idle cores. If a benchmark fails, the tables of the others are still
+# Takes about 13 minutes on two idle cores. If a benchmark fails, the tables of the others are still
 # written. ONLY selects benchmarks, as in `make bench ONLY=etcd,rpc`.
 bench: ## Run the benchmarks, and write their figures into docs/performance.md and the README.
 	cargo build --release --locked --example notes

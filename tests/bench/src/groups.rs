@@ -31,7 +31,7 @@ pub(crate) struct Options {
     /// Seconds for which the idle cost and the throughput are each measured.
     #[arg(long, default_value_t = 4.0)]
     seconds: f64,
-    /// Name or path of the etcd executable, whose idle cost is measured for comparison.
+    /// Name or path of the etcd executable, whose idle cost and failover are measured for comparison.
     #[arg(long, default_value = "etcd")]
     etcd: String,
 }
@@ -78,7 +78,9 @@ pub(crate) async fn run(options: Options) -> Result<Report, Failure> {
         }
         if has_etcd {
             let cluster = EtcdCluster::start(&options.etcd, VALUE_BYTES).await?;
-            samples.add("etcd", &idle(&cluster.nodes.pids(), timing.measured).await?)?;
+            let mut figures = idle(&cluster.nodes.pids(), timing.measured).await?;
+            figures.push(("failover_s", cluster.fail_over().await?.as_secs_f64()));
+            samples.add("etcd", &figures)?;
         }
     }
     let mut cases: Vec<_> = options.groups.iter().map(u64::to_string).collect();

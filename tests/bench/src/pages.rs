@@ -47,10 +47,10 @@ const HEADLINES: &str = "\
 | {etcd/medians/etcd/reads_64/per_second} with etcd |
 | Failover after `kill -9` of one `kv` node, 16 groups \
 | {groups/medians/16/failover_s:2} s \
-| Not measured |
+| {groups/medians/etcd/failover_s:2} s with etcd |
 | Failover with 1,000 groups, 30 of them in use \
 | {groups/medians/1000/failover_s:2} s \
-| Not measured |
+| {groups/medians/etcd/failover_s:2} s with etcd |
 | First write after `kill -9` of all `notes` nodes, 16 shards \
 | {etcd/medians/notes_16/restart_s:1} s \
 | {etcd/medians/etcd/restart_s:1} s with etcd |

@@ -19,7 +19,7 @@ use crate::Failure;
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// Each benchmark's name, its options for the published figures, and its options for `--quick`. The
-/// published figures take about 12 minutes on two idle cores.
+/// published figures take about 13 minutes on two idle cores.
 pub(crate) const PLAN: [(&str, &str, &str); 12] = [
     (
         "etcd",
@@ -28,7 +28,7 @@ pub(crate) const PLAN: [(&str, &str, &str); 12] = [
     ),
     (
         "groups",
-        "--groups 16,1000 --seconds 4 --rounds 1",
+        "--groups 16,1000 --seconds 4 --rounds 3",
         "--groups 2,16 --seconds 0.5 --rounds 1",
     ),
     (

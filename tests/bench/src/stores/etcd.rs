@@ -14,11 +14,12 @@ use rcgen::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::Command;
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{interval, timeout};
 use tonic::codegen::http::header::{CONTENT_TYPE, TE};
 
 use super::http2::Http2;
-use super::processes::{Member, Processes};
+use super::processes::{Member, POLL, Processes};
 use super::{Client, Routing, text_value};
 use crate::Failure;
 use crate::peers::CALL_LIMIT;
@@ -28,6 +29,9 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// Timeout for the cluster to form.
 const START: Duration = Duration::from_secs(60);
+
+/// The number of writes, one for each [`POLL`], after which a failover counts as failed.
+const FAILOVER_WRITES_MAX: usize = 500;
 
 /// Returns the version of etcd, or `None` if `program` cannot be run.
 pub(crate) async fn version(program: &str) -> Option<String> {
@@ -97,24 +101,51 @@ impl EtcdCluster {
         routing: Routing,
     ) -> Result<EtcdClient, Failure> {
         let members = match routing {
-            Routing::Spread => &self.nodes.members,
-            Routing::Leaders => std::slice::from_ref(timeout(CALL_LIMIT, self.leader()).await??),
+            Routing::Spread => &self.nodes.members[..],
+            Routing::Leaders => {
+                let leader = timeout(CALL_LIMIT, self.leader()).await??;
+                &self.nodes.members[leader..=leader]
+            }
         };
         EtcdClient::connect(members, requests, self.workload).await
     }
 
-    async fn leader(&self) -> Result<&Member, Failure> {
-        for member in &self.nodes.members {
+    /// Returns the index of the member that leads.
+    async fn leader(&self) -> Result<usize, Failure> {
+        for (index, member) in self.nodes.members.iter().enumerate() {
             // Without TLS, etcd uses HTTP/2 only for gRPC.
             let mut stream = TcpStream::connect(("127.0.0.1", member.clients)).await?;
             stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
             let mut page = String::new();
             stream.read_to_string(&mut page).await?;
             if page.lines().any(|line| line == "etcd_server_is_leader 1") {
-                return Ok(member);
+                return Ok(index);
             }
         }
         Err("etcd has no leader".into())
+    }
+
+    /// Kills the leader, and returns the time until one of the other nodes has accepted a write.
+    pub(crate) async fn fail_over(mut self) -> Result<Duration, Failure> {
+        let leader = timeout(CALL_LIMIT, self.leader()).await??;
+        let killed = self.nodes.kill_one(leader).await?;
+        let client = self.client(FAILOVER_WRITES_MAX, Routing::Spread).await?;
+        // A write that was forwarded to the dead leader hangs for seconds, so the next write must not
+        // wait for it.
+        let (mut ticks, mut writes) = (interval(POLL), JoinSet::new());
+        for number in 0..FAILOVER_WRITES_MAX as u64 {
+            let client = client.clone();
+            writes.spawn(async move { client.write(number).await.is_ok() });
+            tokio::select! {
+                Some(Ok(true)) = writes.join_next() => return Ok(killed.elapsed()),
+                _ = ticks.tick() => {}
+            }
+        }
+        Err(format!(
+            "etcd accepted no write within {:.0?} of a crash",
+            killed.elapsed()
+        )
+        .into())
     }
 
     /// Kills all nodes, starts them again and waits for a write. Returns the time at which the last

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 
 use crate::Failure;
 
-const POLL: Duration = Duration::from_millis(20);
+/// The time between two attempts to reach a cluster that is not serving.
+pub(super) const POLL: Duration = Duration::from_millis(20);
 
 /// The peer and client ports of a node.
 pub(super) struct Member {
@@ -63,6 +64,13 @@ impl Processes {
         for mut child in self.children.drain(..) {
             child.kill().await?;
         }
+        Ok(Instant::now())
+    }
+
+    /// Kills the member at `index`, forgets it, and returns the time at which it had exited.
+    pub(super) async fn kill_one(&mut self, index: usize) -> Result<Instant, Failure> {
+        self.members.remove(index);
+        self.children.remove(index).kill().await?;
         Ok(Instant::now())
     }
 
