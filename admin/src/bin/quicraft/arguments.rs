@@ -1,8 +1,8 @@
 //! The command line.
 
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
 use quicraft_manager::GroupName;
 use quicraft_manager::zones::Zone;
@@ -127,7 +127,8 @@ pub(crate) enum Command {
         /// Name of the set of shards, such as `orders`
         name: String,
         /// Number of replicas
-        replicas: NonZeroUsize,
+        #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+        replicas: usize,
     },
     /// Show or control the automatic moves of replicas and leaders
     Rebalance {

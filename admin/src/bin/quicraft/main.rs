@@ -82,9 +82,7 @@ async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {
         Command::Upgrade {
             action: Some(action),
         } => changes::switch_release(session, action == Upgrade::Activate).await,
-        Command::Replicas { name, replicas } => {
-            changes::set_factor(session, &name, replicas.get()).await
-        }
+        Command::Replicas { name, replicas } => changes::set_factor(session, &name, replicas).await,
         Command::Rebalance { action: None } => reports::rebalancing(session).await,
         Command::Rebalance {
             action: Some(Rebalance::Wait),
