@@ -302,15 +302,16 @@ async fn adding_and_removing_a_node_emits_events() {
     assert!(count("step_taken") > 6, "{events:?}");
 }
 
-/// A refused node dials only rarely, so its last refusal is old. If the status forgot it, the peers
-/// would look dead, and an operator might recover the cluster from this node.
+/// Otherwise its peers would look dead, and an operator might recover the cluster from this node.
 #[tokio::test(start_paused = true)]
 async fn revoked_node_keeps_reporting_why_it_is_refused() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new(1..=3, 1)).await;
     cluster.revoke(3);
-    sleep(120 * SECOND).await;
-
-    let status = status(&cluster, 3).await;
-    let refusals = Vec::from_iter(status.nodes.iter().map(|it| it.refusal.as_deref()));
-    assert_eq!(refusals, [Some("REVOKED"), Some("REVOKED"), None]);
+    // The node dials again after five minutes.
+    for seconds in [60, 330] {
+        sleep(seconds * SECOND).await;
+        let status = status(&cluster, 3).await;
+        let refusals = Vec::from_iter(status.nodes.iter().map(|it| it.refusal.as_deref()));
+        assert_eq!(refusals, [Some("REVOKED"), Some("REVOKED"), None]);
+    }
 }

@@ -20,6 +20,10 @@ const REFUSAL_AGE_MAX: Duration = Duration::from_secs(30);
 /// How long a node that has shut down gracefully is expected to come back by itself.
 const RESTART_MAX: Duration = Duration::from_secs(5 * 60);
 
+/// The TLS alerts for a revoked certificate, and for one outside its validity period.
+const ALERT_REVOKED: u8 = 44;
+const ALERT_EXPIRED: u8 = 45;
+
 impl Cluster {
     /// Returns the status according to the nodes that respond by `deadline`.
     pub(crate) fn status(&self, deadline: Instant) -> BoxFuture<'_, ClusterStatus> {
@@ -56,8 +60,9 @@ impl Cluster {
                 .iter_mut()
                 .filter(|it| it.reach.report().is_none())
             {
-                let alert = || date_alert(&link_problem(self.transport(), node.node));
-                node.refusal = self.refusal_of(node.node).or_else(alert).map(str::to_owned);
+                let problem = || certificate_problem(&link_problem(self.transport(), node.node));
+                let refusal = self.refusal_of(node.node).or_else(problem);
+                node.refusal = refusal.map(str::to_owned);
                 node.is_restarting = self.is_restarting(node.node);
             }
             status
@@ -88,12 +93,20 @@ impl Cluster {
     }
 }
 
-/// Returns the name of the TLS alert for a certificate outside its validity period, if a dial has
-/// failed with that `problem`. Such a peer is running, but its clock may be wrong. The transport
-/// records no refusal for an alert, because alerts are not authenticated.
-fn date_alert(problem: &str) -> Option<&'static str> {
-    let is_alert = problem.contains("the cryptographic handshake failed: error 45");
-    is_alert.then_some("certificate_expired")
+/// Returns what a peer has found wrong with this node's certificate, if that is the link's `problem`.
+/// Such a peer is running, although its clock may be wrong. The transport records no refusal for a
+/// TLS alert, because alerts are not authenticated, or when the peer closes an established link.
+fn certificate_problem(problem: &str) -> Option<&'static str> {
+    let is_alert = |alert: u8| {
+        problem.contains(&format!(
+            "the cryptographic handshake failed: error {alert}"
+        ))
+    };
+    let revoked = CloseCode::Revoked.label();
+    if is_alert(ALERT_REVOKED) || problem.ends_with(revoked) {
+        return Some(revoked);
+    }
+    is_alert(ALERT_EXPIRED).then_some("certificate_expired")
 }
 
 #[cfg(test)]
@@ -103,9 +116,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peer_that_rejects_the_dates_of_a_certificate_is_recognized() {
+    fn peer_that_rejects_a_certificate_is_recognized() {
         let closed = |alert| format!("closed by the peer: {}", TransportErrorCode::crypto(alert));
-        assert_eq!(date_alert(&closed(45)), Some("certificate_expired"));
-        assert_eq!(date_alert(&closed(48)), None);
+        let problems = [44, 45, 48].map(|alert| certificate_problem(&closed(alert)));
+        assert_eq!(
+            problems,
+            [Some("REVOKED"), Some("certificate_expired"), None]
+        );
     }
 }
