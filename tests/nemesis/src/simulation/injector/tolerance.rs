@@ -129,9 +129,12 @@ impl Injector {
                     .difference(between)
                     .any(|it| !self.members.contains(it));
             // While a node counts as lost, the meta group may need fewer voters to survive any zone.
+            // It gives them up one at a time, and the node may return after the first.
+            let has_factor = state.replication_factor(name).is_some();
+            let is_half_way = has_factor && before.len() >= 5 && between.len() + 1 == before.len();
             let follows_losses = state.meta.as_ref() == Some(name)
                 && cluster.plan().rebuilds_lost_nodes()
-                && between.len() + 2 == before.len();
+                && (between.len() + 2 == before.len() || is_half_way);
             if is_dip([before, between, after], |node| spread_zone(&state, node))
                 && !is_requested
                 && !follows_losses
