@@ -100,8 +100,8 @@ pub enum DataLoss {
     Everything,
 }
 
-/// Returns the possible loss of a group. `voters` has two sets during a joint membership, and a
-/// commit then needs a majority of both.
+/// Returns the possible loss of a group. `voters` has two sets during a joint membership. The lost
+/// voters may have finished or undone that change, and then committed with either set alone.
 pub(crate) fn data_loss(
     voters: &[BTreeSet<u64>],
     copies: &[GroupCopy],
@@ -111,9 +111,10 @@ pub(crate) fn data_loss(
     let in_every_majority = |set: &BTreeSet<u64>| {
         !set.is_empty() && set.iter().filter(has_copy).count() * 2 >= set.len()
     };
+    let has_every_commit = !voters.is_empty() && voters.iter().all(in_every_majority);
     match chosen {
         None => DataLoss::Everything,
-        Some(_) if voters.iter().any(in_every_majority) => DataLoss::Nothing,
+        Some(_) if has_every_commit => DataLoss::Nothing,
         Some(GroupCopy { last_index, .. }) => DataLoss::After { index: last_index },
     }
 }
@@ -260,7 +261,14 @@ mod tests {
         // A learner and a backup are not voters.
         assert_eq!(loss(&[&[1, 2, 3]], &[Some(3), Some(4), None]), after);
         assert_eq!(loss(&[], &[None]), after);
-        assert_eq!(loss(&[&[1, 2, 3], &[2, 3]], &[Some(3)]), nothing);
         assert_eq!(loss(&[], &[]), DataLoss::Everything);
+    }
+
+    #[test]
+    fn lost_voters_may_have_left_a_joint_membership_in_either_direction() {
+        let (after, nothing) = (DataLoss::After { index: 9 }, DataLoss::Nothing);
+        assert_eq!(loss(&[&[2, 3], &[1, 2, 3]], &[Some(3)]), after);
+        assert_eq!(loss(&[&[1, 2, 3], &[2, 3]], &[Some(3)]), after);
+        assert_eq!(loss(&[&[1, 3], &[2, 3]], &[Some(3)]), nothing);
     }
 }
