@@ -193,6 +193,6 @@ pub use requests::forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
 #[doc(hidden)]
 pub use {
     data::change::Changed, data::change::GroupGoal, data::change::GroupStep,
-    data::error::handshake_advice, group::FollowerSample, group::GroupSample,
-    node::watch::assemble,
+    data::error::THIS_NODE_IS_STALE, data::error::handshake_advice, group::FollowerSample,
+    group::GroupSample, node::watch::assemble,
 };

@@ -114,6 +114,19 @@ fn remedy_for_lost_nodes_depends_on_what_has_lost_its_majority() {
     );
 }
 
+#[test]
+fn peers_that_refuse_this_node_as_outdated_do_not_count_as_lost() {
+    let refuses = |_, node: &mut Value| node["refusal"] = json!("THIS_NODE_IS_STALE");
+    let finding = diagnose(5, &[3, 4, 5], refuses).findings.remove(0);
+    assert_eq!(
+        (&*finding.cause, &*finding.remedy),
+        (
+            "Nodes 3, 4 and 5 refuse node 1, whose data is outdated.",
+            "Replace node 1, or run `quicraft forget 1` on them; see docs/restore-node.md."
+        )
+    );
+}
+
 /// Returns a change that gives a shard with a factor of 3 voters in these states.
 fn with_voters(states: &[&str]) -> impl Fn(&mut Value) {
     move |shard| {

@@ -86,6 +86,21 @@ async fn restored_node_is_refused_and_does_not_vote_after_it_is_let_in() {
     cluster.try_write(2, "node 2 votes again").await.unwrap();
 }
 
+/// Otherwise its peers would look dead, and an operator might recover the cluster from this node.
+#[tokio::test(start_paused = true)]
+async fn restored_node_reports_that_its_peers_refuse_it() {
+    let (mut cluster, backup) = backed_up(3).await;
+    restore(&mut cluster, &backup).await;
+    sleep(60 * SECOND).await;
+
+    let (stale, itself) = (Some("STALE_INCARNATION"), Some("THIS_NODE_IS_STALE"));
+    for (by, expected) in [(1, [None, stale, None]), (2, [itself, None, itself])] {
+        let status = cluster.manager(by).status(after(SECOND)).await.unwrap();
+        let refusals = Vec::from_iter(status.nodes.iter().map(|it| it.refusal.as_deref()));
+        assert_eq!(refusals, expected, "node {by}");
+    }
+}
+
 /// Protocol rule A10: no operator sees the node being refused. Its groups have already started when
 /// it finds out.
 #[tokio::test(start_paused = true)]

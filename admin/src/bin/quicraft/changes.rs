@@ -411,5 +411,9 @@ pub(crate) async fn finish_restore(session: &Session) -> Result<(), Failure> {
          may be lost.",
     )?;
     let finished = post(session, "finish-restore", Value::Null).await?;
-    session.print(&finished, "The node votes again.")
+    session.print(
+        &finished,
+        "The node no longer waits to catch up before it votes. If a peer still refuses it with \
+         STALE_INCARNATION, run `quicraft forget` on that peer.",
+    )
 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::handshake_advice;
 use quicraft_manager::health::Symptom;
+use quicraft_manager::{THIS_NODE_IS_STALE, handshake_advice};
 use quicraft_transport::close::CloseCode;
 
 use super::{Cause, nodes_by};
@@ -16,6 +16,9 @@ const LINKS_NAMED_MAX: usize = 3;
 
 /// The label of the only symptom that never explains the trouble of a group.
 const WRONG_CLOCK: &str = "wrong_clock";
+
+const RESTORED_REMEDY: &str = "once the peers have admitted the node, wait; if a group still has no \
+    majority, run `quicraft finish-restore` on the restored node, which can lose writes";
 
 pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
     let me = overview.node;
@@ -35,6 +38,12 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
             _ if is_stale => Cause::new(
                 nodes_do(&ids, "has", "have") + " come back with an empty or older data directory",
                 "see `quicraft forget` if the data is a copy; if it is lost, ",
+            ),
+            Some(THIS_NODE_IS_STALE) => Cause::new(
+                nodes_do(&ids, "refuses", "refuse") + &format!(" node {me}, whose data is outdated"),
+                format!(
+                    "replace node {me}, or run `quicraft forget {me}` on {it}; see docs/restore-node.md"
+                ),
             ),
             Some(code) => Cause::new(
                 format!(
@@ -167,7 +176,7 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
         ),
         "restored" => (
             format!("{have} been restored from a copy, and may not vote yet"),
-            "wait; if a group has no majority meanwhile, run `quicraft finish-restore` there, which can lose writes",
+            RESTORED_REMEDY,
             Effect::Unwell,
         ),
         "stopping" => (

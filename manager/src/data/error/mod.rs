@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quicraft_transport::{AlreadyRegistered, GroupId, NodeId, TransportHandle};
 
-pub use self::cluster::{ClusterError, handshake_advice};
+pub use self::cluster::{ClusterError, THIS_NODE_IS_STALE, handshake_advice};
 use crate::data::change::GroupRefusal;
 use crate::{GroupName, InvalidNode};
 

@@ -423,7 +423,8 @@ impl fmt::Display for Reason {
 
 /// The text of [`Reason::Restored`].
 const RESTORED: &str = "the node was restored from a copy, and does not vote until it has caught up; \
-    if a group has no majority without it, run `quicraft finish-restore` on it, which can lose writes";
+    run `quicraft forget` on the peers that refuse it; if a group has no majority without it, run \
+    `quicraft finish-restore` on it, which can lose writes";
 
 /// Writes the text of [`Reason::NoQuorum`].
 fn write_no_quorum(

@@ -57,7 +57,8 @@ pub struct NodeView {
     #[serde(default)]
     pub vitals: Option<Vitals>,
     /// If the node is unreachable because of a refused handshake, the close code or the problem with
-    /// the certificate.
+    /// the certificate. `THIS_NODE_IS_STALE` means that the node refuses the reporting node as an
+    /// outdated copy.
     #[serde(default)]
     pub refusal: Option<String>,
     /// Whether the node is unreachable because it has shut down gracefully within the last five

@@ -1,0 +1,90 @@
+//! Distinguishes a peer that refuses this node, or is refused by it, from one that is dead.
+//!
+//! An operator who takes running peers for dead might recover the cluster from a single node.
+
+use std::time::Duration;
+
+use quicraft_transport::close::CloseCode;
+use quicraft_transport::{LinkState, NodeId};
+
+use crate::cluster::Cluster;
+use crate::data::error::THIS_NODE_IS_STALE;
+
+/// The age up to which a refused handshake explains why a node is unreachable. A node that is
+/// refused tries again sooner than this, unless it has parked the link.
+const REFUSAL_AGE_MAX: Duration = Duration::from_secs(30);
+
+impl Cluster {
+    /// Returns the reason why a handshake with `peer` was refused, if that still explains its silence.
+    pub(in crate::cluster) fn refusal_of(&self, peer: u64) -> Option<&'static str> {
+        let status = self.transport().peer(NodeId::new(peer).ok()?).status();
+        let (refusal, close) = (status.last_refusal?, status.last_close);
+        let is_stale = refusal.reason == CloseCode::StaleIncarnation.label();
+        // A stale node stops dialling. If this node is the stale one, the peer is not to blame.
+        let is_recent = match is_stale {
+            true => !refusal.by_peer,
+            false => refusal.at.elapsed() < REFUSAL_AGE_MAX,
+        };
+        let has_linked_since =
+            status.state == LinkState::Up || close.is_some_and(|it| it.at > refusal.at);
+        (is_recent && !has_linked_since).then_some(refusal.reason)
+    }
+
+    /// Returns the reason why `peer` rejects this node for good, or rejects its certificate.
+    pub(super) fn rejection_by(&self, peer: u64) -> Option<&'static str> {
+        let status = self.transport().peer(NodeId::new(peer).ok()?).status();
+        match status.state {
+            LinkState::Down(problem) => certificate_alert(&problem),
+            // The peer has either refused a handshake or closed an established link.
+            LinkState::Parked(_) => {
+                let refusal = status.last_refusal.filter(|it| it.by_peer);
+                let refusal = refusal.map(|it| (it.at, it.reason));
+                let close = status.last_close;
+                let close = close.and_then(|it| Some((it.at, it.code?.label())));
+                let (_, reason) = refusal.max(close)?;
+                match reason == CloseCode::StaleIncarnation.label() {
+                    true => Some(THIS_NODE_IS_STALE),
+                    false => Some(reason),
+                }
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Returns the label of the TLS alert about a certificate that ended a dial with `problem`. The
+/// transport does not record an alert as a refusal, because alerts are not authenticated.
+fn certificate_alert(problem: &str) -> Option<&'static str> {
+    let (_, rest) = problem.split_once("the cryptographic handshake failed: error ")?;
+    let alert = rest.split(|it: char| !it.is_ascii_digit()).next()?;
+    // RFC 8446, section 6. A signature by another CA of the same name causes alert 51.
+    match alert.parse::<u8>().ok()? {
+        44 => Some(CloseCode::Revoked.label()),
+        45 => Some("certificate_expired"),
+        48 => Some("unknown_issuer"),
+        42 | 43 | 46 | 51 => Some("bad_certificate"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quicraft_transport::quinn::TransportErrorCode;
+
+    use super::*;
+
+    #[test]
+    fn only_alerts_about_certificates_are_recognized() {
+        for (alert, label) in [
+            (44, Some("REVOKED")),
+            (45, Some("certificate_expired")),
+            (48, Some("unknown_issuer")),
+            (51, Some("bad_certificate")),
+            (120, None),
+        ] {
+            let code = TransportErrorCode::crypto(alert);
+            let problem = format!("closed by the peer: {code}: invalid peer certificate");
+            assert_eq!(certificate_alert(&problem), label, "{problem}");
+        }
+    }
+}
