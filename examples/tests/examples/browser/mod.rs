@@ -20,7 +20,7 @@ const SHOWN: &str = r#"
         gone: texts('#gone:not([hidden])'),
         nodes: texts('#node-rows tr'), links: texts('#link-rows tr'), groups: texts('#group-rows th'),
         cells: document.querySelectorAll('#group-rows td').length, leaders,
-        changes: texts('#changes li'), events: texts('#events li'),
+        changes: texts('#changes li'), events: texts('#events li'), commands: texts('#concerns code'),
     };
 "#;
 
@@ -79,8 +79,8 @@ fn says(list: &Value, words: &[&str]) -> bool {
 }
 
 /// The page shows the nodes, links and groups. A button moves a leader, which produces an event. A
-/// refused change shows the node's error. When the node is down the page says so, and it recovers
-/// when the node is back.
+/// refused change shows the node's error. The advice for a dead peer has a command. When the node
+/// itself is down the page says so, and it recovers when the node is back.
 #[tokio::test]
 async fn the_page_shows_and_changes_the_cluster() {
     let Some(browser) = Browser::start().await else {
@@ -139,6 +139,11 @@ async fn the_page_shows_and_changes_the_cluster() {
     page.0.click("#question-yes").await;
     let refused = |shown: &Value| !says(&shown["changes"], &["Adding node 4", "(400)", "nowhere"]);
     page.until("a refusal with its reason", refused).await;
+
+    cluster.nodes.kill(2).await.unwrap();
+    let no_advice = |shown: &Value| !says(&shown["commands"], &["quicraft replace 3"]);
+    page.until("the command for a lost node", no_advice).await;
+    cluster.nodes.start(2).unwrap();
 
     cluster.nodes.kill(0).await.unwrap();
     let there = |shown: &Value| !says(&shown["gone"], &["Node 1 is not responding"]);
