@@ -47,6 +47,8 @@ struct Client {
     problems: Arc<Mutex<Vec<String>>>,
     /// The number of the first timer. Lower ones belong to an earlier cluster.
     first: u64,
+    /// The highest index that a surviving node had acknowledged before a repair, which may have lost it.
+    lost_index: u64,
     has_backlogs: bool,
     /// The timers that have been acknowledged, and whether a waiter has seen each of them fire.
     timers: Arc<Mutex<BTreeMap<u64, bool>>>,
@@ -60,11 +62,14 @@ impl TimerClients {
         let stop = watch::Sender::new(false);
         let groups = (cluster.plan().seed << 8..).zip(&cluster.plan().groups);
         let clients = groups.map(|(seed, group)| {
+            let shards = cluster.nodes().filter_map(|it| it.shard(group));
+            let acknowledged = shards.map(|it| it.acknowledged_index()).max();
             let client = Client {
                 group: group.clone(),
                 serving: cluster.serving.clone(),
                 problems: Arc::default(),
                 first: 1 + (disasters << 20),
+                lost_index: acknowledged.filter(|_| disasters > 0).unwrap_or(0),
                 // In format 2, a backlog moves the time forward.
                 has_backlogs: !cluster.plan().features.has_old_format(),
                 timers: Arc::default(),
@@ -154,9 +159,13 @@ impl Client {
         let is_set = move |it: &Ledger| it.timers.contains_key(&number);
         let read = |shard: AnyShard| async move { shard.read_local(index, is_set).await };
         let (is_set, reached) = self.persist(&mut rng, read).await;
-        if !is_set || reached < index {
+        if !is_set {
             self.violate(format!(
                 "a local read at {reached} has missed the write at {index}"
+            ));
+        } else if reached < index && index > self.lost_index {
+            self.violate(format!(
+                "a local read at {reached} did not wait for {index}"
             ));
         }
         sleep(rng.random_range(Duration::ZERO..=delay.min(SHORT))).await;
