@@ -57,4 +57,8 @@ impl<const IS_NEW: bool> Queryable for InMemory<IS_NEW> {
     fn has_answer(&self, query: &Query) -> bool {
         self.0.query(*query).is_some()
     }
+
+    fn is_quick(_: &Query) -> bool {
+        IS_NEW
+    }
 }

@@ -129,7 +129,8 @@ impl Injector {
                     .difference(between)
                     .any(|it| !self.members.contains(it));
             // While a node counts as lost, the meta group may need fewer voters to survive any zone.
-            // It gives them up one at a time, and the node may return after the first.
+            // It gives them up one at a time, and the node may return after the first. A node counts as
+            // lost if the planner cannot reach it, so it need not have been down.
             let has_factor = state.replication_factor(name).is_some();
             let is_half_way = has_factor && before.len() >= 5 && between.len() + 1 == before.len();
             let follows_losses = state.meta.as_ref() == Some(name)
