@@ -256,6 +256,8 @@ async fn meta_keeps_its_number_of_voters() {
         assert_eq!(state.groups[&meta_name()].voters, voters.into());
     };
     assert_meta(&cluster, [1, 2, 3, 4, 5, 6, 7]);
+    // Node 7 may have last probed a new node while it was starting. A status probes all nodes.
+    cluster.manager(7).status(after(SECOND)).await.unwrap();
 
     for moment in 1..8 {
         // The result does not matter. The call may even complete.
