@@ -89,7 +89,7 @@ pub struct GroupCopy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DataLoss {
-    /// No write is lost, because the lost voters could not commit without a survivor.
+    /// No write is lost, because a majority of the voters has survived.
     Nothing,
     /// The lost voters may have committed writes that no survivor received.
     After {
@@ -100,18 +100,19 @@ pub enum DataLoss {
     Everything,
 }
 
-/// Returns the possible loss of a group. `voters` has two sets during a joint membership. The lost
-/// voters may have finished or undone that change, and then committed with either set alone.
+/// Returns the possible loss of a group. `voters` has two sets during a joint membership.
+///
+/// The survivors must be a majority of every set. It is not enough that the lost voters were no
+/// majority, because they can leave a joint membership in either direction, and can add or remove one
+/// voter with a majority of only the new voters.
 pub(crate) fn data_loss(
     voters: &[BTreeSet<u64>],
     copies: &[GroupCopy],
     chosen: Option<GroupCopy>,
 ) -> DataLoss {
     let has_copy = |node: &&u64| copies.iter().any(|copy| copy.node == Some(**node));
-    let in_every_majority = |set: &BTreeSet<u64>| {
-        !set.is_empty() && set.iter().filter(has_copy).count() * 2 >= set.len()
-    };
-    let has_every_commit = !voters.is_empty() && voters.iter().all(in_every_majority);
+    let is_majority = |set: &BTreeSet<u64>| set.iter().filter(has_copy).count() * 2 > set.len();
+    let has_every_commit = !voters.is_empty() && voters.iter().all(is_majority);
     match chosen {
         None => DataLoss::Everything,
         Some(_) if has_every_commit => DataLoss::Nothing,
@@ -251,12 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn writes_may_be_lost_only_if_the_lost_voters_were_a_majority() {
+    fn writes_may_be_lost_unless_a_majority_survives() {
         let (after, nothing) = (DataLoss::After { index: 9 }, DataLoss::Nothing);
         assert_eq!(loss(&[&[1, 2, 3]], &[Some(3)]), after);
         assert_eq!(loss(&[&[1, 2, 3]], &[Some(2), Some(3)]), nothing);
-        assert_eq!(loss(&[&[1, 2]], &[Some(2)]), nothing);
-        assert_eq!(loss(&[&[1, 2, 3, 4]], &[Some(3), Some(4)]), nothing);
         assert_eq!(loss(&[&[1, 2, 3, 4, 5]], &[Some(4), Some(5)]), after);
         // A learner and a backup are not voters.
         assert_eq!(loss(&[&[1, 2, 3]], &[Some(3), Some(4), None]), after);
@@ -265,10 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn lost_voters_may_have_left_a_joint_membership_in_either_direction() {
+    fn lost_voters_may_have_changed_the_membership() {
         let (after, nothing) = (DataLoss::After { index: 9 }, DataLoss::Nothing);
-        assert_eq!(loss(&[&[2, 3], &[1, 2, 3]], &[Some(3)]), after);
-        assert_eq!(loss(&[&[1, 2, 3], &[2, 3]], &[Some(3)]), after);
-        assert_eq!(loss(&[&[1, 3], &[2, 3]], &[Some(3)]), nothing);
+        // Node 1 can promote a learner, and commit with it.
+        assert_eq!(loss(&[&[1, 2]], &[Some(2)]), after);
+        assert_eq!(loss(&[&[1, 2, 3, 4]], &[Some(3), Some(4)]), after);
+        let survivors = [Some(3), Some(4)];
+        assert_eq!(loss(&[&[1, 2, 3], &[2, 3, 4]], &survivors), after);
+        assert_eq!(loss(&[&[2, 3, 4], &[1, 2, 3]], &survivors), after);
+        assert_eq!(loss(&[&[1, 3, 4], &[2, 3, 4]], &survivors), nothing);
     }
 }
