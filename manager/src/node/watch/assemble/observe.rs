@@ -57,8 +57,10 @@ impl Observations {
         let (status, vitals) = (replicas.get(&member.node), self.vitals.get(&member.node));
         let status = status.map(|it| &it.status);
         let has_data = status.is_some_and(|it| it.last_log_index.or(it.applied_index).is_some());
+        let has_leader = is_led && member.liveness != Liveness::Dead;
         // A health report allows time for an election, which one instant of the metrics cannot.
-        let is_serving = is_led || replicas.is_empty() || vitals.is_some_and(|it| it.serves(name));
+        let is_serving =
+            has_leader || replicas.is_empty() || vitals.is_some_and(|it| it.serves(name));
         let is_current = has_responded
             && member.liveness != Liveness::Dead
             && self.lag_max.is_none_or(|it| member.lag <= Some(it))

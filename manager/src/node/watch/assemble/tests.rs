@@ -5,8 +5,10 @@ use std::time::Duration;
 use quicraft_transport::GroupId;
 
 use super::*;
+use crate::data::health::{Symptom, Vitals};
 use crate::node::watch::formation::FormationStage;
 use crate::node::watch::host::HostFacts;
+use crate::observation::peers::Trouble;
 use crate::{GroupStatus, Meta, MetaCommand, MetaReply, NewGroup, NodeRecord};
 
 const LIMIT: Duration = Duration::from_secs(2);
@@ -176,6 +178,32 @@ fn w23_a_dead_leader_is_not_reported_as_leader() {
     assert_eq!((view.leader, view.term.as_str()), (None, "5"));
     assert_eq!(liveness(view), [DEAD, ALIVE, ALIVE]);
     assert_eq!(view.health, GroupHealth::Leaderless);
+}
+
+/// The only replica that is not stuck has no link to the leader.
+#[test]
+fn replica_without_a_leader_serves_only_until_an_election_is_overdue() {
+    for is_overdue in [false, true] {
+        let mut reports = BTreeMap::from([1, 2, 3].map(|it| (it, Ok(report_of(it, 5, Some(3))))));
+        kill(reports.get_mut(&3).unwrap().as_mut().unwrap(), 1);
+        let no_quorum = Symptom {
+            reason: "no_quorum".to_owned(),
+            groups: vec![name("orders/0")],
+            ..Symptom::default()
+        };
+        let vitals = Vitals {
+            is_ready: Some(!is_overdue),
+            symptoms: Vec::from_iter(is_overdue.then_some(no_quorum)),
+            ..Vitals::default()
+        };
+        let mut observations = Observations::default();
+        observations.vitals.insert(1, vitals);
+        for node in [2, 3] {
+            observations.table.add_trouble(node, 2, Trouble::Stuck);
+        }
+        let status = assemble_with(reports, &meta(), observations);
+        assert_eq!(one(&status).verdict.is_served(), !is_overdue);
+    }
 }
 
 #[test]
