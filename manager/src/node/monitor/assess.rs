@@ -166,7 +166,8 @@ impl Assessor {
             election: self.election_time(sample) * u32::from(reaches_majority),
         };
         track.update(&facts, now);
-        let trouble = track.trouble(facts.grace, now);
+        // A slow link delays the evidence, but is no reason to wait longer for `apply`.
+        let trouble = track.trouble(self.grace, now);
         result
             .troubles
             .extend(trouble.map(|it| (status.id.get(), it)));
@@ -259,5 +260,21 @@ mod tests {
         assert!(!lacks_quorum(4_096, &[2], 12));
         assert!(lacks_quorum(4_096, &[2], 13));
         assert!(lacks_quorum(4_096, &[], 4), "no majority is reachable");
+    }
+
+    #[test]
+    fn replica_behind_a_slow_link_is_stuck_as_soon_as_its_lag_is_noticed() {
+        let mut sample = GroupSample::of_follower(1, Some(1));
+        (sample.has_leader, sample.followers) = (Some(true), Some(Vec::new()));
+        (sample.committed, sample.status.since_quorum) = (Some(20), Some(Duration::ZERO));
+        sample.dead_after = Duration::from_secs(6);
+        let mut assessor = Assessor::new(1, Duration::from_millis(3_500));
+        let (start, samples) = (Instant::now(), [sample]);
+        let troubles = [0, 10, 15].map(|seconds| {
+            let now = start + Duration::from_secs(seconds);
+            let assessed = assessor.assess(&samples, BTreeMap::new(), true, |_| false, now);
+            assessed.troubles.get(&1).copied()
+        });
+        assert_eq!(troubles, [None, None, Some(Trouble::Stuck)]);
     }
 }
