@@ -507,6 +507,22 @@ fn row_of_batch() -> Row {
     )
 }
 
+fn row_of_preparation() -> Row {
+    let goal = GroupGoal::new(node(), Some(GroupRole::Voter));
+    let not_taken: Result<_, GroupRefusal> = Ok(Changed {
+        step: GroupStep::AwaitLag { entries: None },
+        leader: 1,
+        voters: vec![1],
+        learners: vec![4],
+    });
+    (
+        "PREPARE",
+        0x10e,
+        (encoded(&goal), "04 01 03 613a31 00 00 01 00 00"),
+        (done(not_taken), "00 00 03 00 01 01 01 01 04"),
+    )
+}
+
 /// Protocol rule M18: version 8 appends a value to two messages of a repair.
 #[test]
 fn additions_to_the_messages_of_a_repair() {
@@ -598,7 +614,7 @@ fn every_method_of_a_group_has_golden_bytes() {
     let rows = [
         rows_of_groups(),
         rows_of_comparisons(),
-        vec![row_of_outcome(), row_of_batch()],
+        vec![row_of_outcome(), row_of_batch(), row_of_preparation()],
     ]
     .concat();
     check(&rows, include_str!("requests/forward/wire.rs"));

@@ -81,6 +81,18 @@ pub enum GroupStep {
     SetNode,
 }
 
+impl GroupStep {
+    /// Returns whether the step gives its node a vote, or is part of taking the vote away. `is_voter` is
+    /// whether the node has one now.
+    pub(crate) const fn changes_vote(self, is_voter: bool) -> bool {
+        match self {
+            Self::Promote => true,
+            Self::Demote | Self::Remove | Self::MoveLeader { .. } => is_voter,
+            _ => false,
+        }
+    }
+}
+
 impl fmt::Display for GroupStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -44,18 +44,20 @@ where
     SM: RaftStateMachine<C>,
 {
     /// Takes the next step towards `goal`, if this node is the leader. If there is nothing to
-    /// change, `reader` confirms the leadership.
+    /// change, `reader` confirms the leadership. With `keeps_votes`, a step that would change a vote is
+    /// not taken, and [`GroupStep::AwaitLag`] asks the caller to plan again.
     pub(super) async fn change(
         &self,
         reader: &Reader<C, SM>,
         goal: GroupGoal,
+        keeps_votes: bool,
         deadline: Instant,
     ) -> Result<Changed, MemberError> {
         if let Err(invalid) = goal.node.validate() {
             let reason = invalid.to_string();
             return Err(GroupRefusal::InvalidNode { reason }.into());
         }
-        in_time(deadline, self.step(reader, goal, deadline)).await
+        in_time(deadline, self.step(reader, goal, keeps_votes, deadline)).await
     }
 
     /// Protocol rule M15: takes the next step of a joint change, if this node is the leader.
@@ -123,6 +125,7 @@ where
         &self,
         reader: &Reader<C, SM>,
         goal: GroupGoal,
+        keeps_votes: bool,
         deadline: Instant,
     ) -> Result<Changed, MemberError> {
         let raft = &*self.raft;
@@ -142,6 +145,9 @@ where
         let view = state.view();
         let votes = view.votes(aim.node);
         let step = match next_step(&view, aim)? {
+            step if keeps_votes && step.changes_vote(votes) => {
+                GroupStep::AwaitLag { entries: None }
+            }
             GroupStep::Promote => self.confirm_promotion(&id, metrics, deadline).await,
             GroupStep::Demote | GroupStep::Remove | GroupStep::MoveLeader { .. }
                 if votes && !goal.dry =>

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::change::MembershipChanger;
+use super::first_copy::for_version;
 use super::forwarded::Forwarded;
 use super::leader::LeaderState;
 use super::reads::Reader;
@@ -91,12 +92,12 @@ where
                 self.raft.timers.record_request();
                 Answer::from(self.reader.read_point(policy_of(&body)?).await).encode()
             }
-            method::CHANGE => {
-                let goal = decoded(&body)?;
-                let change = self.membership.change(&self.reader, goal, deadline).boxed();
-                let changed = change.await;
-                or_refusal(changed.map_err(|it| super::first_copy::for_version(it, version)))
-                    .encode()
+            method::CHANGE | method::PREPARE => {
+                let (goal, keeps_votes) = (decoded(&body)?, method == method::PREPARE);
+                let (changer, reader) = (&self.membership, &self.reader);
+                let changed = changer.change(reader, goal, keeps_votes, deadline).boxed();
+                let changed = changed.await.map_err(|it| for_version(it, version));
+                or_refusal(changed).encode()
             }
             method::SET_VOTERS => {
                 let change = self.membership.set_voters(decoded(&body)?, deadline);

@@ -33,6 +33,10 @@ impl Breakpoints {
         drop(within(reached.wait_for(|it| it.contains(&point))).await);
     }
 
+    pub(crate) fn release(&self) {
+        self.blocked.send_modify(BTreeSet::clear);
+    }
+
     /// Returns the points after the steps that were taken. A crash before a step is equivalent to a
     /// crash after the previous one.
     fn completed(&self) -> Vec<Point> {
@@ -279,7 +283,7 @@ async fn node_keeps_a_replica_that_its_group_still_needs() {
             let group = cluster.replica(1);
             let step = async || group.change(cluster.goal(3, VOTER), soon()).await;
             until!(step().await.is_ok_and(|it| it.step == GroupStep::Done));
-            points.blocked.send_modify(BTreeSet::clear);
+            points.release();
         }
     );
     left.unwrap();
@@ -338,7 +342,7 @@ async fn crash_leaving_node(from_cluster: bool, point: Option<Point>) -> Vec<Poi
             _ = leave(points.options()) => panic!("{point:?} was never reached"),
         }
         cluster.serving.close(2);
-        points.blocked.send_modify(BTreeSet::clear);
+        points.release();
     }
     leave(points.options()).await;
     for shard in 0..2 {

@@ -4,6 +4,7 @@
 use quicraft_manager::zones::{Zone, ZonePolicy};
 
 use super::*;
+use crate::killed_changes::Breakpoints;
 
 fn zone(name: char) -> Zone {
     name.to_string().parse().unwrap()
@@ -130,6 +131,34 @@ async fn voters_stay_spread_while_nodes_are_added_replaced_and_removed() {
     assert_eq!(voters(&cluster).len(), 3);
     until!(groups.iter().all(|it| is_spread(&cluster, it, "abc", 0)));
     cluster.verify(load).await;
+}
+
+/// With four voters, the loss of zone a would cost the quorum.
+#[tokio::test(start_paused = true)]
+async fn learner_that_another_caller_has_added_is_not_promoted_alone() {
+    let mut cluster = ManagedCluster::formed(adaptive("abca", 3, 1)).await;
+    labelled(&cluster).await;
+    cluster.begin(4).await;
+    let (point, manager) = ((ChangeStep::AddLearner, false), cluster.manager(1));
+    let (points, meta) = (Breakpoints::at([point]), manager.operations(&meta_name()));
+    let (options, meta) = (points.options(), meta.unwrap());
+    let adding = manager.add_node(cluster.record(4), GroupSelection::All, &options);
+    let interfering = async {
+        points.wait_for(point).await;
+        let learner = cluster.goal(4, Some(GroupRole::Learner));
+        meta.change(learner, soon()).await.unwrap();
+        until!(cluster.node(4).state().nodes.contains_key(&4));
+        points.release();
+        loop {
+            let voters = meta.sample().voter_sets;
+            assert!(voters.iter().all(|it| it.len() == 3), "{voters:?}");
+            sleep(MS).await;
+        }
+    };
+    tokio::select! {
+        added = adding => drop(added.unwrap()),
+        () = interfering => {}
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -106,6 +106,16 @@ impl GroupClient {
         )
     }
 
+    /// Asks the group's leader to take one step towards `goal`, unless that step changes a vote.
+    pub(crate) async fn prepare(
+        &self,
+        goal: &GroupGoal,
+        deadline: Instant,
+    ) -> Result<Changed, OperationError> {
+        let response = self.request(method::PREPARE, goal, deadline, |_| true);
+        self.accepted(response.await?)
+    }
+
     /// Asks the group's leader to take one step of a joint change.
     pub(crate) async fn set_voters(
         &self,

@@ -23,7 +23,7 @@ const OPERATIONS: [(u16, &str); 7] = [
 /// Returns the position of `method` in [`OPERATIONS`], and its label.
 fn operation(method: u16) -> (usize, &'static str) {
     let method = match method {
-        method::SET_VOTERS => method::CHANGE,
+        method::SET_VOTERS | method::PREPARE => method::CHANGE,
         method::TRUST => method::COMPARE,
         other => other,
     };

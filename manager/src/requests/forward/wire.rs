@@ -50,6 +50,8 @@ pub(crate) mod method {
     pub(crate) const OUTCOME: u16 = 0x10c;
     /// Makes several [`PROPOSE_NAMED`] requests in one [batch](crate::batch).
     pub(crate) const PROPOSE_MANY: u16 = 0x10d;
+    /// Like [`CHANGE`], but the leader takes no step that changes a vote.
+    pub(crate) const PREPARE: u16 = 0x10e;
 
     /// Returns the method number to use instead of `method` when application types are encoded in
     /// `form`.

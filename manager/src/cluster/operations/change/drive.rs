@@ -23,8 +23,11 @@ use crate::data::change::{ChangePoint, ChangeStep, Changed, GroupGoal, GroupStep
 use crate::data::error::{ClusterError, cause};
 use crate::data::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
 use crate::plan::joint::{VoteChange, Way, choose};
-use crate::requests::control::{Close, at_most, is_outdated, method};
+use crate::requests::control::{Close, at_most, is_before, is_outdated, method};
 use crate::{Event, GroupName, OperationError};
+
+/// The first protocol version in which a leader can be asked to leave the votes alone.
+const PREPARE_SINCE: u16 = 8;
 
 /// The role that a membership change should give a node in each of its groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -360,9 +363,10 @@ impl<'a> Change<'a> {
         };
         // Limit each request, so that a failed one leaves time for retries.
         let deadline = at_most(self.options.deadline, self.cluster.config().step_timeout);
-        let (mut joint, mut is_done) = (None, false);
+        let (mut joint, mut is_done, mut is_preparing) = (None, false, false);
         if self.options.observer.is_some() || self.may_change_jointly(group) {
             let next = client.change(goal.clone().dry(), deadline).await?;
+            is_preparing = self.may_only_prepare(group, &next);
             joint = match self.way(group, &goal, target, &next) {
                 Way::Alone => None,
                 Way::Jointly(to) => Some(JointChange {
@@ -385,6 +389,7 @@ impl<'a> Change<'a> {
                 step => step,
             },
             None if is_done => GroupStep::Done,
+            None if is_preparing => client.prepare(&goal, deadline).await?.step,
             None => client.change(goal, deadline).await?.step,
         };
         if let Some(step) = ChangeStep::of(&step) {
@@ -423,17 +428,24 @@ impl<'a> Change<'a> {
                 .any(|&it| is_outdated(transport, it))
     }
 
+    /// Returns whether the leader must be told to take no step beyond `next`. If another caller takes
+    /// that step first, the leader would otherwise go on to change a vote by itself.
+    fn may_only_prepare(&self, group: &GroupName, next: &Changed) -> bool {
+        let mut members = next.voters.iter().chain(&next.learners);
+        let is_preparation = matches!(
+            next.step,
+            GroupStep::AddLearner | GroupStep::SetNode | GroupStep::Settle
+        );
+        is_preparation
+            && self.may_change_jointly(group)
+            && !members.any(|&it| is_before(self.cluster.transport(), it, PREPARE_SINCE))
+    }
+
     /// Chooses the way to take the step `next`, which the leader has reported for `goal`.
     fn way(&self, group: &GroupName, goal: &GroupGoal, target: Target, next: &Changed) -> Way {
         let (node, voters) = (self.node, BTreeSet::from_iter(next.voters.iter().copied()));
-        let changes_vote = match next.step {
-            GroupStep::Promote => true,
-            GroupStep::Demote | GroupStep::Remove | GroupStep::MoveLeader { .. } => {
-                voters.contains(&node) && goal.role != Some(GroupRole::Voter)
-            }
-            _ => false,
-        };
-        if !changes_vote || !self.may_change_jointly(group) {
+        let may_lose_vote = voters.contains(&node) && goal.role != Some(GroupRole::Voter);
+        if !next.step.changes_vote(may_lose_vote) || !self.may_change_jointly(group) {
             return Way::Alone;
         }
         let change = VoteChange {
