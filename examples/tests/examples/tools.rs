@@ -169,11 +169,20 @@ async fn status_shows_a_panic_and_does_not_blame_a_restarting_node() {
         .unwrap()
         .for_key("");
     shard.propose("<".to_owned()).await.unwrap_err();
-    cluster.node(1).failed().await;
-    cluster.node(2).failed().await;
-    drop(cluster.stop(3).await);
-    let output = quicraft(&cluster, "status --check").output().await.unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
+    // The last replica may never learn that the command is committed, because it has no leader.
+    let (asked, stopped) = wait_for("two failed replicas", async || {
+        let has_failed = |id: &u64| !cluster.node(*id).failed_shards().is_empty();
+        let (failed, running): (Vec<_>, Vec<_>) = (1..=3).partition(has_failed);
+        match (&failed[..], &running[..]) {
+            (&[asked, _, last], []) | (&[asked, _], &[last]) => Ok((asked, last)),
+            _ => Err(format!("the shard has failed only on {failed:?}")),
+        }
+    })
+    .await;
+    drop(cluster.stop(stopped).await);
+    let mut status = quicraft(&cluster, "status --check");
+    status.env("QUICRAFT_DATA", cluster.directory(asked));
+    let text = String::from_utf8(status.output().await.unwrap().stdout).unwrap();
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     assert!(
         text.starts_with("CRITICAL: 1 of 4 groups is unavailable"),
@@ -184,7 +193,7 @@ async fn status_shows_a_panic_and_does_not_blame_a_restarting_node() {
         "{text}"
     );
     assert!(
-        text.contains("Node 3 has shut down") && !text.contains("quicraft rep"),
+        text.contains(&format!("Node {stopped} has shut down")) && !text.contains("quicraft rep"),
         "{text}"
     );
 }

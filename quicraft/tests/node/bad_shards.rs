@@ -140,18 +140,23 @@ async fn repair_rebuilds_a_damaged_replica_from_the_only_intact_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn repair_skips_a_shard_that_has_failed_on_every_survivor() {
     let mut cluster = cluster(3).await;
-    poison_first(cluster.node(1)).await;
-    cluster.node(2).failed().await;
-    cluster.kill(3).await.unwrap();
+    let poisoned = shard(cluster.node(1), 0).propose("poison".to_owned()).await;
+    poisoned.unwrap_err();
+    // The last replica may never learn that the command is committed, because it has no leader.
+    let has_failed = |id: &u64| !cluster.node(*id).failed_shards().is_empty();
+    eventually(|| (1..=3).filter(has_failed).count() >= 2).await;
+    let lost = (1..=3).find(|id| !has_failed(id)).unwrap_or(3);
+    cluster.kill(lost).await.unwrap();
 
-    let plan = cluster.node(1).plan_repair(&[3], None).await.unwrap();
+    let survivors = Vec::from_iter(cluster.nodes());
+    let plan = survivors[0].plan_repair(&[lost], None).await.unwrap();
     assert!(
         plan.skipped.keys().eq(&first()) && plan.groups.is_empty(),
         "{plan}"
     );
-    cluster.node(1).repair(&[3], None).await.unwrap();
+    survivors[0].repair(&[lost], None).await.unwrap();
     assert_eq!(
-        shard(cluster.node(2), 1)
+        shard(survivors[1], 1)
             .propose("a".to_owned())
             .await
             .unwrap(),
