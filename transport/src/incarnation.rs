@@ -243,6 +243,15 @@ impl StoppedIncarnation {
         self.cluster_uid
     }
 
+    /// Returns whether the node was in the state [`Behind`](crate::RestoreState::Behind) when it stopped.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`IncarnationError::Io`] if the directory cannot be read.
+    pub fn is_behind(&self) -> Result<bool, IncarnationError> {
+        Ok(read_lineage(&self.folder.join(LINEAGE_FILE))?.behind)
+    }
+
     /// Moves the node to the cluster `uid`. Its former peers then refuse it with `WRONG_CLUSTER`.
     ///
     /// The node forgets the incarnations of those peers, because the new cluster may give their IDs

@@ -47,7 +47,8 @@ pub struct RepairReport {
 pub struct GroupRecovery {
     /// The group's name.
     pub name: GroupName,
-    /// The voters according to the chosen copy. The set is empty if that copy is an online backup.
+    /// The voters according to the chosen copy. The set is empty if that copy is an online backup,
+    /// or if a recovery has chosen a replica that has to catch up.
     pub voters: BTreeSet<u64>,
     /// All copies of the group.
     pub copies: Vec<GroupCopy>,
@@ -102,9 +103,9 @@ pub enum DataLoss {
 
 /// Returns the possible loss of a group. `voters` has two sets during a joint membership.
 ///
-/// The survivors must be a majority of every set. It is not enough that the lost voters were no
-/// majority, because they can leave a joint membership in either direction, and can add or remove one
-/// voter with a majority of only the new voters.
+/// The survivors must be a majority of every set. Exactly half of a set is not enough, because the lost
+/// half may have changed the membership unnoticed: adding or removing one voter needs only a majority
+/// of the new voters, and a joint membership can end in either of its sets.
 pub(crate) fn data_loss(
     voters: &[BTreeSet<u64>],
     copies: &[GroupCopy],
@@ -269,6 +270,7 @@ mod tests {
         // Node 1 can promote a learner, and commit with it.
         assert_eq!(loss(&[&[1, 2]], &[Some(2)]), after);
         assert_eq!(loss(&[&[1, 2, 3, 4]], &[Some(3), Some(4)]), after);
+        assert_eq!(loss(&[&[1, 2, 3], &[2, 3]], &[Some(3)]), after);
         let survivors = [Some(3), Some(4)];
         assert_eq!(loss(&[&[1, 2, 3], &[2, 3, 4]], &survivors), after);
         assert_eq!(loss(&[&[2, 3, 4], &[1, 2, 3]], &survivors), after);

@@ -16,7 +16,7 @@ use quicraft_transport::{GroupId, StoppedIncarnation, chance};
 use tokio::io::AsyncWrite;
 
 use super::{RecoveryError, RecoveryStorage, StoppedGroup};
-use crate::cluster::{Journal, stored_groups};
+use crate::cluster::{Journal, left_groups, stored_groups};
 use crate::data::backup::{
     BackupHeader, BackupKind, BackupSummary, GroupHead, GroupSnapshot, Writer,
 };
@@ -278,6 +278,12 @@ impl StoppedNode {
             if !state.retired.contains(&id) {
                 heads.push(self.head(&name, id).await?);
             }
+        }
+        // A replica that has to catch up may lack writes that it has acknowledged.
+        let (is_behind, left) = (self.directory.is_behind()?, left_groups(&self.directory)?);
+        let is_catching_up = |head: &&mut GroupHead| is_behind || left.contains(&head.group.id);
+        for head in heads.iter_mut().filter(is_catching_up) {
+            head.voters.clear();
         }
         Ok(heads)
     }

@@ -291,18 +291,20 @@ impl Recovery {
         copies: &[(Option<usize>, &GroupHead)],
         newest: Option<usize>,
     ) -> GroupRecovery {
-        let described = copies.iter().map(|&(file, head)| GroupCopy {
+        let describe = |&(file, head): &(_, &GroupHead)| GroupCopy {
             node: self.holder(file),
             last_index: head.group.last_index.unwrap_or_default(),
-        });
-        let described: Vec<_> = described.collect();
+        };
+        let described = Vec::from_iter(copies.iter().map(describe));
+        let intact = copies.iter().filter(|(_, head)| head.is_intact_replica());
+        let intact = Vec::from_iter(intact.map(describe));
         let voters = newest.and_then(|at| copies.get(at));
         let voters = voters.map_or(&[][..], |(_, head)| &head.voters);
         let chosen = newest.and_then(|at| described.get(at)).copied();
         GroupRecovery {
             name,
             voters: voters.iter().flatten().copied().collect(),
-            loss: data_loss(voters, &described, chosen),
+            loss: data_loss(voters, &intact, chosen),
             copies: described,
             outvoted: BTreeSet::new(),
             failed: None,

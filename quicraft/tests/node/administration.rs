@@ -2,12 +2,15 @@
 
 use std::fs;
 use std::net::UdpSocket;
+use std::process::Command;
 
 use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
+use quicraft::manager::recovery::{DataLoss, RecoveryReport};
 use quicraft::manager::zones::Zone;
 use quicraft::manager::{ChangeOptions, GroupAction, GroupSelection, NodeRecord};
 use quicraft::testing::TestCluster;
+use quicraft::transport::{LinkState, NodeId, RestoreState};
 use tokio::time::{Instant, timeout};
 
 use crate::file_state::FileState;
@@ -211,6 +214,58 @@ async fn recovery_takes_the_newest_copy_among_the_survivors() {
     cluster.restart(1).await.unwrap();
     assert_eq!(increment(cluster.node(1), "a").await, 2);
     cluster.shutdown().await.unwrap();
+}
+
+/// Plans to recover node `id` with an export of node `other`, and returns the number of groups that are
+/// promised to lose nothing.
+async fn groups_without_loss(cluster: &TestCluster, id: u64, other: u64) -> usize {
+    let directory = tempfile::tempdir().unwrap();
+    let exports = [directory.path().join("export")];
+    cluster.builder(other).export(&exports[0]).await.unwrap();
+    let (survivor, mut promised) = (cluster.builder(id), None);
+    let decline = |report: &RecoveryReport| {
+        let groups = report.groups.iter();
+        promised = Some(groups.filter(|it| it.loss == DataLoss::Nothing).count());
+        false
+    };
+    survivor.recover(&exports, decline).await.unwrap_err();
+    promised.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_does_not_count_a_survivor_that_has_an_older_copy() {
+    let mut cluster = cluster(3).await;
+    let (data, copy) = (
+        cluster.directory(2),
+        cluster.directory(2).with_extension("copy"),
+    );
+    cluster.stop(2).await.unwrap();
+    let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
+    assert!(copied.unwrap().success());
+    cluster.restart(2).await.unwrap();
+    cluster.compare_replicas().await.unwrap();
+    let link = cluster.node(3).transport().peer(NodeId::new(2).unwrap());
+    eventually(|| link.status().state == LinkState::Up).await;
+    drop(link);
+    cluster.stop(3).await.unwrap();
+    increment(cluster.node(1), "a").await;
+    for id in [1, 2] {
+        cluster.kill(id).await.unwrap();
+    }
+    assert_eq!(groups_without_loss(&cluster, 3, 2).await, 3);
+
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(copy, data).unwrap();
+    for id in [2, 3] {
+        cluster.restart(id).await.unwrap();
+    }
+    let state = cluster.node(2).transport().restore_state();
+    eventually(|| *state.borrow() == RestoreState::Behind).await;
+    for id in [2, 3] {
+        cluster.kill(id).await.unwrap();
+    }
+    assert_eq!(groups_without_loss(&cluster, 3, 2).await, 0);
+    assert_eq!(groups_without_loss(&cluster, 2, 3).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -246,9 +246,18 @@ pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
 pub(crate) fn stored_groups(
     directory: &StoppedIncarnation,
 ) -> Result<BTreeMap<u64, GroupName>, FileError> {
+    Ok(record_of(directory)?.stored)
+}
+
+/// Returns the IDs of the groups that a stopped node has left and not fully rejoined.
+pub(crate) fn left_groups(directory: &StoppedIncarnation) -> Result<BTreeSet<u64>, FileError> {
+    Ok(record_of(directory)?.left.into_keys().collect())
+}
+
+fn record_of(directory: &StoppedIncarnation) -> Result<Record, FileError> {
     let text = directory.kept(GROUPS)?;
     let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
-    Ok(record.ok_or(FileError::Damaged { file: GROUPS })?.stored)
+    record.ok_or(FileError::Damaged { file: GROUPS })
 }
 
 /// Discards everything that a stopped node has recorded about its former cluster, and records that

@@ -109,7 +109,8 @@ pub struct BackupProgress<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupHead {
     pub(crate) group: BackupGroup,
-    /// The voters as of the last entry. A joint membership has two sets. Only an export lists them.
+    /// The voters as of the last entry. A joint membership has two sets. Only an export lists them, and
+    /// only if the replica does not have to catch up after a restore or a rejoin.
     pub(crate) voters: Vec<BTreeSet<u64>>,
     /// The encoded [`RaftHead`]. Only code that knows the group's types can decode it.
     pub(crate) raft: Bytes,
@@ -128,6 +129,11 @@ impl GroupHead {
             voters: Vec::new(),
             raft: Bytes::new(),
         }
+    }
+
+    /// Returns whether the copy is a node's replica that is not known to lack acknowledged entries.
+    pub(crate) const fn is_intact_replica(&self) -> bool {
+        !self.voters.is_empty()
     }
 }
 
