@@ -186,6 +186,19 @@ async fn invalid_changes_are_refused_and_leave_the_cluster_unchanged() {
     assert_eq!(cluster.node(1).state(), before);
 }
 
+/// After a fatal refusal, the nodes do not try another handshake for five minutes.
+#[tokio::test(start_paused = true)]
+async fn failed_addition_names_a_refusal_that_is_no_longer_recent() {
+    let mut spec = ManagedSpec::new(1..=3, 1);
+    let versions = |node| (node, Versions::new(7, 8).unwrap());
+    spec.versions = (1..=3).map(versions).collect();
+    spec.versions.insert(4, Versions::new(3, 6).unwrap());
+    let mut cluster = ManagedCluster::formed(spec).await;
+    cluster.begin(4).await;
+    let error = add_absent(&cluster, 1, 4, 90 * SECOND).await;
+    assert_says(error, "its handshake fails with VERSION_MISMATCH");
+}
+
 #[tokio::test(start_paused = true)]
 async fn dead_node_does_not_hang_a_change() {
     let mut cluster = ManagedCluster::of(3, 2).await;

@@ -15,8 +15,14 @@ use crate::data::error::THIS_NODE_IS_STALE;
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(30);
 
 impl Cluster {
-    /// Returns the reason why a handshake with `peer` was refused, if that still explains its silence.
+    /// Returns the reason why `peer` or this node refuses a link, if that still explains its silence.
     pub(in crate::cluster) fn refusal_of(&self, peer: u64) -> Option<&'static str> {
+        let rejection = || self.rejection_by(peer);
+        self.recent_refusal(peer).or_else(rejection)
+    }
+
+    /// Returns the reason for a recent refusal by either end, unless there has been a link since.
+    fn recent_refusal(&self, peer: u64) -> Option<&'static str> {
         let status = self.transport().peer(NodeId::new(peer).ok()?).status();
         let (refusal, close) = (status.last_refusal?, status.last_close);
         let is_stale = refusal.reason == CloseCode::StaleIncarnation.label();
@@ -31,14 +37,14 @@ impl Cluster {
     }
 
     /// Returns the reason why `peer` rejects this node for good, or rejects its certificate.
-    pub(super) fn rejection_by(&self, peer: u64) -> Option<&'static str> {
+    fn rejection_by(&self, peer: u64) -> Option<&'static str> {
         let status = self.transport().peer(NodeId::new(peer).ok()?).status();
         match status.state {
             LinkState::Down(problem) => certificate_alert(&problem),
-            // The peer has either refused a handshake or closed an established link.
+            // The peer has either refused a handshake or closed an established link. If both ends
+            // refuse each other, the latest refusal may be this node's.
             LinkState::Parked(_) => {
-                let refusal = status.last_refusal.filter(|it| it.by_peer);
-                let refusal = refusal.map(|it| (it.at, it.reason));
+                let refusal = status.last_refusal.map(|it| (it.at, it.reason));
                 let close = status.last_close;
                 let close = close.and_then(|it| Some((it.at, it.code?.label())));
                 let (_, reason) = refusal.max(close)?;

@@ -51,9 +51,7 @@ impl Cluster {
                 .iter_mut()
                 .filter(|it| it.reach.report().is_none())
             {
-                let rejection = || self.rejection_by(node.node);
-                let refusal = self.refusal_of(node.node).or_else(rejection);
-                node.refusal = refusal.map(str::to_owned);
+                node.refusal = self.refusal_of(node.node).map(str::to_owned);
                 node.is_restarting = self.is_restarting(node.node);
             }
             status
