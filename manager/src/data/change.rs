@@ -38,6 +38,18 @@ impl GroupGoal {
         self.dry = true;
         self
     }
+
+    /// Returns whether `step` gives the node a vote, or is part of taking its vote away. `is_voter` is
+    /// whether the node has a vote now.
+    pub(crate) fn changes_vote(&self, step: GroupStep, is_voter: bool) -> bool {
+        match step {
+            GroupStep::Promote => true,
+            GroupStep::Demote | GroupStep::Remove | GroupStep::MoveLeader { .. } => {
+                is_voter && self.role != Some(GroupRole::Voter)
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A request to exchange a group's voters in one joint change. The new voters must already be
@@ -79,18 +91,6 @@ pub enum GroupStep {
     Remove,
     /// Updates the node's entry in the group's membership to match its record.
     SetNode,
-}
-
-impl GroupStep {
-    /// Returns whether the step gives its node a vote, or is part of taking the vote away. `is_voter` is
-    /// whether the node has one now.
-    pub(crate) const fn changes_vote(self, is_voter: bool) -> bool {
-        match self {
-            Self::Promote => true,
-            Self::Demote | Self::Remove | Self::MoveLeader { .. } => is_voter,
-            _ => false,
-        }
-    }
 }
 
 impl fmt::Display for GroupStep {

@@ -145,7 +145,7 @@ where
         let view = state.view();
         let votes = view.votes(aim.node);
         let step = match next_step(&view, aim)? {
-            step if keeps_votes && step.changes_vote(votes) => {
+            step if keeps_votes && goal.changes_vote(step, votes) => {
                 GroupStep::AwaitLag { entries: None }
             }
             GroupStep::Promote => self.confirm_promotion(&id, metrics, deadline).await,

@@ -402,7 +402,7 @@ impl Pending {
         let GroupClient { origin, guide, .. } = &self.client;
         // A removed node still drives the rest of its own removal, so changes continue.
         let is_removed = || origin.is_removed() || guide.is_removed();
-        origin.is_closed() || self.question.method != method::CHANGE && is_removed()
+        origin.is_closed() || !method::is_change(self.question.method) && is_removed()
     }
 
     /// Returns the time that the request must have left to be sent after this `delay`. With less, a

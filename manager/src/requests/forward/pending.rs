@@ -156,7 +156,7 @@ fn reported(method: u16, mut error: RequestError, lost: Option<RequestError>) ->
     match (method, &mut error, lost) {
         (method::PROPOSE, error, Some(lost)) if !error.is_unknown() => return lost,
         (
-            method::CHANGE | method::TRANSFER,
+            method::CHANGE | method::PREPARE | method::SET_VOTERS | method::TRANSFER,
             RequestError::NoLeader { last, .. },
             Some(RequestError::Unknown { asked, .. }),
         ) => *last = format!("the attempt on {asked} may have taken effect; {last}"),

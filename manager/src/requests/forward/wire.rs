@@ -53,6 +53,11 @@ pub(crate) mod method {
     /// Like [`CHANGE`], but the leader takes no step that changes a vote.
     pub(crate) const PREPARE: u16 = 0x10e;
 
+    /// Returns whether `method` takes a step of a membership change.
+    pub(crate) const fn is_change(method: u16) -> bool {
+        matches!(method, CHANGE | PREPARE | SET_VOTERS)
+    }
+
     /// Returns the method number to use instead of `method` when application types are encoded in
     /// `form`.
     pub(crate) const fn in_form(method: u16, form: ValueForm) -> u16 {

@@ -366,8 +366,13 @@ impl<'a> Change<'a> {
         let (mut joint, mut is_done, mut is_preparing) = (None, false, false);
         if self.options.observer.is_some() || self.may_change_jointly(group) {
             let next = client.change(goal.clone().dry(), deadline).await?;
-            is_preparing = self.may_only_prepare(group, &next);
-            joint = match self.way(group, &goal, target, &next) {
+            let changes_vote = goal.changes_vote(next.step, next.voters.contains(&self.node));
+            is_preparing = !changes_vote && self.must_keep_votes(group, &next);
+            let way = match changes_vote {
+                true => self.way(group, target, &next),
+                false => Way::Alone,
+            };
+            joint = match way {
                 Way::Alone => None,
                 Way::Jointly(to) => Some(JointChange {
                     from: BTreeSet::from_iter(next.voters),
@@ -428,26 +433,20 @@ impl<'a> Change<'a> {
                 .any(|&it| is_outdated(transport, it))
     }
 
-    /// Returns whether the leader must be told to take no step beyond `next`. If another caller takes
-    /// that step first, the leader would otherwise go on to change a vote by itself.
-    fn may_only_prepare(&self, group: &GroupName, next: &Changed) -> bool {
+    /// Returns whether the leader must be told to keep the votes as they are. If another caller takes
+    /// the step `next` first, the leader would otherwise go on to change a vote by itself.
+    fn must_keep_votes(&self, group: &GroupName, next: &Changed) -> bool {
         let mut members = next.voters.iter().chain(&next.learners);
-        let is_preparation = matches!(
-            next.step,
-            GroupStep::AddLearner | GroupStep::SetNode | GroupStep::Settle
-        );
-        is_preparation
-            && self.may_change_jointly(group)
+        self.may_change_jointly(group)
             && !members.any(|&it| is_before(self.cluster.transport(), it, PREPARE_SINCE))
     }
 
-    /// Chooses the way to take the step `next`, which the leader has reported for `goal`.
-    fn way(&self, group: &GroupName, goal: &GroupGoal, target: Target, next: &Changed) -> Way {
-        let (node, voters) = (self.node, BTreeSet::from_iter(next.voters.iter().copied()));
-        let may_lose_vote = voters.contains(&node) && goal.role != Some(GroupRole::Voter);
-        if !next.step.changes_vote(may_lose_vote) || !self.may_change_jointly(group) {
+    /// Chooses the way to take the step `next`, which changes the node's vote.
+    fn way(&self, group: &GroupName, target: Target, next: &Changed) -> Way {
+        if !self.may_change_jointly(group) {
             return Way::Alone;
         }
+        let (node, voters) = (self.node, BTreeSet::from_iter(next.voters.iter().copied()));
         let change = VoteChange {
             group,
             node,
