@@ -86,7 +86,7 @@ async fn restored_node_is_refused_and_does_not_vote_after_it_is_let_in() {
     cluster.try_write(2, "node 2 votes again").await.unwrap();
 }
 
-/// Otherwise its peers would look dead, and an operator might recover the cluster from this node.
+/// If the status called the peers dead, an operator might recover the cluster from this node.
 #[tokio::test(start_paused = true)]
 async fn restored_node_reports_that_its_peers_refuse_it() {
     let (mut cluster, backup) = backed_up(3).await;

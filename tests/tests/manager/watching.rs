@@ -302,7 +302,7 @@ async fn adding_and_removing_a_node_emits_events() {
     assert!(count("step_taken") > 6, "{events:?}");
 }
 
-/// Otherwise its peers would look dead, and an operator might recover the cluster from this node.
+/// If the status called the peers dead, an operator might recover the cluster from this node.
 #[tokio::test(start_paused = true)]
 async fn revoked_node_keeps_reporting_why_it_is_refused() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new(1..=3, 1)).await;

@@ -166,7 +166,8 @@ impl Assessor {
             election: self.election_time(sample) * u32::from(reaches_majority),
         };
         track.update(&facts, now);
-        // A slow link delays the evidence, but is no reason to wait longer for `apply`.
+        // Use the configured grace period, because packet loss can make `facts.grace` several times as
+        // long, and a stuck shard would count as served for twice that time.
         let trouble = track.trouble(self.grace, now);
         result
             .troubles
