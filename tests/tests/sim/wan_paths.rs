@@ -206,8 +206,9 @@ async fn bulk_transfers_in_both_directions_do_not_stall_each_other() {
     pair.send(2, 1);
     sleep(3 * SECOND).await;
     // Each direction's queue hides spare bandwidth from the other, so one of them may use only two
-    // thirds of the path for several seconds.
-    let seen = pair.measure(60 * SECOND).await;
+    // thirds of the path for a while. A dip can last half a minute, so the test averages over a much
+    // longer time.
+    let seen = pair.measure(180 * SECOND).await;
     assert!(seen.share > 0.85, "{seen:?}");
 }
 
