@@ -69,6 +69,9 @@ use super::types::Command;
 /// which lets clients switch to another node before their connections close.
 const STOP_NOTICE: Duration = Duration::from_millis(500);
 
+/// The number of steps in which [`STOP_NOTICE`] passes.
+const STOP_NOTICE_STEPS: u32 = 10;
+
 /// How long a stopping server waits for in-flight requests.
 const DRAIN: Duration = Duration::from_secs(5);
 
@@ -193,14 +196,23 @@ pub async fn serve_with_limits(
         .into_future();
     let cut = async {
         stop.await;
-        // Requests in this period are refused with `Connection: close`.
-        tokio::time::sleep(STOP_NOTICE).await;
+        give_notice().await;
         stopping.send_replace(true);
         tokio::time::sleep(DRAIN).await;
     };
     tokio::select! {
         result = server => result,
         () = cut => Ok(()),
+    }
+}
+
+/// Waits for [`STOP_NOTICE`], while the router refuses requests with `Connection: close`.
+///
+/// No client is told anything while the process or its machine is paused. The wait is therefore
+/// divided into steps, and a pause of any length uses up only one of them.
+async fn give_notice() {
+    for _ in 0..STOP_NOTICE_STEPS {
+        tokio::time::sleep(STOP_NOTICE / STOP_NOTICE_STEPS).await;
     }
 }
 
@@ -397,4 +409,23 @@ async fn wrong_method() -> Refusal {
         "method not allowed; use GET, PUT or DELETE for /kv/KEY, POST for /peers/ID/forget and \
          changes under /admin/..., DELETE for /admin/nodes/ID, and GET for everything else",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_does_not_use_up_the_stop_notice() {
+        let mut notice = pin!(give_notice());
+        assert!(notice.as_mut().now_or_never().is_none());
+        tokio::time::advance(2 * STOP_NOTICE).await;
+        let resumed = Instant::now();
+        notice.await;
+        assert_eq!(resumed.elapsed(), Duration::from_millis(450));
+    }
 }
