@@ -382,19 +382,22 @@ impl Clients {
         self.awake((node + 1) % self.nodes().max(1))
     }
 
-    /// Returns the first node from `node` onwards that is not shutting down, or `node` if all are.
+    /// Returns the first node from `node` onwards that is not shutting down.
+    ///
+    /// A fast rolling restart reaches every node within [`RESTING`]. The node that announced its
+    /// shutdown first is running again by then, so that node is returned.
     fn awake(&self, node: usize) -> usize {
         let resting = self.resting.read().unwrap_or_else(PoisonError::into_inner);
         if resting.is_empty() {
             return node;
         }
         let now = Instant::now();
-        let rests = |node: &usize| {
+        let awake_at = |node: &usize| {
             let until = resting.get(&self.url(*node));
-            until.is_some_and(|until| *until > now)
+            until.map_or(now, |until| now.max(*until))
         };
-        let mut nodes = node..node + self.nodes();
-        nodes.find(|node| !rests(node)).unwrap_or(node)
+        let nodes = node..node + self.nodes();
+        nodes.min_by_key(awake_at).unwrap_or(node)
     }
 
     /// Records that a node is shutting down if its response has `Connection: close`.
@@ -450,4 +453,27 @@ impl Backoff {
 /// Formats an HTTP client error with its sources, because the outermost error gives no cause.
 pub(super) fn describe(error: reqwest::Error) -> String {
     one_line(&error.without_url())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_avoid_the_node_that_is_shutting_down_even_if_all_have_restarted() {
+        let urls = ["a", "b", "c"].map(str::to_owned).to_vec();
+        let clients = Clients::new(urls, 1, 1, Workload::new(1, 1, 0)).unwrap();
+        let announce = |url: &str, seconds| {
+            let until = Instant::now() + Duration::from_secs(seconds);
+            let mut resting = clients.resting.write().unwrap();
+            resting.insert(url.to_owned(), until);
+        };
+        let chosen = || [0, 1, 2].map(|node| clients.url(clients.awake(node)));
+        announce("a", 100);
+        assert_eq!(chosen(), ["b", "b", "c"]);
+        announce("b", 200);
+        assert_eq!(chosen(), ["c", "c", "c"]);
+        announce("c", 300);
+        assert_eq!(chosen(), ["a", "a", "a"]);
+    }
 }
