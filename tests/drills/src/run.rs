@@ -157,10 +157,10 @@ async fn supervise(job: &Job) -> Result<bool, ClusterError> {
     }
     nodes.kill_all().await;
     faults.extend(nodes.panics());
-    print_faults(&faults);
     if !faults.is_empty() {
         eprint!("{}", nodes.logs());
     }
+    print_faults(&faults);
     if job.keep() {
         eprintln!("the nodes' files were kept in {}", nodes.keep().display());
     }
