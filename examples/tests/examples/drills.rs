@@ -221,7 +221,7 @@ fn membership_changes_complete_after_the_coordinator_crashes() {
 #[test]
 fn random_faults_leak_no_links_tasks_or_descriptors() {
     let faults = ["bad-days", "--events", "12", "--seed", "8", "--json"];
-    let report = succeeds(&[&faults[..], &["--groups", "2", "--clients", "1"]].concat());
+    let report = succeeds(&[&faults[..], &["--groups", "2", "--clients", "2"]].concat());
     let number = |value: &Value| value.as_u64().unwrap_or_else(|| panic!("{report}"));
     let sum = |name: &str| -> u64 {
         let numbers = report[name].as_array().unwrap();
