@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::schedule::needed_again;
-use super::voters::{Inputs, will_resize};
+use super::voters::{Inputs, remaining_voters, will_resize};
 use crate::GroupName;
 use crate::data::meta::{MetaState, NodeStanding};
 use crate::observation::peers::Table;
@@ -91,21 +91,43 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     let is_safe = |next: &&BTreeSet<u64>| !is_protected || survives_any_zone(state, next, true);
     let is_even_promotion =
         complete == alone && alone.len() > voters.len() && alone.len().is_multiple_of(2);
-    let next = match [&exchanged, &complete].into_iter().find(is_safe) {
-        Some(next) => next,
+    let safe = [&exchanged, &complete].into_iter().find(is_safe);
+    let next = match safe {
+        Some(next) => next.clone(),
         None if may_defer(state, table, change) => return Way::Later,
         // An even number of voters tolerates no more failures. A zone that is lost now may return,
         // and the planner would then take the vote back.
         None if is_even_promotion && may_defer(state, &Table::default(), change) => {
             return Way::Later;
         }
-        None => &exchanged,
+        // No smaller step is known to be safe, so go as far as possible.
+        None => {
+            let last = after_removals(state, table, change);
+            let last = last.filter(|it| it.is_subset(&complete) && is_safe(&it));
+            last.unwrap_or(complete)
+        }
     };
     // The leader must be able to hand over to a voter that stays.
-    match *next == alone || next.is_disjoint(voters) {
+    match next == alone || next.is_disjoint(voters) {
         true => Way::Alone,
-        false => Way::Jointly(next.clone()),
+        false => Way::Jointly(next),
     }
+}
+
+/// Returns the voters that the group keeps once the nodes that are being removed have left. Returns
+/// `None` if no voter is being removed, if a substitute is still to come, or if `change` is not a step
+/// towards those voters.
+fn after_removals(
+    state: &MetaState,
+    table: &Table,
+    change: VoteChange<'_>,
+) -> Option<BTreeSet<u64>> {
+    let VoteChange { node, voters, .. } = change;
+    if !voters.iter().any(|&it| state.is_vacating(it)) {
+        return None;
+    }
+    let remaining = remaining_voters(Inputs::new(state, table), change.group)?;
+    (remaining.contains(&node) != voters.contains(&node)).then_some(remaining)
 }
 
 /// Returns whether another change of the group's voters is going to follow `change`.

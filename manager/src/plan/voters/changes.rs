@@ -33,7 +33,7 @@ impl Model<'_> {
     }
 
     /// Returns the next change that removes a surplus voter.
-    fn trim(&self, group: usize) -> Option<Change> {
+    pub(super) fn trim(&self, group: usize) -> Option<Change> {
         let group = &self.groups[group];
         let staying = self.staying(group);
         if staying.clone().count() <= group.count || !self.is_settled(group) {

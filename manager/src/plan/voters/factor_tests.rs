@@ -352,6 +352,27 @@ fn fourth_vote_in_the_meta_group_waits_even_while_a_zone_is_lost() {
 }
 
 #[test]
+fn meta_group_goes_from_five_voters_to_three_in_one_change() {
+    let (meta, table) = (cluster(5, 5, 1), Table::default());
+    // Nodes 1 and 4 share a zone, and so do nodes 2 and 5.
+    set_zones(&meta, |node| node % 3);
+    let node = 2;
+    let vacate = ReplicationCommand::Vacate { node };
+    apply(&meta, MetaCommand::Replication(vacate));
+    begin(&meta, &table);
+    let change = VoteChange {
+        group: &GroupName::meta(),
+        node,
+        voters: &(1..=5).collect(),
+        learners: &[],
+        is_forced: false,
+    };
+    let way = choose(&meta.state(), &table, change);
+    let safe = [[1, 3, 5], [3, 4, 5]].map(|it| Way::Jointly(it.into()));
+    assert!(safe.contains(&way), "{way:?}");
+}
+
+#[test]
 fn preferred_zone_gets_a_replica_of_every_group() {
     let meta = cluster(5, 5, 10);
     set_zones(&meta, |node| node);

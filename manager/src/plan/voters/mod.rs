@@ -21,6 +21,7 @@ mod new_groups;
 #[cfg(test)]
 mod zone_tests;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 pub(crate) use self::commands::assignments;
@@ -93,13 +94,35 @@ pub(crate) fn plan(inputs: Inputs<'_>, limit: usize) -> Vec<Planned> {
 /// has ended and its departing voters have left. A surplus voter is removed sooner or later, even if
 /// too few nodes are known to be up for that now.
 pub(super) fn will_resize(inputs: Inputs<'_>, group: &GroupName) -> bool {
+    model_of(inputs, group).is_some_and(|model| {
+        let it = &model.groups[0];
+        model.staying(it).count() > it.count || will_grow(&model)
+    })
+}
+
+/// Returns the voters that `group` keeps once its departing and surplus voters have left. Returns
+/// `None` if the planner will add a voter first, or does not decide the number of voters.
+pub(super) fn remaining_voters(inputs: Inputs<'_>, group: &GroupName) -> Option<BTreeSet<u64>> {
+    let mut model = model_of(inputs, group).filter(|it| !will_grow(it))?;
+    while let Some(change) = model.trim(0) {
+        model.apply(0, change);
+    }
+    let staying = model.staying(&model.groups[0]);
+    Some(staying.map(|it| model.nodes[it].id).collect())
+}
+
+/// Returns a model that has only `group`, as it will be after its current move. Returns `None` if the
+/// planner does not decide the number of its voters.
+fn model_of<'a>(inputs: Inputs<'a>, group: &GroupName) -> Option<Model<'a>> {
     let mut model = Model::new(inputs, |name| name == group);
-    let Some(it) = model.groups.first_mut().filter(|it| it.kind != Kind::Meta) else {
-        return false;
-    };
-    it.is_busy = false;
-    let it = &model.groups[0];
-    model.staying(it).count() > it.count || model.replenish(0).is_some_and(|it| it.1.is_some())
+    let it = model.groups.first_mut().filter(|it| it.kind != Kind::Meta);
+    it?.is_busy = false;
+    Some(model)
+}
+
+/// Returns whether the planner will give the only group of `model` a new voter.
+fn will_grow(model: &Model<'_>) -> bool {
+    model.replenish(0).is_some_and(|it| it.1.is_some())
 }
 
 /// Returns whether `node` may take over the votes of other nodes, if it is fit.

@@ -100,6 +100,15 @@ impl Cluster {
         }
     }
 
+    /// Returns whether `voters` keep a majority after the loss of any zone.
+    fn survives_any_zone(&self, voters: &BTreeSet<u64>) -> bool {
+        let (state, mut in_zone) = (self.0.state(), BTreeMap::<_, usize>::new());
+        for &voter in voters {
+            *in_zone.entry(state.zone(voter).cloned()).or_default() += 1;
+        }
+        in_zone.values().all(|lost| lost * 2 < voters.len())
+    }
+
     /// Returns the voters and the learners of a group.
     fn members(&self, shard: usize) -> (Vec<u64>, Vec<u64>) {
         let group = self.0.state().groups[&orders(shard)].clone();
@@ -315,7 +324,80 @@ fn fourth_vote_waits_even_if_a_zone_is_unknown_or_the_voters_seem_down() {
     assert_eq!(way(Table::down(&[2, 3])), Way::Later);
 }
 
+#[test]
+fn fourth_and_fifth_vote_change_together_before_the_last_zone_is_known() {
+    let (cluster, group) = (Cluster::new("abc", &[&[1, 2, 3]]), orders(0));
+    for node in [4, 5] {
+        cluster.join(node, GroupRole::Voter);
+    }
+    cluster.joined(4, 'a');
+    cluster.apply(MetaCommand::Joined { node: 5 });
+    let change = VoteChange {
+        group: &group,
+        node: 5,
+        voters: &[1, 2, 3].into(),
+        learners: &[4, 5],
+        is_forced: false,
+    };
+    let way = choose(&cluster.0.state(), &Table::default(), change);
+    assert_eq!(way, Way::Jointly((1..=5).collect()));
+}
+
+#[test]
+fn removal_takes_a_surplus_vote_with_it_before_the_planner_has_recorded_that() {
+    let cluster = Cluster::new("abcac", &[&[1, 2, 3, 4, 5]]);
+    let (node, successor) = (3, None);
+    cluster.zones(ZoneCommand::Vacate { node, successor });
+    let change = VoteChange {
+        group: &orders(0),
+        node,
+        voters: &(1..=5).collect(),
+        learners: &[],
+        is_forced: true,
+    };
+    let way = choose(&cluster.0.state(), &Table::default(), change);
+    cluster.spread(&[]);
+    let planned = &BTreeSet::from_iter(cluster.members(0).0) - &[node].into();
+    assert!(cluster.survives_any_zone(&planned));
+    assert_eq!(way, Way::Jointly(planned));
+}
+
 proptest! {
+    /// The removal of a node and the planner change votes concurrently. Whichever of them takes a
+    /// step first, a group that survives the loss of any zone before and after also survives it then.
+    #[test]
+    fn removals_keep_groups_tolerant_of_any_zone_in_every_order(
+        zones in "abc[a-d]{2,5}",
+        voters in proptest::collection::btree_set(1..6_u64, 3..6),
+        removed in proptest::collection::btree_set(1..6_u64, 1..3),
+        order in Just(Vec::from_iter(1..9_u64)).prop_shuffle(),
+    ) {
+        let (cluster, group) = (Cluster::new(&zones, &[&Vec::from_iter(voters)]), orders(0));
+        cluster.spread(&[]);
+        let mut voters = BTreeSet::from_iter(cluster.members(0).0);
+        for &node in &removed {
+            cluster.zones(ZoneCommand::Vacate { node, successor: None });
+        }
+        cluster.spread(&[]);
+        let wanted = &BTreeSet::from_iter(cluster.members(0).0) - &removed;
+        prop_assume!(cluster.survives_any_zone(&voters) && cluster.survives_any_zone(&wanted));
+        for &node in &order {
+            if voters.contains(&node) == wanted.contains(&node) {
+                continue;
+            }
+            let learners = &Vec::from_iter(&wanted - &voters);
+            let is_forced = removed.contains(&node);
+            let change = VoteChange { group: &group, node, voters: &voters, learners, is_forced };
+            voters = match choose(&cluster.0.state(), &Table::default(), change) {
+                Way::Alone => &voters ^ &[node].into(),
+                Way::Jointly(next) => next,
+                Way::Later => continue,
+            };
+            prop_assert!(cluster.survives_any_zone(&voters), "{voters:?} after node {node}");
+        }
+        prop_assert_eq!(voters, wanted);
+    }
+
     /// With three zones, every group of at least three voters survives the loss of any zone. The
     /// plan ends, keeps the number of replicas, and does not react to an outage.
     #[test]
@@ -329,11 +411,7 @@ proptest! {
         cluster.spread(&[]);
         let state = cluster.0.state();
         for group in state.groups.values() {
-            let mut in_zone = BTreeMap::<_, usize>::new();
-            for &voter in &group.voters {
-                *in_zone.entry(state.zone(voter)).or_default() += 1;
-            }
-            prop_assert!(in_zone.values().all(|lost| lost * 2 < group.voters.len()), "{group:?}");
+            prop_assert!(cluster.survives_any_zone(&group.voters), "{group:?}");
         }
         for (shard, before) in groups.iter().enumerate() {
             let (voters, learners) = cluster.members(shard);
