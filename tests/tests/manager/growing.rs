@@ -200,6 +200,15 @@ async fn failed_addition_names_a_refusal_that_is_no_longer_recent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_addition_says_that_the_new_node_does_not_know_the_members() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.configure(4, [4, 5]);
+    cluster.begin(4).await;
+    let error = add_absent(&cluster, 1, 4, 90 * SECOND).await;
+    assert_says(error, "fails with NOT_MEMBER; it does not know this node");
+}
+
+#[tokio::test(start_paused = true)]
 async fn dead_node_does_not_hang_a_change() {
     let mut cluster = ManagedCluster::of(3, 2).await;
     let error = add_absent(&cluster, 1, 4, 5 * SECOND).await;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use quicraft_transport::NodeId;
 use quicraft_transport::close::CloseCode;
 
 use crate::cluster::Cluster;
@@ -10,8 +11,11 @@ use crate::data::error::ClusterError;
 /// Returns the error for a joining node that is running, but whose handshakes fail.
 pub(in crate::cluster) fn refusal(cluster: &Cluster, node: u64) -> Option<ClusterError> {
     let code = cluster.refusal_of(node)?;
-    // The node may have dialled before it was added.
-    (code != CloseCode::NotMember.label()).then_some(ClusterError::CannotJoin { node, code })
+    let status = cluster.transport().peer(NodeId::new(node).ok()?).status();
+    let is_by_peer = status.last_refusal.is_some_and(|it| it.by_peer);
+    // This node may have refused it only because it dialled before it was added.
+    let is_resolved = code == CloseCode::NotMember.label() && !is_by_peer;
+    (!is_resolved).then_some(ClusterError::CannotJoin { node, code })
 }
 
 /// Returns the most likely reason why `node` has not registered, with the remedy.

@@ -327,6 +327,8 @@ pub fn handshake_advice(code: &str) -> &'static str {
     if code == CloseCode::WrongCluster.label() {
         "it belongs to another cluster, so check its address, or empty its data directory and list \
          some existing members"
+    } else if code == CloseCode::NotMember.label() {
+        "it does not know this node, so check that its member list has the existing members"
     } else if code.eq_ignore_ascii_case(CloseCode::Revoked.label()) {
         "issue a new certificate for the node whose certificate is revoked, unless that node should \
          stay out of the cluster"
