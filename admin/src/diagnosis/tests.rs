@@ -122,7 +122,7 @@ fn peers_that_refuse_this_node_as_outdated_do_not_count_as_lost() {
         (&*finding.cause, &*finding.remedy),
         (
             "Nodes 3, 4 and 5 refuse node 1, whose data is outdated.",
-            "Replace node 1, or run `quicraft forget 1` on them; see docs/restore-node.md."
+            "Replace node 1, or run `quicraft forget 1` on nodes 3, 4 and 5; see docs/restore-node.md."
         )
     );
 }

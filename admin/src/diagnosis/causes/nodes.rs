@@ -42,7 +42,8 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
             Some(THIS_NODE_IS_STALE) => Cause::new(
                 nodes_do(&ids, "refuses", "refuse") + &format!(" node {me}, whose data is outdated"),
                 format!(
-                    "replace node {me}, or run `quicraft forget {me}` on {it}; see docs/restore-node.md"
+                    "replace node {me}, or run `quicraft forget {me}` on {}; see docs/restore-node.md",
+                    nodes(&ids)
                 ),
             ),
             Some(code) => Cause::new(
