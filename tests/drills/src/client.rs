@@ -384,8 +384,8 @@ impl Clients {
 
     /// Returns the first node from `node` onwards that is not shutting down.
     ///
-    /// A fast rolling restart reaches every node within [`RESTING`]. The node that announced its
-    /// shutdown first is running again by then, so that node is returned.
+    /// If all nodes have announced a shutdown within [`RESTING`], as in a fast rolling restart, returns
+    /// the one that did so first, because it is running again.
     fn awake(&self, node: usize) -> usize {
         let resting = self.resting.read().unwrap_or_else(PoisonError::into_inner);
         if resting.is_empty() {
