@@ -7,6 +7,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use quicraft_identity::NodeId;
+
 use crate::admission::Lineage;
 use crate::chance;
 use crate::descriptors::with_reserve;
@@ -250,6 +252,16 @@ impl StoppedIncarnation {
     /// Returns [`IncarnationError::Io`] if the directory cannot be read.
     pub fn is_behind(&self) -> Result<bool, IncarnationError> {
         Ok(read_lineage(&self.folder.join(LINEAGE_FILE))?.behind)
+    }
+
+    /// Returns the epoch of the last incarnation of `peer` that the node admitted, or `None` if the
+    /// node has no record of that peer.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`IncarnationError::Io`] if the directory cannot be read.
+    pub fn last_epoch_of(&self, peer: NodeId) -> Result<Option<u64>, IncarnationError> {
+        Ok(read_lineage(&self.folder.join(LINEAGE_FILE))?.last_epoch(peer))
     }
 
     /// Moves the node to the cluster `uid`. Its former peers then refuse it with `WRONG_CLUSTER`.

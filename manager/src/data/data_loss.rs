@@ -20,6 +20,9 @@ pub struct RecoveryReport {
     /// Whether the same operation has been run before. Some groups may then already have this node
     /// as their only voter, and no longer show what they have lost.
     pub is_repeated: bool,
+    /// The survivors whose export is known to be older than their last start. Such an export may lack
+    /// acknowledged writes, so it does not count towards a group's majority.
+    pub outdated: BTreeSet<u64>,
 }
 
 /// The groups that a [repair](crate::RaftManager::repair) continues without their majority. It is
@@ -222,6 +225,13 @@ impl fmt::Display for RecoveryReport {
         writeln!(f, "Lost nodes: {}", list(&self.lost))?;
         if self.is_repeated {
             f.write_str("This repeats an earlier run. Finished groups no longer show a loss.\n")?;
+        }
+        for node in &self.outdated {
+            writeln!(
+                f,
+                "The export of node {node} is older than that node's last start. If the node has \
+                 survived, stop it and export it again."
+            )?;
         }
         write_table(f, &self.groups)?;
         for group in &self.groups {

@@ -12,7 +12,7 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use quicraft_storage::StorageError;
 use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
-use quicraft_transport::{GroupId, StoppedIncarnation, chance};
+use quicraft_transport::{GroupId, NodeId, StoppedIncarnation, chance};
 use tokio::io::AsyncWrite;
 
 use super::{RecoveryError, RecoveryStorage, StoppedGroup};
@@ -212,7 +212,17 @@ impl StoppedNode {
             node: self.me,
             began: None,
             groups,
+            epoch: Some(self.directory.epoch()),
         }
+    }
+
+    /// Returns whether `header` is that of an export whose node has since been started again, and has
+    /// connected to this node.
+    pub(super) fn knows_later_start(&self, header: &BackupHeader) -> Result<bool, RecoveryError> {
+        let (Some(epoch), Ok(node)) = (header.epoch, NodeId::new(header.node)) else {
+            return Ok(false);
+        };
+        Ok(self.directory.last_epoch_of(node)? > Some(epoch))
     }
 
     /// Fails if the data of a group is damaged, unless `is_replaced` returns `true` for its ID.

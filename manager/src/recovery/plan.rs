@@ -74,6 +74,9 @@ impl Recovery {
     /// `files` holds an [export](StoppedNode::export) of each other survivor. It may also hold
     /// online backups of the same cluster, for groups of which no survivor has a recent copy.
     ///
+    /// An export must be made after its node has stopped for the last time. The plan reports an older
+    /// one as [outdated](RecoveryReport::outdated) only if this node has met the later incarnation.
+    ///
     /// Every other node counts as lost, and is removed. The other survivors keep their IDs and
     /// roles, but must start with empty storage. They rejoin by themselves if `spec` lists them,
     /// and otherwise through [`add_node`](crate::RaftManager::add_node).
@@ -109,8 +112,12 @@ impl Recovery {
         let earlier = Journal::repeatable(&node.directory)?;
         let is_repeated = earlier.is_some();
         let journal = self.journal(&node, &own, earlier)?;
+        let mut outdated = BTreeSet::new();
         for file in &self.files {
             check_origin(file, journal.former, &node)?;
+            if node.knows_later_start(&file.summary.header)? {
+                outdated.insert(file.summary.header.node);
+            }
         }
         if let Some(check) = &node.check {
             let in_files = self.files.iter().flat_map(|it| &it.summary.groups);
@@ -132,7 +139,7 @@ impl Recovery {
                 }
                 None => {}
             }
-            let mut group = self.describe(name, &copies, newest);
+            let mut group = self.describe(name, &copies, newest, &outdated);
             group.deleted = node.unusable.get(&id).map(|(_, damage)| match damage {
                 Some(_) => DeletedCopy::Damaged,
                 None => DeletedCopy::Discarded,
@@ -154,6 +161,7 @@ impl Recovery {
             lost,
             groups,
             is_repeated,
+            outdated,
         };
         Ok(RecoveryPlan {
             recovery: self,
@@ -290,6 +298,7 @@ impl Recovery {
         name: GroupName,
         copies: &[(Option<usize>, &GroupHead)],
         newest: Option<usize>,
+        outdated: &BTreeSet<u64>,
     ) -> GroupRecovery {
         let describe = |&(file, head): &(_, &GroupHead)| GroupCopy {
             node: self.holder(file),
@@ -297,7 +306,8 @@ impl Recovery {
         };
         let described = Vec::from_iter(copies.iter().map(describe));
         let intact = copies.iter().filter(|(_, head)| head.is_intact_replica());
-        let intact = Vec::from_iter(intact.map(describe));
+        let is_current = |it: &GroupCopy| it.node.is_none_or(|it| !outdated.contains(&it));
+        let intact = Vec::from_iter(intact.map(describe).filter(is_current));
         let voters = newest.and_then(|at| copies.get(at));
         let voters = voters.map_or(&[][..], |(_, head)| &head.voters);
         let chosen = newest.and_then(|at| described.get(at)).copied();

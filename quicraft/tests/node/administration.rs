@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::UdpSocket;
+use std::path::Path;
 use std::process::Command;
 
 use futures_util::FutureExt as _;
@@ -216,20 +217,50 @@ async fn recovery_takes_the_newest_copy_among_the_survivors() {
     cluster.shutdown().await.unwrap();
 }
 
+/// Returns the plan for recovering node `id` with `export`, and declines it.
+async fn recovery_plan(cluster: &TestCluster, id: u64, export: &Path) -> RecoveryReport {
+    let (survivor, exports, mut plan) = (cluster.builder(id), [export.to_owned()], None);
+    let decline = |report: &RecoveryReport| {
+        plan = Some(report.clone());
+        false
+    };
+    survivor.recover(&exports, decline).await.unwrap_err();
+    plan.unwrap()
+}
+
 /// Plans to recover node `id` with an export of node `other`, and returns the number of groups that are
 /// promised to lose nothing.
 async fn groups_without_loss(cluster: &TestCluster, id: u64, other: u64) -> usize {
     let directory = tempfile::tempdir().unwrap();
-    let exports = [directory.path().join("export")];
-    cluster.builder(other).export(&exports[0]).await.unwrap();
-    let (survivor, mut promised) = (cluster.builder(id), None);
-    let decline = |report: &RecoveryReport| {
-        let groups = report.groups.iter();
-        promised = Some(groups.filter(|it| it.loss == DataLoss::Nothing).count());
-        false
-    };
-    survivor.recover(&exports, decline).await.unwrap_err();
-    promised.unwrap()
+    let export = directory.path().join("export");
+    cluster.builder(other).export(&export).await.unwrap();
+    let groups = recovery_plan(cluster, id, &export).await.groups;
+    let promised = groups.iter().filter(|it| it.loss == DataLoss::Nothing);
+    promised.count()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_does_not_count_an_export_whose_node_has_run_since() {
+    let mut cluster = cluster(3).await;
+    let export = cluster.directory(2).with_extension("export");
+    cluster.stop(2).await.unwrap();
+    cluster.builder(2).export(&export).await.unwrap();
+    cluster.restart(2).await.unwrap();
+    cluster.compare_replicas().await.unwrap();
+    let link = cluster.node(3).transport().peer(NodeId::new(2).unwrap());
+    eventually(|| link.status().state == LinkState::Up).await;
+    drop(link);
+    cluster.stop(3).await.unwrap();
+    increment(cluster.node(1), "a").await;
+    for id in [1, 2] {
+        cluster.kill(id).await.unwrap();
+    }
+
+    let plan = recovery_plan(&cluster, 3, &export).await;
+    assert!(plan.groups.iter().all(|it| it.loss != DataLoss::Nothing));
+    let advice = "The export of node 2 is older than that node's last start.";
+    assert!(plan.to_string().contains(advice), "{plan}");
+    assert_eq!(groups_without_loss(&cluster, 3, 2).await, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

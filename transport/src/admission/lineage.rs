@@ -158,10 +158,15 @@ impl Lineage {
         }
     }
 
+    /// Returns the epoch of the incarnation of `peer` that this node admitted last.
+    pub(crate) fn last_epoch(&self, peer: NodeId) -> Option<u64> {
+        self.peers.get(&peer).map(|last| last.epoch)
+    }
+
     /// Returns whether `peer` has a lower epoch than the incarnation that this node admitted last.
     pub(crate) fn is_earlier(&self, peer: &Introduction) -> bool {
-        let last = self.peers.get(&peer.from);
-        last.is_some_and(|last| peer.epoch < last.epoch)
+        let last = self.last_epoch(peer.from);
+        last.is_some_and(|last| peer.epoch < last)
     }
 
     /// Checks that `peer` is not running on an older copy of its data directory. The peer's history
@@ -195,8 +200,8 @@ impl Lineage {
             return Ok(());
         }
         let detail = format!(
-            "epoch {} uses a data directory that lacks the incarnation with epoch {}; check that \
-             it is the right one, or see forget_peer and the setting admit_lost_disks",
+            "epoch {} uses a data directory that lacks the last admitted incarnation (epoch {}); \
+             check that it is the right one, or see forget_peer and the setting admit_lost_disks",
             peer.epoch, last.epoch
         );
         Err(AdmissionRefusal::new(CloseCode::StaleIncarnation, detail))

@@ -47,6 +47,7 @@ pub(crate) fn write_backup<'a>(
             node: cluster.me(),
             began: Some(began),
             groups: state.groups.len(),
+            epoch: None,
         };
         let mut groups: Vec<_> = state.groups.iter().collect();
         groups.sort_by_key(|(name, _)| Some(*name) != state.meta.as_ref());

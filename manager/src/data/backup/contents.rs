@@ -51,6 +51,10 @@ pub struct BackupHeader {
     /// The number of groups when the backup began. A group that is deleted during the backup may be
     /// left out.
     pub groups: usize,
+    /// The epoch of the node's last start before an export. `None` for an online backup, and for an
+    /// export by a release before 0.1.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
 }
 
 /// One group in a backup.

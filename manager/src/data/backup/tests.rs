@@ -22,6 +22,7 @@ fn header() -> BackupHeader {
         node: 3,
         began: Some(1_000),
         groups: 2,
+        epoch: None,
     }
 }
 
