@@ -100,11 +100,15 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
         None if is_even_promotion && may_defer(state, &Table::default(), change) => {
             return Way::Later;
         }
-        // No smaller step is known to be safe, so go as far as possible.
         None => {
             let last = after_removals(state, table, change);
             let last = last.filter(|it| it.is_subset(&complete) && is_safe(&it));
-            last.unwrap_or(complete)
+            // A node that has just joined may not have reported its zone yet. If only that makes
+            // the change unsafe, the waiting learners still get their votes together with it.
+            let together = &exchanged | &incoming;
+            let is_likely_safe =
+                !voters.contains(&node) && survives_any_zone(state, &together, false);
+            last.unwrap_or(if is_likely_safe { together } else { exchanged })
         }
     };
     // The leader must be able to hand over to a voter that stays.
@@ -117,13 +121,17 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
 /// Returns the voters that the group keeps once the nodes that are being removed have left. Returns
 /// `None` if no voter is being removed, if a substitute is still to come, or if `change` is not a step
 /// towards those voters.
+///
+/// The planner may later prefer another of the surplus voters, and then exchanges the two.
 fn after_removals(
     state: &MetaState,
     table: &Table,
     change: VoteChange<'_>,
 ) -> Option<BTreeSet<u64>> {
     let VoteChange { node, voters, .. } = change;
-    if !voters.iter().any(|&it| state.is_vacating(it)) {
+    // A rebuild depends on the vote of its source.
+    let is_rebuilt = state.operations.rebuild_in(change.group).is_some();
+    if is_rebuilt || !voters.iter().any(|&it| state.is_vacating(it)) {
         return None;
     }
     let remaining = remaining_voters(Inputs::new(state, table), change.group)?;

@@ -362,6 +362,27 @@ fn removal_takes_a_surplus_vote_with_it_before_the_planner_has_recorded_that() {
     assert_eq!(way, Way::Jointly(planned));
 }
 
+#[test]
+fn unsafe_removal_neither_waits_for_a_learner_nor_takes_another_vote() {
+    let cluster = Cluster::new("abc", &[&[1, 2, 3]]);
+    let way = |down: &[u64]| {
+        let change = VoteChange {
+            group: &orders(0),
+            node: 3,
+            voters: &[1, 2, 3].into(),
+            learners: &[4],
+            is_forced: true,
+        };
+        choose(&cluster.0.state(), &Table::down(down), change)
+    };
+    cluster.join(4, GroupRole::Voter);
+    assert_eq!(way(&[3]), Way::Alone, "node 4 may still be catching up");
+    cluster.joined(4, 'a');
+    cluster.spread(&[]);
+    assert_eq!(cluster.members(0), (vec![2, 3, 4], vec![1]));
+    assert_eq!(way(&[4]), Way::Alone, "node 1 has no substitute");
+}
+
 proptest! {
     /// The removal of a node and the planner change votes concurrently. Whichever of them takes a
     /// step first, a group that survives the loss of any zone before and after also survives it then.
