@@ -75,7 +75,7 @@ impl Recovery {
     /// online backups of the same cluster, for groups of which no survivor has a recent copy.
     ///
     /// An export must be made after its node has stopped for the last time. The plan reports an older
-    /// one as [outdated](RecoveryReport::outdated) only if this node has met the later incarnation.
+    /// one as [outdated](RecoveryReport::outdated) only if this node has admitted the later incarnation.
     ///
     /// Every other node counts as lost, and is removed. The other survivors keep their IDs and
     /// roles, but must start with empty storage. They rejoin by themselves if `spec` lists them,
@@ -113,10 +113,10 @@ impl Recovery {
         let is_repeated = earlier.is_some();
         let journal = self.journal(&node, &own, earlier)?;
         let mut outdated = BTreeSet::new();
-        for file in &self.files {
+        for (at, file) in self.files.iter().enumerate() {
             check_origin(file, journal.former, &node)?;
             if node.knows_later_start(&file.summary.header)? {
-                outdated.insert(file.summary.header.node);
+                outdated.insert(at);
             }
         }
         if let Some(check) = &node.check {
@@ -155,6 +155,9 @@ impl Recovery {
         let mut lost = BTreeSet::from_iter(node.meta.state().admitted().map(|it| it.record.node));
         lost.extend(groups.iter().flat_map(|it| it.voters.iter().copied()));
         lost.retain(|node| !self.is_restore && !survivors.contains(node));
+        let current = (0..self.files.len()).filter(|at| !outdated.contains(at));
+        let current = current.map(Some).chain([None]);
+        let outdated = &survivors - &current.filter_map(|file| self.holder(file)).collect();
         let report = RecoveryReport {
             former_uid: journal.former,
             survivors,
@@ -293,21 +296,23 @@ impl Recovery {
         others.chain([self.spec.me]).collect()
     }
 
+    /// Describes the `copies` of a group. `outdated` has the positions of the outdated exports.
     fn describe(
         &self,
         name: GroupName,
         copies: &[(Option<usize>, &GroupHead)],
         newest: Option<usize>,
-        outdated: &BTreeSet<u64>,
+        outdated: &BTreeSet<usize>,
     ) -> GroupRecovery {
         let describe = |&(file, head): &(_, &GroupHead)| GroupCopy {
             node: self.holder(file),
             last_index: head.group.last_index.unwrap_or_default(),
         };
         let described = Vec::from_iter(copies.iter().map(describe));
-        let intact = copies.iter().filter(|(_, head)| head.is_intact_replica());
-        let is_current = |it: &GroupCopy| it.node.is_none_or(|it| !outdated.contains(&it));
-        let intact = Vec::from_iter(intact.map(describe).filter(is_current));
+        let intact = copies.iter().filter(|(file, head)| {
+            head.is_intact_replica() && file.is_none_or(|at| !outdated.contains(&at))
+        });
+        let intact = Vec::from_iter(intact.map(describe));
         let voters = newest.and_then(|at| copies.get(at));
         let voters = voters.map_or(&[][..], |(_, head)| &head.voters);
         let chosen = newest.and_then(|at| described.get(at)).copied();
