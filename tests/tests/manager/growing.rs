@@ -205,7 +205,7 @@ async fn failed_addition_says_that_the_new_node_does_not_know_the_members() {
     cluster.configure(4, [4, 5]);
     cluster.begin(4).await;
     let error = add_absent(&cluster, 1, 4, 90 * SECOND).await;
-    assert_says(error, "fails with NOT_MEMBER; it does not know this node");
+    assert_says(error, "fails with NOT_MEMBER; one of the nodes does not");
 }
 
 #[tokio::test(start_paused = true)]

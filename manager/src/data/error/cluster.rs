@@ -328,7 +328,7 @@ pub fn handshake_advice(code: &str) -> &'static str {
         "it belongs to another cluster, so check its address, or empty its data directory and list \
          some existing members"
     } else if code == CloseCode::NotMember.label() {
-        "it does not know this node, so check that its member list has the existing members"
+        "one of the nodes does not know the other, so check their member lists"
     } else if code.eq_ignore_ascii_case(CloseCode::Revoked.label()) {
         "issue a new certificate for the node whose certificate is revoked, unless that node should \
          stay out of the cluster"
