@@ -5,8 +5,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use quicraft_drills::kv as known;
 use quicraft_drills::workload::Workload;
@@ -15,54 +14,11 @@ use quicraft_examples::kv::process;
 use quicraft_examples::kv::shard::group_of;
 use quicraft_examples::kv::store::limits;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use crate::support::wait_for;
-
-/// Builds a `kv-cluster` command that keeps its temporary files in `place`, so that leftovers can
-/// be found.
-fn kv_cluster(place: &TempDir, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cluster"));
-    command
-        .args(arguments)
-        .env("TMPDIR", place.path())
-        .env_remove("RUST_LOG");
-    command
-}
-
-/// Lists the processes whose command line contains `place`.
 #[cfg(target_os = "linux")]
-fn processes_in(place: &Path) -> Vec<String> {
-    let place = place.to_str().unwrap();
-    let all = fs::read_dir("/proc").unwrap();
-    // A process may exit during the scan.
-    all.filter_map(|entry| fs::read(entry.ok()?.path().join("cmdline")).ok())
-        .map(|line| String::from_utf8_lossy(&line).replace('\0', " "))
-        .filter(|line| line.contains(place))
-        .collect()
-}
-
-#[cfg(not(target_os = "linux"))]
-fn processes_in(_place: &Path) -> Vec<String> {
-    Vec::new()
-}
-
-fn assert_nothing_left(place: &TempDir) {
-    assert_eq!(processes_in(place.path()), Vec::<String>::new());
-    let files: Vec<_> = fs::read_dir(place.path()).unwrap().collect();
-    assert!(files.is_empty(), "{files:?}");
-}
-
-/// Runs `kv-cluster`, asserts that it succeeds, and returns its JSON report.
-fn succeeds(arguments: &[&str]) -> Value {
-    let place = tempfile::tempdir().unwrap();
-    let output = kv_cluster(&place, arguments).output().unwrap();
-    let stdout = String::from_utf8(output.stdout).unwrap();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stdout}\n{stderr}");
-    assert_nothing_left(&place);
-    serde_json::from_str(stdout.lines().last().unwrap()).unwrap()
-}
+use crate::kv_cluster::processes_in;
+use crate::kv_cluster::{assert_nothing_left, kv_cluster, succeeds};
+use crate::support::wait_for;
 
 /// The drills treat nodes as black boxes, so their copies of `kv`'s constants must match.
 #[test]
@@ -161,34 +117,6 @@ fn kill_leader_requires_three_nodes() {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(stderr.contains("at least 3 nodes"), "{stderr}");
     assert_nothing_left(&place);
-}
-
-/// Nodes are added, removed and restarted under load, and a leader is killed, without any client
-/// noticing. The load is below the default because debug builds share the machine with all other
-/// tests.
-#[cfg(target_os = "linux")]
-#[test]
-fn a_cluster_grows_shrinks_and_restarts_under_load() {
-    let load = ["--groups", "4", "--clients", "8", "--rate", "40"];
-    let changes = ["--grow", "2", "--shrink", "2", "--rolling-restart"];
-    let rest = ["--writes", "400", "--kill-leader", "--json"];
-    let report = succeeds(&[&load[..], &changes, &rest].concat());
-    let number = |name: &str| report[name].as_u64().unwrap_or_else(|| panic!("{report}"));
-    for none in [
-        "writes_lost",
-        "reads_failed",
-        "rolling_restart_failed_writes",
-    ] {
-        assert_eq!(number(none), 0, "{none}: {report}");
-    }
-    assert!(
-        number("writes_acked") >= 400 && number("reads") > 10,
-        "{report}"
-    );
-    assert!(number("rolling_restart_writes") > 10, "{report}");
-    for time in ["grow_seconds", "shrink_seconds", "rolling_restart_p99_ms"] {
-        assert!(report[time].as_f64().unwrap() > 0.0, "{time}: {report}");
-    }
 }
 
 /// A node is added and removed. Each time the coordinating node crashes partway through, and the

@@ -13,6 +13,7 @@ mod browser;
 mod by_hand;
 mod drills;
 mod guide;
+mod kv_cluster;
 #[cfg(target_os = "linux")]
 mod notes;
 mod process;
