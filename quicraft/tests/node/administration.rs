@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::UdpSocket;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 
 use futures_util::FutureExt as _;
@@ -217,14 +217,14 @@ async fn recovery_takes_the_newest_copy_among_the_survivors() {
     cluster.shutdown().await.unwrap();
 }
 
-/// Returns the plan for recovering node `id` with `export`, and declines it.
-async fn recovery_plan(cluster: &TestCluster, id: u64, export: &Path) -> RecoveryReport {
-    let (survivor, exports, mut plan) = (cluster.builder(id), [export.to_owned()], None);
+/// Returns the plan for recovering node `id` with `exports`, and declines it.
+async fn recovery_plan(cluster: &TestCluster, id: u64, exports: &[PathBuf]) -> RecoveryReport {
+    let (survivor, mut plan) = (cluster.builder(id), None);
     let decline = |report: &RecoveryReport| {
         plan = Some(report.clone());
         false
     };
-    survivor.recover(&exports, decline).await.unwrap_err();
+    survivor.recover(exports, decline).await.unwrap_err();
     plan.unwrap()
 }
 
@@ -234,7 +234,7 @@ async fn groups_without_loss(cluster: &TestCluster, id: u64, other: u64) -> usiz
     let directory = tempfile::tempdir().unwrap();
     let export = directory.path().join("export");
     cluster.builder(other).export(&export).await.unwrap();
-    let groups = recovery_plan(cluster, id, &export).await.groups;
+    let groups = recovery_plan(cluster, id, &[export]).await.groups;
     let promised = groups.iter().filter(|it| it.loss == DataLoss::Nothing);
     promised.count()
 }
@@ -256,11 +256,18 @@ async fn recovery_does_not_count_an_export_whose_node_has_run_since() {
         cluster.kill(id).await.unwrap();
     }
 
-    let plan = recovery_plan(&cluster, 3, &export).await;
+    let plan = recovery_plan(&cluster, 3, std::slice::from_ref(&export)).await;
     assert!(plan.groups.iter().all(|it| it.loss != DataLoss::Nothing));
     let advice = "The export of node 2 is older than that node's last start.";
     assert!(plan.to_string().contains(advice), "{plan}");
-    assert_eq!(groups_without_loss(&cluster, 3, 2).await, 3);
+
+    // A current export counts, even if the operator also passes the outdated one.
+    let current = export.with_extension("current");
+    cluster.builder(2).export(&current).await.unwrap();
+    let plan = recovery_plan(&cluster, 3, &[export, current]).await;
+    let losses = Vec::from_iter(plan.groups.iter().map(|it| it.loss));
+    assert_eq!(losses, [DataLoss::Nothing; 3], "{plan}");
+    assert!(!plan.to_string().contains(advice), "{plan}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
