@@ -260,6 +260,7 @@ async fn recovery_does_not_count_an_export_whose_node_has_run_since() {
     assert!(plan.groups.iter().all(|it| it.loss != DataLoss::Nothing));
     let advice = "The export of node 2 is older than that node's last start.";
     assert!(plan.to_string().contains(advice), "{plan}");
+    assert_eq!(groups_without_loss(&cluster, 3, 2).await, 3);
 
     // A current export counts, even if the operator also passes the outdated one.
     let current = export.with_extension("current");
