@@ -17,11 +17,14 @@ use crate::failure::Failure;
 use crate::folder::{
     BUNDLE_ALL, CA_FILE, CRL_FILE, commit, expect_free, folder_of, lacks_ca, overwrite,
 };
+use crate::found::{Found, Located};
 use crate::lists::Lists;
+use crate::other_cas::OtherCas;
 use crate::pem::{hex, list_text, untrusted};
 use crate::record::{Entry, Record};
 use crate::refusal::in_words;
 use crate::report::Report;
+use crate::revocations::Revocations;
 
 /// The default validity period of a node's certificate, in days.
 const NODE_DAYS: u64 = 90;
@@ -61,7 +64,12 @@ pub(crate) struct LifeArgs {
 pub(crate) struct OpenAuthority {
     pub(crate) authority: Authority,
     pub(crate) folder: PathBuf,
-    pub(crate) record: Record,
+    pub(crate) revocations: Revocations,
+    pub(crate) other_cas: OtherCas,
+    /// Whether the command has written a CRL with all revocations in the record.
+    pub(crate) wrote_crl: bool,
+    /// The record as it is on disk.
+    saved: Record,
     record_path: PathBuf,
     /// The open lock file. Dropping it lets other commands use the CA's record again.
     _lock: File,
@@ -78,15 +86,32 @@ pub(crate) enum Key<'a> {
 }
 
 impl AuthorityArgs {
+    /// Runs `command` with the CA and its locked record.
+    ///
+    /// The certificates and revocations that the command has found are saved and reported even if
+    /// it fails, because the next command may not be given the same files.
+    pub(crate) fn run(
+        &self,
+        command: impl FnOnce(&mut OpenAuthority, &mut Report) -> Result<(), Failure>,
+    ) -> Result<Report, Failure> {
+        let mut open = self.open()?;
+        let mut report = Report::done();
+        let result = command(&mut open, &mut report);
+        open.finish(result, report)
+    }
+
     /// Loads the CA, then locks and reads its record of issued certificates.
-    pub(crate) fn open(&self) -> Result<OpenAuthority, Failure> {
+    fn open(&self) -> Result<OpenAuthority, Failure> {
         let authority = self.load()?;
         let record_path = self.record_path();
         let (record, lock) = Record::open(&record_path, &authority)?;
         Ok(OpenAuthority {
-            authority,
             folder: self.ca.clone(),
-            record,
+            other_cas: OtherCas::next_to(&record, &record_path),
+            revocations: Revocations::new(record.clone(), authority.now().as_secs()),
+            wrote_crl: false,
+            saved: record,
+            authority,
             record_path,
             _lock: lock,
         })
@@ -161,6 +186,60 @@ impl AuthorityArgs {
 }
 
 impl OpenAuthority {
+    pub(crate) const fn record(&self) -> &Record {
+        &self.revocations.record
+    }
+
+    /// Saves the record, and adds the changes in it to the outcome of a command.
+    fn finish(
+        mut self,
+        result: Result<(), Failure>,
+        mut report: Report,
+    ) -> Result<Report, Failure> {
+        let saved = self.save();
+        let changes = self.revocations.changes(self.wrote_crl);
+        if let Err(mut failure) = result {
+            if saved.is_ok() {
+                for change in changes {
+                    failure.append(&change);
+                }
+            }
+            return Err(failure);
+        }
+        saved?;
+        for change in changes {
+            report.warn(change);
+        }
+        self.warn_of_revoked_keys(&mut report);
+        Ok(report)
+    }
+
+    /// Warns about each certificate that stays valid although its key is revoked.
+    fn warn_of_revoked_keys(&self, report: &mut Report) {
+        let mut warn = |entry: &Entry, reason: &str| {
+            report.warn(format!(
+                "{entry} is still valid, although {reason}; give the node a new key with \
+                 `quicraft-certs renew --new-key`, then run `quicraft-certs revoke --serial {}`",
+                entry.serial
+            ));
+        };
+        for entry in self.revocations.spared() {
+            warn(
+                entry,
+                "an older quicraft-certs revoked another certificate for its key",
+            );
+        }
+        let now = self.authority.now().as_secs();
+        for entry in &self.record().certificates {
+            if entry.is_valid(now)
+                && let Some(other) = self.other_cas.revocation_of(&entry.key_hash)
+            {
+                let path = other.path.display();
+                warn(entry, &format!("another CA revoked its key (see {path})"));
+            }
+        }
+    }
+
     /// Fails unless this CA issues certificates for `cluster`.
     pub(crate) fn expect_cluster(&self, cluster: &ClusterName) -> Result<(), Failure> {
         let own = self.authority.cluster();
@@ -204,43 +283,63 @@ impl OpenAuthority {
     /// A record that was restored from a backup lacks the later revocations. A new CRL would omit
     /// them, and a renewal would certify a revoked key again.
     pub(crate) fn import_revocations(&mut self, lists: &Lists, report: &mut Report) {
-        let taken: usize = lists.own.iter().map(|it| self.record.take_over(it)).sum();
-        if taken > 0 {
+        let own = lists.own.iter();
+        let imported: usize = own.map(|list| self.revocations.import_list(list)).sum();
+        if imported > 0 {
             report.warn(format!(
-                "imported {taken} revocations from {} that were missing from the record; if the \
-                 record is an old backup, it also lacks newer certificates, which you can revoke \
-                 with --cert",
+                "imported {imported} revocations from {} that were missing from the record; if the \
+                 record is an old backup, pass all nodes' directories to `quicraft-certs refresh` \
+                 to recover the newer certificates too",
                 lists.path.display()
             ));
         }
+        for list in &lists.foreign {
+            self.other_cas.apply(list);
+        }
     }
 
-    /// Imports the revocations from `crl.pem` in the CA's directory and in `folders`, as far as
+    /// Adds the certificates that the record lacks, and applies earlier revocations to them.
+    pub(crate) fn import_certificates(&mut self, found: Found) {
+        self.revocations.import_certificates(found.own);
+        for certificate in found.foreign {
+            self.other_cas.add(certificate);
+        }
+    }
+
+    /// Imports the certificates and `crl.pem` in the CA's directory and in `folders`, as far as
     /// those files can be read.
     pub(crate) fn import_from_folders(&mut self, folders: &[&Path], report: &mut Report) {
         let own = self.folder.clone();
         for folder in [&*own].iter().chain(folders) {
+            self.import_certificates(Found::at(folder, &self.authority));
             if let Ok(lists) = Lists::read(&folder.join(CRL_FILE), &self.authority) {
                 self.import_revocations(&lists, report);
             }
         }
     }
 
-    /// Fails if the key with the hash `key_hash` belongs to a revoked certificate. Such a key may
-    /// be compromised.
+    /// Fails if any CA of the cluster is known to have revoked the key with the hash `key_hash`.
+    /// Such a key may be compromised.
     pub(crate) fn refuse_revoked_key(&self, key_hash: &[u8; 32]) -> Result<(), Failure> {
         let key_hash = hex(key_hash);
-        let mut revoked = self.record.certificates.iter();
-        match revoked.find(|entry| entry.revoked.is_some() && entry.key_hash == key_hash) {
-            None => Ok(()),
-            Some(Entry { serial, .. }) => Err(Failure::new(
-                "revoked",
-                format!(
-                    "this key was revoked with certificate {serial}; create a new one with \
-                     `quicraft-certs node issue` or `quicraft-certs node csr`"
-                ),
-            )),
-        }
+        let revoked = if let Some(entry) = self.record().revocation_of(&key_hash) {
+            format!("certificate {}", entry.serial)
+        } else if let Some(Located { path, entry }) = self.other_cas.revocation_of(&key_hash) {
+            format!(
+                "certificate {} of another CA (see {})",
+                entry.serial,
+                path.display()
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(
+            "revoked",
+            format!(
+                "this key was revoked with {revoked}; create a new one with `quicraft-certs node \
+                 issue` or `quicraft-certs node csr`"
+            ),
+        ))
     }
 
     /// Issues a node certificate and adds it to the CA's record. Then writes it to
@@ -366,23 +465,26 @@ impl OpenAuthority {
                 Failure::new(rule, text)
             }
         })?;
-        self.record.certificates.push(Entry::from(&own));
+        self.revocations.record.certificates.push(Entry::from(&own));
         self.save()
     }
 
-    /// Writes the CA's record of issued certificates to disk, and syncs it.
-    pub(crate) fn save(&self) -> Result<(), Failure> {
-        self.record.save(&self.record_path)
+    /// Writes the CA's record of issued certificates to disk and syncs it, if it has changed.
+    pub(crate) fn save(&mut self) -> Result<(), Failure> {
+        if *self.record() != self.saved {
+            self.record().save(&self.record_path)?;
+            self.saved = self.record().clone();
+        }
+        Ok(())
     }
 
-    /// Adds a warning to `report` for each other certificate of the same node that is still valid.
+    /// Warns about each valid certificate that the same node has for another key.
     pub(crate) fn warn_of_others(&self, certificate: &NodeCertificate, report: &mut Report) {
         let node = certificate.identity().node();
         let now = self.authority.now().as_secs();
-        let own = certificate.serial().to_string();
-        for entry in &self.record.certificates {
-            let is_valid = entry.revoked.is_none() && entry.not_after >= now;
-            if entry.node == node.get() && is_valid && entry.serial != own {
+        let key_hash = hex(&certificate.key_hash());
+        for entry in self.record().of_node(node.get()) {
+            if entry.is_valid(now) && entry.key_hash != key_hash {
                 report.warn(format!(
                     "node {node} has another valid certificate, {}, which expires on {}; if its \
                      key is lost, run `quicraft-certs revoke --serial {}`",

@@ -9,6 +9,9 @@ use time::format_description::well_known::Rfc3339;
 /// The number of seconds in a day.
 pub(crate) const DAY: u64 = 24 * 60 * 60;
 
+/// The number of seconds by which new certificates are backdated, to allow for clock differences.
+pub(crate) const CLOCK_SKEW: u64 = 5 * 60;
+
 /// Converts a Unix timestamp in seconds to a `UnixTime`.
 pub(crate) const fn time(seconds: u64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))

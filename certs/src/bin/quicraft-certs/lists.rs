@@ -14,8 +14,8 @@ pub(crate) struct Lists {
     pub(crate) path: PathBuf,
     /// The CRLs that the CA has signed.
     pub(crate) own: Vec<CrlFacts>,
-    /// The issuer of a CRL that the CA has not signed, if there is one.
-    other: Option<String>,
+    /// The CRLs that the CA has not signed.
+    pub(crate) foreign: Vec<CrlFacts>,
     exists: bool,
 }
 
@@ -27,19 +27,21 @@ impl Lists {
         let exists = path.try_exists();
         let exists =
             exists.map_err(|it| Failure::at("read", path, format!("cannot be read: {it}")))?;
-        let (mut own, mut other) = (Vec::new(), None);
+        let mut own = Vec::new();
+        let mut foreign = Vec::new();
         for list in if exists { crls(path)? } else { Vec::new() } {
             let facts = CrlFacts::read(&list)?;
-            match is_crl_of(&list, &certificate) {
-                true => own.push(facts),
-                false => other = Some(facts.issuer),
+            if is_crl_of(&list, &certificate) {
+                own.push(facts);
+            } else {
+                foreign.push(facts);
             }
         }
         let path = path.to_path_buf();
         Ok(Self {
             path,
             own,
-            other,
+            foreign,
             exists,
         })
     }
@@ -47,7 +49,7 @@ impl Lists {
     /// Fails if the file contains no CRL, or contains a CRL from another CA. Replacing such a file
     /// would lose data.
     pub(crate) fn expect_replaceable(&self) -> Result<(), Failure> {
-        if let Some(issuer) = &self.other {
+        if let Some(CrlFacts { issuer, .. }) = self.foreign.last() {
             let what = format!(
                 "contains the CRL of another CA ({issuer}), without which nodes refuse that CA's \
                  certificates; use a different --out, and combine both using {BUNDLE_ALL}"

@@ -6,11 +6,14 @@ mod commands;
 mod date;
 mod failure;
 mod folder;
+mod found;
 mod lists;
+mod other_cas;
 mod pem;
 mod record;
 mod refusal;
 mod report;
+mod revocations;
 mod values;
 
 use std::ffi::OsString;

@@ -4,7 +4,8 @@
 //! Without the record, certificates could not be revoked by node ID, and a new CRL would omit
 //! earlier revocations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,11 +20,11 @@ use crate::failure::Failure;
 use crate::pem::hex;
 
 /// The version of the record format that this program writes. Records with a higher version are
-/// refused.
+/// refused. Optional fields need no new version, so that older programs can still issue CRLs.
 const VERSION: u32 = 1;
 
 /// The certificates that a CA has issued and revoked.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     version: u32,
     cluster: String,
@@ -33,10 +34,16 @@ pub(crate) struct Record {
     /// The number of the newest CRL, or 0 if none has been issued.
     pub(crate) crl_number: u64,
     pub(crate) certificates: Vec<Entry>,
+    /// The time of the latest revocation of each node that was revoked by its ID.
+    #[serde(default)]
+    pub(crate) revoked_nodes: BTreeMap<u64, u64>,
+    /// Whether the CA has signed something that this record did not know of.
+    #[serde(default)]
+    pub(crate) lost_certificates: bool,
 }
 
 /// A certificate that the CA has issued or revoked.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) serial: String,
     /// The ID of the node that owns the certificate, or 0 if the entry was imported from a CRL and
@@ -47,6 +54,29 @@ pub(crate) struct Entry {
     pub(crate) not_after: u64,
     pub(crate) key_hash: String,
     pub(crate) revoked: Option<u64>,
+}
+
+impl Entry {
+    /// Returns whether more than the serial number is known.
+    pub(crate) const fn has_key(&self) -> bool {
+        !self.key_hash.is_empty()
+    }
+
+    /// Returns whether the certificate is neither revoked nor expired at the time `now`.
+    pub(crate) const fn is_valid(&self, now: u64) -> bool {
+        self.revoked.is_none() && self.not_after >= now
+    }
+
+    /// Returns whether this is a revoked certificate for the key with the hash `key_hash`.
+    pub(crate) fn revokes_key(&self, key_hash: &str) -> bool {
+        self.revoked.is_some() && self.key_hash == key_hash
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "certificate {} of node {}", self.serial, self.node)
+    }
 }
 
 impl From<&PeerCertificate> for Entry {
@@ -88,6 +118,8 @@ impl Record {
             authority: hex(&authority.key_hash()),
             crl_number: 0,
             certificates: Vec::new(),
+            revoked_nodes: BTreeMap::new(),
+            lost_certificates: false,
         }
     }
 
@@ -104,6 +136,21 @@ impl Record {
             ));
         }
         let lock = lock(path)?;
+        let mut record = Self::read(path)?;
+        if record.authority != hex(&authority.key_hash()) {
+            let what = format!(
+                "is the record of another CA of cluster {}; pass the correct record with --record",
+                record.cluster
+            );
+            return Err(Failure::at("bad_record", path, what));
+        }
+        // Versions up to 0.1.5 do not set the flag, but leave entries without a key.
+        record.lost_certificates |= record.certificates.iter().any(|entry| !entry.has_key());
+        Ok((record, lock))
+    }
+
+    /// Reads the record of any CA, without locking it.
+    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let text = fs::read(path)
             .map_err(|error| Failure::at("read", path, format!("cannot be read: {error}")))?;
         let bad = |what: String| Failure::at("bad_record", path, what);
@@ -116,26 +163,39 @@ impl Record {
                 record.version
             )));
         }
-        if record.authority != hex(&authority.key_hash()) {
-            return Err(bad(format!(
-                "is the record of another CA of cluster {}; pass the correct record with --record",
-                record.cluster
-            )));
-        }
-        Ok((record, lock))
+        Ok(record)
     }
 
-    pub(crate) fn find(&self, serial: &Serial) -> Option<&Entry> {
-        let serial = serial.to_string();
+    /// Returns whether this record belongs to the same cluster as `own`, but to another CA.
+    pub(crate) fn is_of_other_ca_than(&self, own: &Self) -> bool {
+        self.cluster == own.cluster && self.authority != own.authority
+    }
+
+    pub(crate) fn find(&self, serial: &str) -> Option<&Entry> {
         self.certificates
             .iter()
             .find(|entry| entry.serial == serial)
     }
 
+    pub(crate) fn of_node(&self, node: u64) -> impl Iterator<Item = &Entry> {
+        self.certificates
+            .iter()
+            .filter(move |entry| entry.node == node)
+    }
+
+    /// Returns a revoked certificate for the key with the hash `key_hash`.
+    pub(crate) fn revocation_of(&self, key_hash: &str) -> Option<&Entry> {
+        self.certificates
+            .iter()
+            .find(|entry| entry.revokes_key(key_hash))
+    }
+
     /// Adds the revocations in the CRL `list` that are missing from this record, and returns how
     /// many were added. Also raises the record's CRL number to the number of that CRL.
     pub(crate) fn take_over(&mut self, list: &CrlFacts) -> usize {
-        self.crl_number = self.crl_number.max(list.number.unwrap_or(0));
+        let number = list.number.unwrap_or(0);
+        self.lost_certificates |= number > self.crl_number;
+        self.crl_number = self.crl_number.max(number);
         let mut unknown: BTreeSet<String> = list.revoked.iter().map(Serial::to_string).collect();
         let mut taken = 0;
         for entry in &mut self.certificates {
@@ -145,6 +205,7 @@ impl Record {
             }
         }
         taken += unknown.len();
+        self.lost_certificates |= taken > 0;
         self.certificates
             .extend(unknown.into_iter().map(|serial| Entry {
                 serial,

@@ -216,7 +216,9 @@ fn stale_or_unusable_crls_are_reported() {
     put(now() - 2 * DAY);
     finds(&dir, "one", 1, &["fix: quicraft-certs crl"]);
     // Check a CRL that revokes the node, a CRL of another CA, and an empty file.
-    dir.ok(&format!("revoke --id 1 {CA} --out one/crl.pem"));
+    // The CRLs above were signed without the record, so the record may lack certificates too.
+    let revoke = format!("revoke --id 1 {CA} --out one/crl.pem");
+    dir.warned(&revoke, "may have missed");
     finds(&dir, "one", 1, &["revoked"]);
     dir.write("one/crl.pem", &authority_of(now()).crl(&[]).unwrap());
     finds(&dir, "one", 1, &["fix: quicraft-certs crl"]);

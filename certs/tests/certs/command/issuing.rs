@@ -79,6 +79,7 @@ fn days_and_dns_options_are_applied() {
     let der = CertificateDer::from_pem_slice(dir.read("one/node-1.crt").as_bytes()).unwrap();
     let long = dir.authority().reissue(&der, &long).unwrap();
     dir.write("one/node-1.crt", long.certificate_pem());
+    dir.warned(&format!("crl {CA} --import one"), "recorded certificate");
     dir.warned(
         &format!("renew --cert one/node-1.crt {CA} --overwrite"),
         "expires with its CA",

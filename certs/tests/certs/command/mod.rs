@@ -1,6 +1,7 @@
 //! End-to-end tests that run the `quicraft-certs` command as an operator would.
 
 mod doctor;
+mod ending;
 mod init;
 mod inspecting;
 mod issuing;

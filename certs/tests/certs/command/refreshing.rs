@@ -9,6 +9,7 @@ use super::workdir::{CA, DAY, Workdir, issued, now};
 fn age_certificate(dir: &Workdir) {
     let old = issued(&dir.authority(), now() - 9 * DAY, now() + DAY);
     dir.write("one/node-1.crt", old.certificate_pem());
+    dir.warned(&format!("crl {CA} --import one"), "recorded certificate");
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn directory_of_a_kubernetes_secret_is_checked_and_refreshed() {
     assert!(dir.ok("doctor one").contains("node/1"));
     let old = issued(&dir.authority(), now() - 9 * DAY, now() + DAY);
     dir.write("one/tls.crt", old.certificate_pem());
-    dir.ok(&format!("refresh {CA} one"));
+    dir.warned(&format!("refresh {CA} one"), "from one/tls.crt");
     assert_eq!(dir.json("needs-renewal --cert one/tls.crt").0, 1);
     assert_eq!(
         dir.names("one"),

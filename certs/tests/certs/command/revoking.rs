@@ -76,17 +76,11 @@ fn unrecorded_certificate_is_revoked_only_if_this_ca_signed_it() {
     // A certificate that this CA issued through the library is added to the record.
     let own = issued(&dir.authority(), now() - 10, now() + DAY);
     dir.write("own.crt", own.certificate_pem());
-    dir.ok(&format!("revoke --cert own.crt {CA}"));
+    dir.warned(&format!("revoke --cert own.crt {CA}"), "may have missed");
     assert_eq!(
         list(&dir, "certs/crl.pem")["revoked"][0],
         own.serial().to_string()
     );
-    // Expired certificates do not need to be revoked.
-    let dir = Workdir::with_ca();
-    let past = issued(&dir.authority(), now() - 100, now() - 10);
-    dir.write("past.crt", past.certificate_pem());
-    dir.ok(&format!("revoke --cert past.crt {CA}"));
-    dir.fails(&format!("revoke --id 1 {CA}"), 1, "have expired");
 }
 
 #[test]
@@ -188,10 +182,13 @@ fn a_revocation_survives_an_older_record() {
             dir.ok(&format!("revoke --id {node} {CA}"));
         }
         dir.write("safe/ca.record.json", &backup);
-        dir.warned(
-            &format!("{next} {CA}"),
-            "imported 2 revocations from certs/crl.pem",
-        );
+        let (exit, report) = dir.json(&format!("{next} {CA}"));
+        let warnings = report["warnings"].as_array().unwrap();
+        // `revoke` also warns that it may have missed certificates.
+        let expected = 1 + usize::from(next.starts_with("revoke"));
+        assert_eq!((exit, warnings.len()), (0, expected), "{report}");
+        let imported = "imported 2 revocations from certs/crl.pem";
+        assert!(warnings[0].as_str().unwrap().contains(imported), "{report}");
         let crl = list(&dir, "certs/crl.pem");
         let revoked = crl["revoked"].as_array().unwrap();
         for lost in ["two/node-2.crt", "three/node-3.crt"] {

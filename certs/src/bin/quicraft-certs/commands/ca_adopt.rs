@@ -33,6 +33,7 @@ impl Adopt {
             ));
         }
         let mut record = Record::new(&authority);
+        record.lost_certificates = true;
         let lists = Lists::read(&self.authority.ca.join(CRL_FILE), &authority)?;
         lists.expect_replaceable()?;
         for list in &lists.own {
@@ -47,7 +48,8 @@ impl Adopt {
         report.field("cluster", cluster.as_str());
         report.field("revoked", revoked);
         report.warn(
-            "previously issued certificates are not in the record; to revoke one, use --cert",
+            "previously issued certificates are not in the record; add them by passing the nodes' \
+             directories to `quicraft-certs crl --import`, or revoke one with --cert",
         );
         report_files(iter::once(path.as_path()), &mut report);
         Ok(report)

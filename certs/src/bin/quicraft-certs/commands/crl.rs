@@ -1,6 +1,6 @@
 //! The `crl` command, which issues a fresh CRL before the previous one becomes stale.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quicraft_certs::{Audience, CrlOptions, Overwrite, Revocation, StagedFiles};
@@ -9,6 +9,7 @@ use crate::authority::{AuthorityArgs, OpenAuthority};
 use crate::date::{DAY, date, time};
 use crate::failure::Failure;
 use crate::folder::{BUNDLE_ALL, CRL_FILE, commit, overwrite};
+use crate::found::Found;
 use crate::lists::Lists;
 use crate::report::Report;
 
@@ -31,9 +32,9 @@ pub(crate) struct ListArgs {
     /// Output file [default: crl.pem in the CA's directory]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Also keep the revocations in this CRL file, such as a node's crl.pem after the CA was
-    /// restored from a backup (repeatable)
-    #[arg(long, value_name = "FILE")]
+    /// Add the revocations and certificates in this file or node directory to the CA's record, for
+    /// example after the CA was restored from a backup (repeatable)
+    #[arg(long, value_name = "PATH")]
     import: Vec<PathBuf>,
     /// Replace the output file even if it contains something other than an older CRL from this CA
     #[arg(long)]
@@ -42,11 +43,11 @@ pub(crate) struct ListArgs {
 
 impl Crl {
     pub(crate) fn run(self) -> Result<Report, Failure> {
-        let mut report = Report::done();
-        let mut open = self.authority.open()?;
-        let target = self.list.expect_target(&mut open, &mut report)?;
-        self.list.write(&mut open, &target, &mut report)?;
-        Ok(report)
+        self.authority.run(|open, report| {
+            let target = self.list.expect_target(open, report)?;
+            self.list.write(open, &target, report)?;
+            Ok(())
+        })
     }
 }
 
@@ -58,7 +59,7 @@ impl ListArgs {
     /// this before revoking anything.
     ///
     /// This also imports the revocations from the output file, from the CA's own CRL and from the
-    /// files of `--import`, so that the new CRL keeps them.
+    /// paths of `--import`, so that the new CRL keeps them.
     pub(crate) fn expect_target(
         &self,
         open: &mut OpenAuthority,
@@ -80,12 +81,7 @@ impl ListArgs {
         }
         open.import_from_folders(&[], report);
         for path in &self.import {
-            let lists = Lists::read(path, &open.authority)?;
-            if lists.own.is_empty() {
-                let what = "is missing or has no CRL of this CA; pass a node's crl.pem to --import";
-                return Err(Failure::at("no_crl", path, what));
-            }
-            open.import_revocations(&lists, report);
+            import(path, open, report)?;
         }
         let is_own = former.is_some_and(|it| !it.own.is_empty());
         Ok((path, overwrite(self.overwrite || is_own)))
@@ -100,15 +96,15 @@ impl ListArgs {
         report: &mut Report,
     ) -> Result<String, Failure> {
         let mut revoked = Vec::new();
-        for entry in &open.record.certificates {
+        for entry in &open.record().certificates {
             let Some(at) = entry.revoked else { continue };
             let serial = entry.serial.parse().map_err(|error| {
                 Failure::new("bad_record", format!("serial {}: {error}", entry.serial))
             })?;
             revoked.push(Revocation::new(serial, time(at)));
         }
-        open.record.crl_number = open.record.crl_number.saturating_add(1);
-        let number = open.record.crl_number;
+        let number = open.record().crl_number.saturating_add(1);
+        open.revocations.record.crl_number = number;
         let now = open.authority.now();
         let next_update = now.as_secs().saturating_add(self.days * DAY);
         let mut options = CrlOptions::default();
@@ -131,6 +127,7 @@ impl ListArgs {
         report.field("this_update", this_update);
         report.field("next_update", next_update);
         commit(files, report)?;
+        open.wrote_crl = true;
         report.line(format!(
             "copy {} to every node as {CRL_FILE}, and regenerate it before each next update is due",
             path.display()
@@ -141,4 +138,27 @@ impl ListArgs {
         ));
         Ok(text)
     }
+}
+
+/// Imports the certificates and revocations in a file or a node's directory. Fails if the CA has
+/// signed nothing in it.
+fn import(path: &Path, open: &mut OpenAuthority, report: &mut Report) -> Result<(), Failure> {
+    let found = Found::at(path, &open.authority);
+    let has_certificate = !found.own.is_empty();
+    for failure in &found.unreadable {
+        report.warn(format!("a file was not imported: {failure}"));
+    }
+    open.import_certificates(found);
+    let lists = if path.is_dir() {
+        Lists::read(&path.join(CRL_FILE), &open.authority)?
+    } else {
+        Lists::read(path, &open.authority)?
+    };
+    if lists.own.is_empty() && !has_certificate {
+        let what = "is missing, or has no CRL of this CA and none of its node certificates; pass a \
+                    node's directory, crl.pem or certificate to --import";
+        return Err(Failure::at("no_crl", path, what));
+    }
+    open.import_revocations(&lists, report);
+    Ok(())
 }

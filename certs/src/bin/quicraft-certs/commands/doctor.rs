@@ -13,7 +13,7 @@ use quicraft_certs::{
 use rustls_pki_types::CertificateRevocationListDer;
 use serde_json::json;
 
-use crate::date::{DAY, date, distance};
+use crate::date::{CLOCK_SKEW, DAY, date, distance};
 use crate::failure::{Failure, explain};
 use crate::folder::{CA_FILE, CRL_FILE, SECRET_FILE, certificate_file};
 use crate::pem::{certificates, crls, facts, key_hash};
@@ -45,10 +45,6 @@ pub(crate) struct Doctor {
     #[arg(long)]
     allow_insecure_key_permissions: bool,
 }
-
-/// How far the local clock may be behind without causing an error, in seconds. New certificates are
-/// backdated by the same amount.
-const CLOCK_SKEW: u64 = 5 * 60;
 
 impl Doctor {
     pub(crate) fn run(self) -> Result<Report, Failure> {

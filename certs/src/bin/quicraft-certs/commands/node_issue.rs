@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::authority::{AuthorityArgs, Key, LifeArgs};
+use crate::authority::{AuthorityArgs, Key, LifeArgs, OpenAuthority};
 use crate::failure::Failure;
 use crate::folder::certificate_file;
 use crate::report::Report;
@@ -29,22 +29,25 @@ pub(crate) struct Issue {
 
 impl Issue {
     pub(crate) fn run(self) -> Result<Report, Failure> {
-        let mut report = Report::done();
-        let NodeArgs { cluster, id } = self.node;
-        let mut open = self.authority.open()?;
-        open.expect_cluster(&cluster)?;
+        self.authority.run(|open, report| self.issue(open, report))
+    }
+
+    fn issue(&self, open: &mut OpenAuthority, report: &mut Report) -> Result<(), Failure> {
+        let id = self.node.id;
+        open.expect_cluster(&self.node.cluster)?;
+        open.import_from_folders(&[&self.out], report);
         let certificate = open.certify(
             id,
             &Key::New,
             &self.life,
             &certificate_file(&self.out, id),
             self.overwrite,
-            &mut report,
+            report,
         )?;
-        open.warn_of_others(&certificate, &mut report);
+        open.warn_of_others(&certificate, report);
         report.line(format!(
             "anyone with this key can vote as node {id}; keep it only on that node"
         ));
-        Ok(report)
+        Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quicraft_certs::{AuthorityError, CertificateRequest, read_public};
 
-use crate::authority::{AuthorityArgs, Key, LifeArgs};
+use crate::authority::{AuthorityArgs, Key, LifeArgs, OpenAuthority};
 use crate::failure::Failure;
 use crate::folder::certificate_file;
 use crate::report::Report;
@@ -34,11 +34,13 @@ pub(crate) struct Sign {
 
 impl Sign {
     pub(crate) fn run(self) -> Result<Report, Failure> {
-        let mut report = Report::done();
-        let mut open = self.authority.open()?;
+        self.authority.run(|open, report| self.sign(open, report))
+    }
+
+    fn sign(&self, open: &mut OpenAuthority, report: &mut Report) -> Result<(), Failure> {
         open.expect_cluster(&self.node.cluster)?;
         let request = self.read_request()?;
-        open.import_from_folders(&[&self.out], &mut report);
+        open.import_from_folders(&[&self.out], report);
         open.refuse_revoked_key(&request.key_hash())?;
         let certificate = open.certify(
             self.node.id,
@@ -46,14 +48,20 @@ impl Sign {
             &self.life,
             &certificate_file(&self.out, self.node.id),
             self.overwrite,
-            &mut report,
+            report,
         )?;
-        open.warn_of_others(&certificate, &mut report);
+        open.warn_of_others(&certificate, report);
+        if open.revocations.may_lack_revoked_key(self.node.id.get()) {
+            report.warn(
+                "the CA's record has lost certificates, so it cannot rule out that this key was \
+                 revoked; use the certificate only if the request was made with a new key",
+            );
+        }
         report.line(format!(
             "copy ca.crt and node-{}.crt to the directory that contains the node's key",
             self.node.id
         ));
-        Ok(report)
+        Ok(())
     }
 
     fn read_request(&self) -> Result<CertificateRequest, Failure> {

@@ -12,6 +12,7 @@ use super::renew::Renewal;
 use crate::authority::{AuthorityArgs, OpenAuthority};
 use crate::failure::{Failure, explain};
 use crate::folder::{CRL_FILE, commit};
+use crate::found::Found;
 use crate::lists::Lists;
 use crate::pem::first_certificate;
 use crate::report::Report;
@@ -19,8 +20,9 @@ use crate::report::Report;
 /// Regenerate the CRL, copy it to the nodes' directories, and renew the certificates that are due
 ///
 /// Run this daily, for example from cron. Running nodes load the new files by themselves. The new
-/// CRL keeps every revocation that is found in any of the directories. A problem with one directory
-/// does not affect the others, but makes the command fail at the end.
+/// CRL keeps every revocation that is found in any of the directories, and certificates that the
+/// CA's record has lost are recorded again. A problem with one directory does not affect the
+/// others, but makes the command fail at the end.
 #[derive(Debug, Args)]
 pub(crate) struct Refresh {
     #[command(flatten)]
@@ -37,25 +39,25 @@ pub(crate) struct Refresh {
 
 impl Refresh {
     pub(crate) fn run(self) -> Result<Report, Failure> {
-        let (mut report, mut open) = (Report::done(), self.authority.open()?);
-        let target = self.list.expect_target(&mut open, &mut report)?;
+        self.authority
+            .run(|open, report| self.refresh_all(open, report))
+    }
+
+    fn refresh_all(&self, open: &mut OpenAuthority, report: &mut Report) -> Result<(), Failure> {
+        let target = self.list.expect_target(open, report)?;
         // Read every directory before writing to any, so that all get each other's revocations.
-        let import = |directory: &PathBuf| import(&mut open, directory, &mut report);
-        let crl_files = Vec::from_iter(self.directories.iter().map(import));
+        let crl_files: Vec<_> = self
+            .directories
+            .iter()
+            .map(|directory| import(open, directory, report))
+            .collect();
         // The advice of the single steps does not apply, because this command follows it.
-        let crl = self.list.write(&mut open, &target, &mut Report::done())?;
+        let crl = self.list.write(open, &target, &mut Report::done())?;
         let mut renewed = Vec::new();
         for (directory, crl_file) in self.directories.iter().zip(crl_files) {
             let name = directory.display();
-            let refreshed = crl_file.and_then(|file| {
-                refresh(
-                    &mut open,
-                    directory,
-                    (&file, &crl),
-                    self.cert_days,
-                    &mut report,
-                )
-            });
+            let refreshed = crl_file
+                .and_then(|file| refresh(open, directory, (&file, &crl), self.cert_days, report));
             match refreshed {
                 Ok(false) => report.line(format!("{name}: new CRL")),
                 Ok(true) => {
@@ -69,16 +71,18 @@ impl Refresh {
             }
         }
         report.field("renewed", renewed);
-        Ok(report)
+        Ok(())
     }
 }
 
-/// Imports the revocations from one node's directory, and returns the CRL file to replace.
+/// Imports the certificates and revocations from one node's directory, and returns the CRL file to
+/// replace.
 fn import(
     open: &mut OpenAuthority,
     directory: &Path,
     report: &mut Report,
 ) -> Result<PathBuf, Failure> {
+    open.import_certificates(Found::at(directory, &open.authority));
     let mut path = directory.join(CRL_FILE);
     // Replacing a link would cut the node off from later revocations in the link's target.
     if path.is_symlink() {
@@ -111,6 +115,15 @@ fn refresh(
     let is_due = open.authority.now().as_secs() >= due(facts.not_before, facts.not_after, None);
     if is_due {
         Renewal::in_place(certificate, days).run(open, &mut step)?;
+    } else if let Some(entry) = open.record().find(&facts.serial.to_string())
+        && entry.revoked.is_some()
+    {
+        step.warn(format!(
+            "{} is revoked; give node {} a new key with `quicraft-certs node issue`, or stop \
+             refreshing its directory",
+            certificate.display(),
+            entry.node
+        ));
     }
     report.take_warnings(step);
     Ok(is_due)

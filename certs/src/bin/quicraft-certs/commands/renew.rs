@@ -8,6 +8,7 @@ use quicraft_certs::NodeId;
 use crate::authority::{AuthorityArgs, Key, LifeArgs, OpenAuthority};
 use crate::failure::Failure;
 use crate::folder::{SECRET_FILE, certificate_file, folder_of};
+use crate::found::Found;
 use crate::pem::first_certificate;
 use crate::report::Report;
 
@@ -42,9 +43,8 @@ pub(crate) struct Renewal {
 
 impl Renew {
     pub(crate) fn run(self) -> Result<Report, Failure> {
-        let mut report = Report::done();
-        self.renewal.run(&mut self.authority.open()?, &mut report)?;
-        Ok(report)
+        self.authority
+            .run(|open, report| self.renewal.run(open, report))
     }
 }
 
@@ -73,8 +73,9 @@ impl Renewal {
         let identity = open.issued(&der, &self.cert, or)?;
         let (node, serial) = (identity.node(), &facts.serial);
         let folder = folder_of(&self.cert);
+        open.import_certificates(Found::at(&self.cert, &open.authority));
         open.import_from_folders(&[folder, self.out.as_deref().unwrap_or(folder)], report);
-        if let Some(entry) = open.record.find(serial)
+        if let Some(entry) = open.record().find(&serial.to_string())
             && entry.revoked.is_some()
         {
             return Err(Failure::new(
@@ -98,9 +99,17 @@ impl Renewal {
         self.life.dns.extend(others.cloned());
         self.life.former = Some(facts.lifetime());
         open.certify(node, &key, &self.life, target, self.overwrite, report)?;
-        report.line(format!(
-            "the old certificate {serial} stays valid until it expires or is revoked"
-        ));
+        report.line(if self.new_key {
+            format!(
+                "the old key stays valid until its certificates expire; if it has leaked, install \
+                 the new files and run `quicraft-certs revoke --serial {serial}`"
+            )
+        } else {
+            format!(
+                "the old certificate {serial} stays valid until it expires; it has the same key, \
+                 so revoking either certificate revokes both"
+            )
+        });
         report.field("former_serial", serial.to_string());
         Ok(())
     }

@@ -1,20 +1,26 @@
-//! The `revoke` command, which revokes one certificate or all certificates of a node, and updates
-//! the CRL.
+//! The `revoke` command, which revokes all certificates of a key or a node, and updates the CRL.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quicraft_certs::{NodeId, PeerCertificate, Serial};
+use quicraft_certs::{NodeId, Serial};
 
 use crate::authority::{AuthorityArgs, OpenAuthority};
 use crate::commands::crl::ListArgs;
 use crate::failure::Failure;
-use crate::pem::first_certificate;
+use crate::folder::folder_of;
+use crate::found::{Found, Located};
+use crate::pem::{first_certificate, hex};
 use crate::record::Entry;
 use crate::report::Report;
+use crate::revocations::{Revoked, Subject};
 use crate::values::node_id;
 
-/// Revoke one certificate or all certificates of a node, and regenerate crl.pem
+/// Revoke all certificates of a key or of a node, and regenerate crl.pem
+///
+/// A renewal keeps the key by default, so revoking an old certificate also revokes its renewals. To
+/// keep a node running, first give it a new key with `renew --new-key`.
 #[derive(Debug, Args)]
 pub(crate) struct Revoke {
     #[command(flatten)]
@@ -28,92 +34,192 @@ pub(crate) struct Revoke {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct What {
-    /// Revoke all unexpired certificates of this node
+    /// Revoke all keys that this node has had so far
     #[arg(long, value_name = "N", value_parser = node_id)]
     id: Option<NodeId>,
-    /// Revoke the certificate in this file
+    /// Revoke the key of the first certificate in this file
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// Revoke the certificate with this serial number, as printed by `inspect` or openssl
+    /// Revoke the key of the certificate with this serial number, as `inspect` or openssl
+    /// prints it
     #[arg(long, value_name = "HEX")]
     serial: Option<Serial>,
 }
 
 impl Revoke {
     pub(crate) fn run(self) -> Result<Report, Failure> {
-        let mut report = Report::done();
-        let mut open = self.authority.open()?;
-        let target = self.list.expect_target(&mut open, &mut report)?;
-        let What { id, cert, serial } = &self.what;
-        let serials = match (id, cert, serial) {
-            (Some(node), ..) => of_node(*node, &open)?,
-            (_, Some(path), _) => vec![of_file(path, &mut open)?],
-            (.., Some(serial)) => vec![of_serial(serial, &open)?],
-            (None, None, None) => Vec::new(),
-        };
-        let now = open.authority.now().as_secs();
-        let mut newly = 0_usize;
-        for entry in &mut open.record.certificates {
-            if serials.contains(&entry.serial) && entry.revoked.is_none() {
-                entry.revoked = Some(now);
-                newly += 1;
+        self.authority.run(|open, report| {
+            let target = self.list.expect_target(open, report)?;
+            let What { id, cert, serial } = &self.what;
+            let revoked = match (id, cert, serial) {
+                (Some(node), ..) => revoke_node(node.get(), open)?,
+                (_, Some(path), _) => revoke_file(path, open, report)?,
+                (.., Some(serial)) => revoke_serial(serial, open, report)?,
+                (None, None, None) => return Err(Failure::usage("add --id, --cert or --serial")),
+            };
+            describe(&revoked, open, report);
+            for warning in valid_at_other_cas(&revoked, id.map(NodeId::get), open) {
+                report.warn(warning);
             }
-        }
-        for serial in &serials {
-            report.line(format!("revoked {serial}"));
-        }
-        if newly == 0 {
-            report.line("nothing new to revoke: already revoked");
-        }
-        report.field("serials", serials);
-        report.field("newly_revoked", newly);
-        self.list.write(&mut open, &target, &mut report)?;
-        Ok(report)
+            describe_limits(open, report);
+            self.list.write(open, &target, report)?;
+            Ok(())
+        })
     }
 }
 
-/// Returns the serial numbers of all unexpired certificates of a node.
-fn of_node(node: NodeId, open: &OpenAuthority) -> Result<Vec<String>, Failure> {
-    let now = open.authority.now().as_secs();
-    let entries = open.record.certificates.iter();
-    let known: Vec<&Entry> = entries.filter(|entry| entry.node == node.get()).collect();
-    let valid = known.iter().filter(|entry| entry.not_after >= now);
-    let serials: Vec<String> = valid.map(|entry| entry.serial.clone()).collect();
-    if !serials.is_empty() {
-        return Ok(serials);
+fn revoke_node(node: u64, open: &mut OpenAuthority) -> Result<Revoked, Failure> {
+    let revoked = open.revocations.revoke(&Subject::Node(node));
+    if !revoked.certificates.is_empty() {
+        return Ok(revoked);
     }
-    let text = if known.is_empty() {
-        format!(
-            "this CA has no record of a certificate for node {node}; revoke the certificate itself \
-             with --cert FILE"
-        )
-    } else {
-        format!("all certificates of node {node} have expired; there is nothing to revoke")
-    };
-    Err(Failure::new("unknown_certificate", text))
-}
-
-/// Returns the serial number of the certificate in the file at `path`. Fails if this CA did not
-/// sign the certificate. If the CA's record does not list the certificate yet, it is added.
-fn of_file(path: &Path, open: &mut OpenAuthority) -> Result<String, Failure> {
-    let (der, facts) = first_certificate(path)?;
-    open.issued(&der, path, "")?;
-    if open.record.find(&facts.serial).is_none() {
-        let certificate = PeerCertificate::from_chain(&[der])?;
-        open.record.certificates.push(Entry::from(&certificate));
-    }
-    Ok(facts.serial.to_string())
-}
-
-fn of_serial(serial: &Serial, open: &OpenAuthority) -> Result<String, Failure> {
-    if open.record.find(serial).is_some() {
-        return Ok(serial.to_string());
-    }
-    Err(Failure::new(
+    let mut failure = Failure::new(
         "unknown_certificate",
         format!(
-            "this CA has no record of certificate {serial}; check the number with `quicraft-certs \
-             inspect`, or revoke the certificate itself with --cert FILE"
+            "this CA has no record of a certificate for node {node}, so no CRL was written; a \
+             certificate that the node already has is revoked when a later command reads it, or \
+             now with --cert FILE"
         ),
-    ))
+    );
+    for warning in valid_at_other_cas(&revoked, Some(node), open) {
+        failure.append(&warning);
+    }
+    Err(failure)
+}
+
+/// Revokes the key of the first certificate in the file at `path`. Fails if this CA has neither
+/// signed that certificate nor certified its key.
+fn revoke_file(
+    path: &Path,
+    open: &mut OpenAuthority,
+    report: &mut Report,
+) -> Result<Revoked, Failure> {
+    let (der, facts) = first_certificate(path)?;
+    let found = Found::at(path, &open.authority);
+    let in_file = found.own.clone();
+    open.import_certificates(found);
+    open.import_from_folders(&[folder_of(path)], report);
+    let revoked = open.revocations.revoke(&Subject::Key(hex(&facts.key_hash)));
+    if revoked.certificates.is_empty() {
+        open.issued(&der, path, "")?;
+    }
+    for Located { entry, .. } in in_file {
+        if open.record().revocation_of(&entry.key_hash).is_none() {
+            report.warn(format!(
+                "{} also contains {entry}, which has another key; to revoke that key, run \
+                 `quicraft-certs revoke --serial {}`",
+                path.display(),
+                entry.serial
+            ));
+        }
+    }
+    Ok(revoked)
+}
+
+fn revoke_serial(
+    serial: &Serial,
+    open: &mut OpenAuthority,
+    report: &mut Report,
+) -> Result<Revoked, Failure> {
+    let Some(entry) = open.record().find(&serial.to_string()).cloned() else {
+        return Err(Failure::new(
+            "unknown_certificate",
+            format!(
+                "this CA has no record of certificate {serial}; check the number with \
+                 `quicraft-certs inspect`, or revoke the certificate itself with --cert FILE"
+            ),
+        ));
+    };
+    if entry.has_key() {
+        return Ok(open.revocations.revoke(&Subject::Key(entry.key_hash)));
+    }
+    report.warn(format!(
+        "the key of certificate {serial} is unknown, so other certificates for that key may still \
+         be valid; revoke them with --cert FILE or --id N"
+    ));
+    Ok(Revoked {
+        certificates: vec![entry],
+        newly: 0,
+    })
+}
+
+/// Reports the revoked certificates, and what their nodes have left.
+fn describe(revoked: &Revoked, open: &OpenAuthority, report: &mut Report) {
+    let now = open.authority.now().as_secs();
+    let mut expired = 0_usize;
+    for entry in &revoked.certificates {
+        if entry.has_key() && entry.not_after < now {
+            expired += 1;
+        } else {
+            report.line(format!("revoked {}", entry.serial));
+        }
+    }
+    if expired > 0 {
+        report.line(format!(
+            "revoked {expired} expired certificates, so that they cannot be renewed"
+        ));
+    }
+    if revoked.newly == 0 {
+        report.line("nothing new to revoke: already revoked");
+    }
+    let known = revoked.certificates.iter().filter(|entry| entry.has_key());
+    let nodes: BTreeSet<u64> = known.map(|entry| entry.node).collect();
+    for node in nodes {
+        let valid = open.record().of_node(node);
+        let valid = serials(valid.filter(|entry| entry.is_valid(now)));
+        report.line(if valid.is_empty() {
+            format!(
+                "node {node} has no valid certificate left; if it should keep running, give it a \
+                 new key with `quicraft-certs node issue --overwrite`"
+            )
+        } else {
+            format!(
+                "node {node} keeps its certificates for other keys: {}",
+                valid.join(", ")
+            )
+        });
+    }
+    report.field("serials", serials(revoked.certificates.iter()));
+    report.field("newly_revoked", revoked.newly);
+}
+
+fn serials<'a>(entries: impl Iterator<Item = &'a Entry>) -> Vec<String> {
+    entries.map(|entry| entry.serial.clone()).collect()
+}
+
+/// Returns a warning for each valid certificate that another CA has issued for a revoked key, or to
+/// `node`.
+fn valid_at_other_cas(revoked: &Revoked, node: Option<u64>, open: &OpenAuthority) -> Vec<String> {
+    let entries = revoked.certificates.iter();
+    let keys: BTreeSet<&String> = entries.map(|entry| &entry.key_hash).collect();
+    open.other_cas
+        .valid(open.authority.now().as_secs())
+        .filter(|other| Some(other.entry.node) == node || keys.contains(&other.entry.key_hash))
+        .map(|Located { path, entry }| {
+            format!(
+                "{entry} in {} is from another CA and may still be valid; if nodes trust that CA, \
+                 run `quicraft-certs revoke --serial {}` with it",
+                path.display(),
+                entry.serial
+            )
+        })
+        .collect()
+}
+
+/// Reports which certificates the revocation may have missed. A restore leaves no trace in the CA's
+/// own files, so the command can never rule one out.
+fn describe_limits(open: &OpenAuthority, report: &mut Report) {
+    if open.record().lost_certificates {
+        report.warn(
+            "the CA's record has lost certificates, so this revocation may have missed some; pass \
+             the nodes' directories and any older copies to `quicraft-certs crl --import`, or \
+             replace the CA to be sure",
+        );
+    } else {
+        report.line(
+            "only recorded certificates are revoked; if the CA was restored from a backup, pass \
+             the nodes' directories to `quicraft-certs crl --import`",
+        );
+    }
+    report.line("if nodes trust several CAs, repeat this command with each CA");
 }
