@@ -1,7 +1,7 @@
 //! The manager tracks the lowest application release in the cluster as nodes are upgraded, added
 //! and removed.
 
-use quicraft_transport::frame::Versions;
+use quicraft_transport::frame::{PROTOCOL_VERSION, Versions};
 use tokio::sync::broadcast::Receiver;
 
 use super::*;
@@ -83,13 +83,15 @@ async fn upgrade_protocol(cluster: &mut ManagedCluster, nodes: &[u64]) -> Option
 async fn protocol_switches_with_the_last_node_and_then_keeps_older_nodes_out() {
     let mut cluster = on_protocol_6(1).await;
     assert_eq!(upgrade_protocol(&mut cluster, &[1, 2]).await, None);
-    assert_eq!(upgrade_protocol(&mut cluster, &[3]).await, Some(8));
+    let active = upgrade_protocol(&mut cluster, &[3]).await;
+    assert_eq!(active, Some(PROTOCOL_VERSION));
     cluster.begin(4).await;
     let options = change();
     let added = cluster
         .manager(1)
         .add_node(cluster.record(4), GroupSelection::All, &options);
-    assert_says(added.await.unwrap_err(), "version 8 is needed");
+    let needed = format!("version {PROTOCOL_VERSION} is needed");
+    assert_says(added.await.unwrap_err(), &needed);
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,6 +103,7 @@ async fn protocol_waits_for_the_operator_during_a_hold_or_without_a_release_numb
         }
         assert_eq!(upgrade_protocol(&mut cluster, &[1, 2, 3]).await, None);
         cluster.manager(2).activate_release(soon()).await.unwrap();
-        assert_eq!(cluster.manager(2).active_protocol(), Some(8));
+        let active = cluster.manager(2).active_protocol();
+        assert_eq!(active, Some(PROTOCOL_VERSION));
     }
 }

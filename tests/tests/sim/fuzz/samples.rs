@@ -118,7 +118,7 @@ fn hellos() -> Vec<Sample> {
         ),
         bad(
             "version",
-            hello(|hello| (hello.version_min, hello.version_max) = (PROTOCOL_VERSION + 1, 9)),
+            hello(|hello| (hello.version_min, hello.version_max) = (PROTOCOL_VERSION + 1, 99)),
         ),
         bad(
             "other-cluster",
