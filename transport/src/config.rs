@@ -70,6 +70,9 @@ pub struct TransportConfig {
     ///
     /// Certificates and the roster still apply, and a second process with the ID of a running node is
     /// still refused. The manager relies on the refusal, and does not start with this setting.
+    ///
+    /// A start with this setting deletes the node's stored records of its peers. After a later start
+    /// without it, the protection begins again with each peer's next link.
     pub admit_lost_disks: bool,
     /// How long a link may receive no packets before it is considered lost (default 3 s). Must be
     /// at least three times `keep_alive` and at most one hour. If the two nodes are configured with

@@ -78,6 +78,36 @@ async fn erased_node_is_refused_with_the_name_of_the_setting_that_admits_it() {
     assert_eq!(state, RestoreState::Undetected);
 }
 
+/// Protocol rule A10: the setting also deletes the records on disk.
+#[tokio::test(start_paused = true)]
+async fn erased_node_that_has_rejoined_is_admitted_after_the_setting_is_switched_off() {
+    let mut cluster = erased(false).await;
+    for admit_lost_disks in [true, false] {
+        cluster.spec.transport.admit_lost_disks = admit_lost_disks;
+        cluster.stop(1, SECOND).await;
+        cluster.restart(1).await;
+        cluster.linked().await;
+    }
+}
+
+/// Protocol rule A10: the handshake lists too few starts to show that the directory is another one.
+#[tokio::test(start_paused = true)]
+async fn empty_directory_is_refused_after_any_number_of_starts() {
+    let mut cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
+    cluster.stop(2, SECOND).await;
+    let volume = cluster.host(2).back_up();
+    cluster.host(2).wipe();
+    for _ in 0..quicraft_transport::limits::ANCESTORS_MAX + 3 {
+        cluster.restart(2).await;
+        let refusal = || cluster.node(2).link(1).last_refusal;
+        until!(refusal().is_some_and(|refusal| refusal.reason == "STALE_INCARNATION"));
+        cluster.stop(2, SECOND).await;
+    }
+    cluster.host(2).restore(&volume);
+    cluster.restart(2).await;
+    cluster.linked().await;
+}
+
 /// Protocol rule A10: incarnations without a cluster ID are no evidence against one that has an ID.
 #[tokio::test(start_paused = true)]
 async fn starts_on_an_empty_directory_do_not_make_the_real_one_outdated() {

@@ -7,7 +7,8 @@
 //!
 //! A peer is refused only on evidence. An ancestor is unknown if it ran a release that stores no
 //! boot ID, if it crashed before storing it, or if it is too old. An unknown ancestor matches any
-//! boot ID.
+//! boot ID, unless the peer's handshake has other evidence: the peer reports that it was restored,
+//! or it has no record of this node. Otherwise enough restarts would get any directory admitted.
 //!
 //! A copy that has run next to copies of its peers, as in a restore drill, also remembers
 //! incarnations that the real peers never had. Each side then finds the other outdated. Such a
@@ -25,6 +26,9 @@ use crate::limits::ANCESTORS_MAX;
 
 /// The first protocol version whose handshake can report that a node was restored from a backup.
 const REPORTS_RESTORE: u16 = 5;
+
+/// The first protocol version whose handshake carries the sender's record of the receiver.
+const REPORTS_LAST_MET: u16 = 6;
 
 /// The value that stands in for the boot ID of an earlier incarnation if that boot ID is unknown.
 const UNKNOWN: u64 = 0;
@@ -74,14 +78,14 @@ const fn applies(own_uid: u128, was_registered: bool, is_registered: bool) -> bo
     }
 }
 
-/// Returns whether the incarnation `earlier` may be part of a history. The history has the boot IDs
-/// `boots`, newest first, and ends at `epoch`. An unknown boot ID counts as a match.
-fn may_include(epoch: u64, mut boots: impl Iterator<Item = u64>, earlier: LastMet) -> bool {
+/// Returns whether the incarnation `earlier` is part of a history, or `None` if the history has no
+/// boot ID for its epoch. The history has the boot IDs `boots`, newest first, and ends at `epoch`.
+fn includes(epoch: u64, mut boots: impl Iterator<Item = u64>, earlier: LastMet) -> Option<bool> {
     let Some(starts) = epoch.checked_sub(earlier.epoch) else {
-        return false;
+        return Some(false);
     };
-    let boot = usize::try_from(starts).ok().and_then(|at| boots.nth(at));
-    boot.is_none_or(|boot| boot == UNKNOWN || boot == earlier.boot)
+    let boot = boots.nth(usize::try_from(starts).ok()?)?;
+    (boot != UNKNOWN).then_some(boot == earlier.boot)
 }
 
 impl Admitted {
@@ -94,10 +98,10 @@ impl Admitted {
     }
 
     /// Returns whether `peer` could be this recorded incarnation, or a later start from the same
-    /// data directory.
+    /// data directory. A peer that reports a restore has to list this incarnation.
     fn may_precede(&self, peer: &Introduction) -> bool {
         let boots = iter::once(short(peer.boot)).chain(peer.ancestors.iter().copied());
-        may_include(peer.epoch, boots, self.last_met())
+        includes(peer.epoch, boots, self.last_met()).unwrap_or(!peer.restored)
     }
 }
 
@@ -136,7 +140,7 @@ impl Lineage {
     fn fork(&self, own_uid: u128, peer: &Introduction) -> Option<(LastMet, LastMet)> {
         let (ours, theirs) = (self.peers.get(&peer.from)?, peer.last_met?);
         let is_checked = applies(own_uid, ours.registered, peer.cluster_uid != 0);
-        let is_outdated = !may_include(self.epoch, self.boots.iter().copied(), theirs);
+        let is_outdated = includes(self.epoch, self.boots.iter().copied(), theirs) == Some(false);
         (is_checked && is_outdated && !ours.may_precede(peer)).then(|| (ours.last_met(), theirs))
     }
 
@@ -169,6 +173,18 @@ impl Lineage {
         last.is_some_and(|last| peer.epoch < last)
     }
 
+    /// Returns whether `peer` has started too often to list the incarnation `last`, and has never had
+    /// a link to this node from its present directory.
+    ///
+    /// A missing record proves that only if the peer would have stored one. It stores none of a node
+    /// that has no epoch, and with a cluster ID it may have met this node before this node had one.
+    fn is_stranger(&self, last: &Admitted, peer: &Introduction, version: u16) -> bool {
+        let is_out_of_reach = peer.epoch.saturating_sub(last.epoch) > ANCESTORS_MAX as u64;
+        let would_have_record =
+            version >= REPORTS_LAST_MET && self.epoch != 0 && peer.cluster_uid == 0;
+        is_out_of_reach && would_have_record && peer.last_met.is_none()
+    }
+
     /// Checks that `peer` is not running on an older copy of its data directory. The peer's history
     /// must include the incarnation that this node admitted most recently. `version` is the
     /// negotiated protocol version.
@@ -191,7 +207,8 @@ impl Lineage {
             return Ok(());
         };
         let informed = peer.restored || version < REPORTS_RESTORE;
-        if last.may_precede(peer) || (last.forgotten && informed) {
+        let is_descendant = last.may_precede(peer) && !self.is_stranger(last, peer, version);
+        if is_descendant || (last.forgotten && informed) {
             return Ok(());
         }
         // The operator has declared this node to be the copy, so its record of the peer is void.
@@ -328,8 +345,8 @@ mod tests {
     }
 
     /// Protocol rule A10: a node restored from a backup is still refused after repeated restarts.
-    /// The restore goes undetected only once the node's list of earlier boot IDs no longer reaches
-    /// back to the epoch that the peer recorded.
+    /// The restore goes undetected only if the node has never been refused, and its list of earlier
+    /// boot IDs no longer reaches back to the epoch that the peer recorded.
     #[test]
     fn copy_is_refused_up_to_the_limit_of_ancestors() {
         let (backup, peer) = backup_and_peer();
@@ -340,6 +357,45 @@ mod tests {
         };
         assert!((1..=ANCESTORS_MAX + 2).all(refused));
         assert!(!refused(ANCESTORS_MAX + 3));
+    }
+
+    /// Protocol rule A10: further restarts do not help a node that reports its restore.
+    #[test]
+    fn copy_that_reports_its_restore_is_refused_beyond_the_limit_of_ancestors() {
+        let (backup, mut peer) = backup_and_peer();
+        let mut copy = introduction(&started(&backup, (100..).take(ANCESTORS_MAX + 3)));
+        copy.restored = true;
+        assert!(peer.check(UID, &copy, 5).is_err());
+        peer.forget(copy.from);
+        assert_eq!(peer.check(UID, &copy, 5), Ok(()));
+        assert!(peer.admit(UID, &copy));
+        assert_eq!(peer.check(UID, &copy, 5), Ok(()), "it lists the new record");
+    }
+
+    /// Protocol rule A10: a node restarts on an empty directory many times before it reaches a peer.
+    #[test]
+    fn directory_without_a_record_of_the_peer_is_refused_beyond_the_limit_of_ancestors() {
+        let without_uid = |lineage: &Lineage| Introduction {
+            cluster_uid: 0,
+            last_met: lineage.last_met(0, NodeId::new(2).unwrap()),
+            ..introduction(lineage)
+        };
+        let mut real = started(&Lineage::default(), [1]);
+        let mut peer = started(&Lineage::default(), [9]);
+        assert!(peer.admit(0, &without_uid(&real)));
+
+        // A crash has lost the node's record of the peer, but the node still lists its first start.
+        let listed = without_uid(&started(&real, (100..).take(ANCESTORS_MAX)));
+        assert_eq!(peer.check(0, &listed, REPORTS_LAST_MET), Ok(()));
+
+        let empty = started(&Lineage::default(), (100..).take(ANCESTORS_MAX + 2));
+        let empty = without_uid(&empty);
+        assert!(peer.check(0, &empty, REPORTS_LAST_MET).is_err());
+        assert_eq!(peer.check(0, &empty, REPORTS_LAST_MET - 1), Ok(()));
+
+        assert!(real.admit(0, &without_uid(&peer)));
+        let real = without_uid(&started(&real, (100..).take(ANCESTORS_MAX + 1)));
+        assert_eq!(peer.check(0, &real, REPORTS_LAST_MET), Ok(()));
     }
 
     /// Protocol rule A10: after `forget_peer`, a restored node is admitted once its handshake

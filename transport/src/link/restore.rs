@@ -51,11 +51,7 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// A node that `admits_lost_disks` has no records of its peers, so it never refuses one.
-    pub(crate) fn new(mut lineage: Lineage, admits_lost_disks: bool) -> Self {
-        if admits_lost_disks {
-            lineage.clear_peers();
-        }
+    pub(crate) fn new(lineage: Lineage) -> Self {
         let state = match lineage.behind {
             true => RestoreState::Behind,
             false => RestoreState::Undetected,
@@ -130,6 +126,13 @@ impl LocalNode {
         if !self.config.admit_lost_disks && lock(&self.restore.lineage).admit(uid, peer) {
             self.store_lineage();
         }
+    }
+
+    /// Deletes the records of all peers, and blocks until they are gone from the disk too. They would
+    /// otherwise be outdated evidence once `admit_lost_disks` is switched off again.
+    pub(crate) fn clear_incarnations(&self) {
+        lock(&self.restore.lineage).clear_peers();
+        self.write_lineage();
     }
 
     /// Allows a peer to connect from an older copy of its data directory.
