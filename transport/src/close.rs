@@ -80,7 +80,7 @@ close_codes! {
     BadHello = 0x110, Fatal, "BAD_HELLO";
     /// A handshake message did not arrive in time.
     HelloTimeout = 0x111, Retry, "HELLO_TIMEOUT";
-    /// The two nodes have no protocol version in common.
+    /// The two nodes have no protocol version in common, or none that the cluster still allows.
     VersionMismatch = 0x112, Fatal, "VERSION_MISMATCH";
     /// The peer belongs to a cluster with a different name, or to a separately bootstrapped cluster
     /// with the same name.

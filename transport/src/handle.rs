@@ -97,6 +97,16 @@ impl TransportHandle {
         self.local.lowest_version.load(Ordering::Acquire)
     }
 
+    /// Refuses every peer that does not support the protocol version `version` with
+    /// `VERSION_MISMATCH`, and closes the existing links to such peers. Quicraft's group manager calls
+    /// this once the cluster has switched to a version.
+    ///
+    /// The required version never falls, and never exceeds the highest version that this node
+    /// supports. It is not stored, so call this again after each start.
+    pub fn require_version(&self, version: u16) {
+        self.local.require_version(version);
+    }
+
     /// Returns the transport's configuration.
     pub fn config(&self) -> &TransportConfig {
         &self.local.config

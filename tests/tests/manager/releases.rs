@@ -107,3 +107,51 @@ async fn protocol_waits_for_the_operator_during_a_hold_or_without_a_release_numb
         assert_eq!(active, Some(PROTOCOL_VERSION));
     }
 }
+
+/// Waits until the status of `node` blames a handshake with `peer` on their versions.
+async fn reports_mismatch(cluster: &ManagedCluster, node: u64, peer: u64) {
+    until!(cluster.node(node).link(peer).last_refusal.is_some());
+    let status = cluster.manager(node).status(soon()).await.unwrap();
+    let seen = status.nodes.iter().find(|seen| seen.node == peer).unwrap();
+    assert_eq!(seen.refusal.as_deref(), Some("VERSION_MISMATCH"));
+}
+
+/// Protocol rules A13, M13.
+#[tokio::test(start_paused = true)]
+async fn member_that_is_rolled_back_after_the_switch_is_refused_until_it_is_upgraded() {
+    let spec = ManagedSpec::new(1..=3, 1).with_manager(|config| config.activates_releases = true);
+    let mut cluster = ManagedCluster::formed(spec).await;
+    let active = cluster.manager(1).active_protocol().unwrap();
+    let older = Versions::new(3, active - 1).unwrap();
+    cluster.spec.versions.insert(3, older);
+    cluster.restart(3).await;
+    for (node, peer) in [(1, 3), (2, 3), (3, 1), (3, 2)] {
+        reports_mismatch(&cluster, node, peer).await;
+    }
+    cluster.try_write(1, "without node 3").await.unwrap();
+
+    // Node 1 cannot ask the cluster for the active version after its restart.
+    cluster.crash(2);
+    cluster.restart(1).await;
+    reports_mismatch(&cluster, 1, 3).await;
+    assert_eq!(cluster.node(1).link(3).version, None, "it has had no link");
+    assert!(cluster.applied(3).is_empty());
+
+    cluster.spec.versions.remove(&3);
+    cluster.restart(3).await;
+    until!(cluster.applied(3) == ["without node 3"]);
+}
+
+/// Protocol rule M13: the stored version is one that a later release of Quicraft has switched to.
+#[tokio::test(start_paused = true)]
+async fn node_below_the_active_protocol_does_not_start() {
+    let mut cluster = ManagedCluster::of(1, 1).await;
+    let active = Versions::SPOKEN.max() + 1;
+    let transport = &cluster.node(1).transport;
+    transport.keep("protocol", &active.to_string()).unwrap();
+    cluster.crash(1);
+    cluster.start(1);
+    let node = cluster.node(1);
+    let begun = node.begin(&node.manager, cluster.cluster_spec(1)).await;
+    assert_says(begun.unwrap_err(), &format!("version {active} is needed"));
+}

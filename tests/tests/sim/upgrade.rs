@@ -247,3 +247,47 @@ async fn skipped_release_is_refused_until_the_intermediate_one_is_installed() {
         assert_eq!(cluster.node(node).link(peer).version, Some(OLD.1));
     }
 }
+
+/// Protocol rules A9, A13: node 1 has a link to node 2 when it begins to require a later version.
+#[tokio::test(start_paused = true)]
+async fn peer_below_the_required_version_loses_its_link_until_it_is_upgraded() {
+    let required = Versions::SPOKEN.max();
+    let older = range((Versions::SPOKEN.min(), required - 1));
+    let mut spec = SimSpec::new(3, 0, ROUND_TRIP);
+    spec.versions.insert(2, older);
+    let mut cluster = SimCluster::start(spec).await;
+    let mut events = cluster.node(2).transport.events();
+    // Neither a version that node 1 lacks nor a later, lower one changes the requirement.
+    for version in [required + 1, required - 1] {
+        cluster.node(1).transport.require_version(version);
+    }
+    let code = next_event(&mut events, |event| match event {
+        Event::LinkDown { code, .. } => Some(*code),
+        _ => None,
+    });
+    assert_eq!(code.await, Some(CloseCode::VersionMismatch));
+
+    // Node 1 dials again by itself. After its restart, node 2 dials a node that cannot dial it.
+    for is_dialer in [false, true] {
+        if is_dialer {
+            cluster.stop(2, SECOND).await;
+            let roster = cluster.node(1).transport.roster();
+            let entry = quicraft_transport::RosterEntry::new(node_id(2), Vec::new());
+            roster.insert(entry).unwrap();
+            cluster.host(2).bound = address_of(9);
+            cluster.restart(2).await;
+        }
+        until!(cluster.node(2).link(1).last_refusal.is_some());
+        for (node, peer) in [(1, 2), (2, 1)] {
+            let link = cluster.node(node).link(peer);
+            assert_ne!(link.state, LinkState::Up);
+            let refusal = link.last_refusal.unwrap();
+            assert_eq!(refusal.reason, "VERSION_MISMATCH");
+            assert_eq!(refusal.by_peer, node == 2);
+        }
+    }
+    assert_eq!(cluster.node(1).link(3).state, LinkState::Up);
+
+    cluster.upgrade(2, Versions::SPOKEN).await;
+    cluster.node(1).link_up(2).await;
+}

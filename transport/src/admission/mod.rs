@@ -27,6 +27,7 @@ pub use places::{Knock, Place, PlaceLimits, Places, PlacesTaken, Reception, rece
 pub use proof::AuthenticatedNode;
 pub use record::{Candidate, ConnectionId, PeerRecord, ProbeOutcome, Rank, Verdict};
 pub(crate) use release::lowest_release;
+pub(crate) use screen::check_required_version;
 pub use screen::{AdmissionRefusal, LocalFacts, PeerFacts, Screened, Standing, screen};
 
 /// Former name of [`AuthenticatedNode`].

@@ -144,6 +144,18 @@ pub fn screen(
     Ok(Screened { proven, version })
 }
 
+/// Protocol rule A13: checks that the negotiated protocol `version` is at least the `required` one.
+///
+/// The close code is one that every release knows, because the peer may run any of them.
+pub(crate) fn check_required_version(version: u16, required: u16) -> Result<(), AdmissionRefusal> {
+    require(version >= required, CloseCode::VersionMismatch, || {
+        format!(
+            "the peer uses protocol version {version}, but version {required} is needed since the \
+             cluster switched to it; upgrade the peer"
+        )
+    })
+}
+
 /// Returns `Ok` if the condition `holds` is true, and otherwise a refusal with the given close
 /// code.
 fn require(

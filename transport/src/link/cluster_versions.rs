@@ -1,4 +1,5 @@
-//! Tracks the lowest protocol version and the lowest application release in the cluster.
+//! Tracks the lowest protocol version and the lowest application release in the cluster, and keeps
+//! out the peers below the protocol version that the cluster requires.
 
 use std::mem;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use quicraft_identity::NodeId;
 
-use crate::admission::{Standing, lowest_release};
+use crate::admission::{AdmissionRefusal, Standing, check_required_version, lowest_release};
 use crate::event::Event;
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
@@ -38,6 +39,24 @@ impl LocalNode {
         if from != to {
             self.events.raise(Event::LowestReleaseChanged { from, to });
         }
+    }
+
+    /// Raises the protocol version that peers need, and closes the connections that are below it.
+    pub(crate) fn require_version(self: &Arc<Self>, version: u16) {
+        let version = version.min(self.versions.max());
+        self.required_version.fetch_max(version, Ordering::AcqRel);
+        // A connection that is adopted after `adopted` has returned is checked against the new value.
+        for link in self.peers().iter().flat_map(|peer| peer.state.adopted()) {
+            if let Err(refusal) = self.check_version(link.handshake.version) {
+                link.tell_eviction(refusal.code, refusal.detail);
+                link.close(refusal.code);
+            }
+        }
+    }
+
+    /// Checks that a connection may use the protocol version `version`.
+    pub(crate) fn check_version(&self, version: u16) -> Result<(), AdmissionRefusal> {
+        check_required_version(version, self.required_version.load(Ordering::Acquire))
     }
 
     /// Records the protocol version that a peer connected with.

@@ -4,6 +4,9 @@
 //! Each switch is a command in the meta group. Each node also stores what is active in files,
 //! because its meta state is outdated for a moment after every restart. The protocol version always
 //! comes first, so a node that knows of a release also knows of the version that came with it.
+//!
+//! A node with an older protocol version would apply the meta group's log by older rules. Versions up
+//! to 0.1.5 do not notice that themselves, so the other nodes refuse them during the handshake.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -11,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quicraft_transport::close::CloseCode;
 use quicraft_transport::frame::PROTOCOL_VERSION;
 use quicraft_transport::{NodeId, TransportHandle};
 use tokio::sync::watch;
@@ -43,13 +47,27 @@ pub(crate) struct Switches {
 }
 
 impl Switches {
-    /// Loads the stored switches, and checks that this node may still start.
+    /// Loads the stored switches, checks that this node may still start, and keeps older peers out.
     pub(in crate::cluster) fn load(&self, transport: &TransportHandle) -> Result<(), ClusterError> {
         let active = stored(transport, RELEASE).unwrap_or(0);
         check_not_older(transport.node_id().get(), transport.release(), active)?;
-        self.protocol.send_replace(stored(transport, PROTOCOL));
+        if let Some(version) = stored(transport, PROTOCOL) {
+            self.switch_protocol(transport, version)?;
+        }
         self.release.send_replace(active);
         Ok(())
+    }
+
+    /// Publishes the active protocol version, and refuses the peers below it. Fails if this node is
+    /// below it too.
+    fn switch_protocol(
+        &self,
+        transport: &TransportHandle,
+        version: u16,
+    ) -> Result<(), ClusterError> {
+        transport.require_version(version);
+        self.protocol.send_replace(Some(version));
+        check_version(transport.node_id().get(), PROTOCOL_VERSION, version)
     }
 }
 
@@ -89,16 +107,37 @@ pub(in crate::cluster) fn check_joiner(cluster: &Cluster, node: u64) -> Result<(
 
 /// Waits until `node` turns out to be too old to join the cluster, and returns the reason.
 pub(in crate::cluster) async fn refusal_of(cluster: &Cluster, node: u64) -> ClusterError {
+    let started = Instant::now();
     loop {
-        match check_joiner(cluster, node) {
+        match check_joiner(cluster, node).and_then(|()| check_handshakes(cluster, node, started)) {
             Ok(()) => sleep(cluster.config().watch_interval).await,
             Err(error) => return error,
         }
     }
 }
 
+/// Checks that this node has not refused `node` for being below the active protocol version. A refusal
+/// before the time `since` does not count, because the node may have been upgraded after it.
+fn check_handshakes(cluster: &Cluster, node: u64, since: Instant) -> Result<(), ClusterError> {
+    let peer = NodeId::new(node).map(|id| cluster.transport().peer(id));
+    let Some(refusal) = peer.ok().and_then(|peer| peer.status().last_refusal) else {
+        return Ok(());
+    };
+    let is_too_old = !refusal.by_peer
+        && refusal.reason == CloseCode::VersionMismatch.label()
+        && cluster.meta.state().protocol.is_some();
+    if is_too_old && refusal.at >= since && connected(cluster, node).is_none() {
+        let reason = refusal.detail;
+        return Err(ClusterError::NotUpgraded { node, reason });
+    }
+    Ok(())
+}
+
 fn check_protocol(state: &MetaState, node: u64, version: u16) -> Result<(), ClusterError> {
-    let needed = state.protocol.unwrap_or(RELEASES_SINCE);
+    check_version(node, version, state.protocol.unwrap_or(RELEASES_SINCE))
+}
+
+fn check_version(node: u64, version: u16, needed: u16) -> Result<(), ClusterError> {
     if version >= needed {
         return Ok(());
     }
@@ -271,8 +310,11 @@ pub(in crate::cluster) async fn follow(
             return;
         };
         if let Some(version) = protocol.filter(|_| protocol > before.0) {
-            known.protocol.send_replace(protocol);
+            let switched = known.switch_protocol(cluster.transport(), version);
             announce(&cluster, PROTOCOL, version.into()).await;
+            if let Err(error) = switched {
+                break error;
+            }
         }
         if active > before.1 {
             known.release.send_replace(active);

@@ -213,7 +213,7 @@ pub enum ClusterError {
         active: u64,
     },
     /// A node is down or has not been upgraded, so the active release cannot be changed or held, or
-    /// that node cannot join. Nothing was changed.
+    /// that node cannot join or start. Nothing was changed.
     #[error("node {node} is not ready for a release switch: {reason}")]
     NotUpgraded {
         /// The node's ID.
@@ -327,6 +327,9 @@ pub fn handshake_advice(code: &str) -> &'static str {
     if code == CloseCode::WrongCluster.label() {
         "it belongs to another cluster, so check its address, or empty its data directory and list \
          some existing members"
+    } else if code == CloseCode::VersionMismatch.label() {
+        "upgrade Quicraft on the node that runs the older version; no node can go back to a version \
+         from before the cluster's last protocol switch (docs/upgrading.md)"
     } else if code == CloseCode::NotMember.label() {
         "one of the nodes does not know the other, so check their member lists"
     } else if code.eq_ignore_ascii_case(CloseCode::Revoked.label()) {

@@ -115,9 +115,9 @@ pub(crate) fn adopt(
     Ok(Adopted { link, is_link })
 }
 
-/// Checks the peer against the roster and the trust roots again, just before its connection is put
-/// into use. Either may have changed during the handshake. The background tasks that close
-/// disallowed links would miss such a change, because they do not see connections that are still in
+/// Checks the peer against the roster, the required version and the trust roots again, just before
+/// its connection is put into use. Each may have changed during the handshake. The code that closes
+/// disallowed links would miss such a change, because it does not see connections that are still in
 /// their handshake.
 fn check(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
     let local = &link.peer.local;
@@ -129,6 +129,7 @@ fn check(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
     if let Some(code) = standing.refuses(link.handshake.certificate.key_hash()) {
         return Err(AdmissionRefusal::new(code, "the roster has changed"));
     }
+    local.check_version(link.handshake.version)?;
     // Protocol rule A9: the certificate that admitted the peer must still be valid.
     match trust_mark(local) == trust {
         true => Ok(()),

@@ -54,7 +54,7 @@ impl Unproven {
     }
 
     /// Checks the peer's handshake message for protocol compatibility, correct node IDs and roster
-    /// membership (admission rules 1 to 3).
+    /// membership (admission rules 1 to 3), and then for the required protocol version (rule 13).
     pub(crate) fn screen(
         &self,
         local: &LocalNode,
@@ -73,6 +73,8 @@ impl Unproven {
             introduction,
         };
         let standing = local.roster.standing(certified);
-        screen(&local.facts(versions.0), &facts, standing)
+        let screened = screen(&local.facts(versions.0), &facts, standing)?;
+        local.check_version(screened.version)?;
+        Ok(screened)
     }
 }
