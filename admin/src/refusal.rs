@@ -72,9 +72,9 @@ impl Refusal {
                 leader: Some(asked.node),
                 ..Self::new(StatusCode::INTERNAL_SERVER_ERROR, text)
             },
-            RequestError::Overloaded { .. } | RequestError::Stopped { .. } => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
-            }
+            RequestError::Overloaded { .. }
+            | RequestError::Stopped { .. }
+            | RequestError::OtherCluster { .. } => Self::new(StatusCode::SERVICE_UNAVAILABLE, text),
             // For variants added later, we cannot tell whether the request took effect.
             _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, text),
         }

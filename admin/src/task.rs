@@ -164,6 +164,10 @@ impl Task {
     }
 }
 
+/// The advice for an operator who has restored or recovered one node in order to repair it.
+const REPLACE_INSTEAD: &str = "If the original cluster still serves and only this node was broken, do \
+    not start it: leave the other nodes as they are, and run `quicraft replace` on one of them.";
+
 /// Restores the backup at `path`. The backup is verified before the data directory is created.
 async fn restore(
     app: &mut impl StoppedApplication,
@@ -180,8 +184,8 @@ async fn restore(
     });
     let uid = uid.await?;
     println!(
-        "Restored as the new cluster {uid:032x}. Start node {}, and start the other nodes with \
-         empty data directories.",
+        "Restored as the new cluster {uid:032x}. Start node {}, and then the other members as new \
+         nodes (docs/runbook/backup.md). {REPLACE_INSTEAD}",
         app.spec().me
     );
     Ok(())
@@ -213,8 +217,8 @@ async fn recover(
         run(app, plan).await
     });
     println!(
-        "Recovered as the new cluster {:032x}. Start node {me}, start any other survivor with an \
-         empty data directory, and add new nodes.",
+        "Recovered as the new cluster {:032x}. Start node {me}, and then add the other survivors \
+         and new nodes (docs/runbook/lost-majority.md). {REPLACE_INSTEAD}",
         uid.await?,
     );
     Ok(())

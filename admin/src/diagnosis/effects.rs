@@ -13,6 +13,7 @@ const GROUPS_NAMED_MAX: usize = 3;
 /// An effect on some groups or nodes, from worst to mildest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
+    RefusingRequests,
     Unavailable,
     RefusingData,
     Differing,
@@ -45,6 +46,7 @@ impl Effect {
     /// Returns the predicate for one subject and for several.
     const fn predicates(self) -> [&'static str; 2] {
         match self {
+            Self::RefusingRequests => ["refuses all requests", "refuse all requests"],
             Self::Unavailable => ["is unavailable", "are unavailable"],
             Self::RefusingData => ["refuses new data", "refuse new data"],
             Self::Differing => ["has replicas that differ", "have replicas that differ"],

@@ -92,9 +92,9 @@ impl Diagnosis {
                 Severity::Ok,
                 format!("{served} by {}", count(nodes, "node", "nodes")),
             ),
-            Some(worst @ (Effect::Unavailable | Effect::RefusingData)) => {
-                (worst.severity(), all.describe(worst, Some(groups)))
-            }
+            Some(
+                worst @ (Effect::RefusingRequests | Effect::Unavailable | Effect::RefusingData),
+            ) => (worst.severity(), all.describe(worst, Some(groups))),
             Some(worst) => (
                 worst.severity(),
                 format!("{served}, but {}", all.describe(worst, None)),
@@ -103,7 +103,10 @@ impl Diagnosis {
         Self {
             severity,
             headline: sentence(&headline),
-            tolerance: tolerance::describe(overview),
+            tolerance: match all.worst() {
+                Some(Effect::RefusingRequests) => String::new(),
+                _ => tolerance::describe(overview),
+            },
             findings: causes.into_iter().map(Finding::new).collect(),
         }
     }

@@ -115,6 +115,36 @@ fn remedy_for_lost_nodes_depends_on_what_has_lost_its_majority() {
 }
 
 #[test]
+fn node_among_the_members_of_another_cluster_is_the_only_one_to_blame() {
+    let diagnosis = diagnose(5, &[2, 3, 4, 5], |id, node| {
+        with_symptom(&[1], "other_cluster")(id, node);
+        if id != 1 {
+            node["refusal"] = json!("WRONG_CLUSTER");
+        }
+    });
+    assert_eq!(diagnosis.severity, Severity::Critical);
+    assert_eq!(diagnosis.headline, "Node 1 refuses all requests.");
+    assert_eq!(diagnosis.tolerance, "");
+    let [finding] = &diagnosis.findings[..] else {
+        panic!("{diagnosis:?}");
+    };
+    assert!(finding.remedy.contains("`quicraft replace 1 "));
+}
+
+#[test]
+fn remedy_for_a_refused_member_keeps_its_data() {
+    for (code, advice) in [
+        ("WRONG_CLUSTER", "`quicraft replace`"),
+        ("VERSION_MISMATCH", "Upgrade Quicraft"),
+    ] {
+        let mut diagnosis = diagnose(5, &[5], |_, node| node["refusal"] = json!(code));
+        let remedy = diagnosis.findings.remove(0).remedy;
+        assert!(remedy.contains(advice), "{remedy}");
+        assert!(!remedy.contains("empty"), "{remedy}");
+    }
+}
+
+#[test]
 fn peers_that_refuse_this_node_as_outdated_do_not_count_as_lost() {
     let refuses = |_, node: &mut Value| node["refusal"] = json!("THIS_NODE_IS_STALE");
     let finding = diagnose(5, &[3, 4, 5], refuses).findings.remove(0);

@@ -27,6 +27,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
     /// Returns the log entry that a state machine must have applied before it serves a linearizable
     /// read. Fails unless the local Raft is the leader.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
+        self.raft.origin.check_cluster_as_leader()?;
         if policy == ReadPolicy::LeaseRead && self.leases.is_granted(&self.raft) {
             let point = self.ask_raft(ReadPolicy::LeaseRead).await?;
             // The lease may rest on an acknowledgement that arrived after the first check, from a

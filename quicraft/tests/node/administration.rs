@@ -163,7 +163,7 @@ async fn backup_is_restored_as_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restored_or_recovered_node_is_not_ready_next_to_the_old_majority() {
+async fn restored_or_recovered_node_refuses_requests_next_to_the_old_majority() {
     for is_restore in [true, false] {
         let (mut cluster, directory) = (cluster(3).await, tempfile::tempdir().unwrap());
         let backup = directory.path().join("backup");
@@ -176,10 +176,17 @@ async fn restored_or_recovered_node_is_not_ready_next_to_the_old_majority() {
             cluster.builder(1).recover(&[], |_| true).await.unwrap();
         }
         cluster.restart(1).await.unwrap();
-        let (node, reason) = (
-            cluster.node(1),
-            "nodes [2, 3] of the member list belong to another",
-        );
+        let node = cluster.node(1);
+        // The first request is made before the node has had contact with its members.
+        let shard = crate::shard(node, "a");
+        for error in [
+            shard.propose("a".to_owned()).await.unwrap_err(),
+            shard.read(|_| ()).await.unwrap_err(),
+            shard.read_local(0, |_| ()).await.unwrap_err(),
+        ] {
+            assert_error(&error, ErrorKind::Unavailable, "quicraft replace");
+        }
+        let reason = "nodes [2, 3] of the member list belong to another";
         eventually(|| node.health().to_string().contains(reason)).await;
         assert!(!node.health().is_ready() && node.health().is_live());
         eventually(|| (2..=3).all(|id| cluster.node(id).health().is_ready())).await;

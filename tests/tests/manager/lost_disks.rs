@@ -187,6 +187,66 @@ async fn single_node_with_data_is_stopped_by_two_strangers_but_not_by_one() {
     assert!(is_stopped_by_stranger(&mut cluster, 3).await);
 }
 
+/// Returns five nodes, of which nodes 1 and 2 have formed a second cluster during a partition. Only
+/// node 1 hosts that cluster's `orders/0`, and only its member list names the other three nodes.
+async fn second_cluster_of_two() -> ManagedCluster {
+    let mut cluster = ManagedCluster::of(5, 1).await;
+    cluster.crash_all(&[1, 2]);
+    cluster.partition(&[1, 2], &[3, 4, 5]);
+    cluster.spec.forced.push(1);
+    cluster.begin_empty(1).await;
+    until!(cluster.node(1).leader(&orders(0)) == Some(1));
+    cluster.configure(2, [1, 2]);
+    cluster.begin_empty(2).await;
+    until!(cluster.standing(1, 2) == Some(NodeStanding::Member));
+    cluster.place(1, 2, None).await.unwrap();
+    cluster.write(1, "before the first contact").await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_whose_members_belong_to_another_cluster_refuses_requests_until_they_join() {
+    let mut cluster = second_cluster_of_two().await;
+    cluster.heal();
+    until!(cluster.replica(1).check_serving().is_err());
+    let id = cluster.replica(1).id();
+    let [own, peers] = [1, 2].map(|node| {
+        let manager = cluster.manager(node);
+        manager.remote_group::<TypeConfig>(orders(0), id, || vec![1])
+    });
+    for error in [
+        cluster.try_write(1, "local").await.unwrap_err(),
+        cluster.read(1).await.unwrap_err(),
+        own.propose(Command::new("own"), once()).await.unwrap_err(),
+        own.far().query("".into(), soon()).await.unwrap_err(),
+    ] {
+        assert_matches!(error, RequestError::OtherCluster { node: 1, .. });
+        assert_says(error, "quicraft replace");
+    }
+    let written = peers.propose(Command::new("forwarded"), once()).await;
+    let read = ClientSession::open_remote(&peers, SessionLimits::default(), soon()).await;
+    for error in [written.unwrap_err(), read.unwrap_err()] {
+        assert_says(format!("{error:#}"), "belong to another cluster");
+    }
+    cluster.try_write(3, "in the first cluster").await.unwrap();
+
+    // Silent members may only be restarting.
+    cluster.crash_all(&[3, 4, 5]);
+    sleep(LIMIT).await;
+    cluster.read(1).await.unwrap_err();
+
+    cluster.begin_empty(3).await;
+    until!(cluster.standing(1, 3) == Some(NodeStanding::Member));
+    cluster.try_write(1, "after").await.unwrap();
+    assert_eq!(cluster.applied(1), ["before the first contact", "after"]);
+
+    // Node 3 has joined, so its earlier refusals no longer count.
+    cluster.crash(3);
+    cluster.node(1).link_down(3).await;
+    sleep(LIMIT).await;
+    cluster.replica(1).check_serving().unwrap();
+}
+
 /// Starts a node that is configured to take over `orders/0`.
 async fn begin_taking_over(cluster: &mut ManagedCluster, id: u64) {
     cluster.start(id);

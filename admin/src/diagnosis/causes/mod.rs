@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
 
-use self::nodes::{broken_links, distant_nodes, silent_nodes, symptoms, wrong_clocks};
+use self::nodes::{
+    broken_links, distant_nodes, other_cluster, silent_nodes, symptoms, wrong_clocks,
+};
 use super::effects::{Effect, Effects};
 use super::words::quote;
 use crate::overview::{GroupSeen, NodeSeen, Overview};
@@ -53,6 +55,10 @@ impl Cause {
 
 /// Returns every cause that has an effect.
 pub(super) fn find(overview: &Overview) -> Vec<Cause> {
+    // Such a node knows nothing about its members, which may be a healthy cluster.
+    if let Some(cause) = other_cluster(overview) {
+        return vec![cause];
+    }
     let mut causes = silent_nodes(overview);
     causes.extend(symptoms(overview));
     causes.extend(broken_links(overview));

@@ -17,6 +17,9 @@ const LINKS_NAMED_MAX: usize = 3;
 /// The label of the only symptom that never explains the trouble of a group.
 const WRONG_CLOCK: &str = "wrong_clock";
 
+/// The label of the symptom of a node that refuses all requests.
+const OTHER_CLUSTER: &str = "other_cluster";
+
 const RESTORED_REMEDY: &str = "once the peers have admitted the node, wait; if a group still has no \
     majority, run `quicraft finish-restore` on the restored node, which can lose writes";
 
@@ -46,13 +49,7 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
                     nodes(&ids)
                 ),
             ),
-            Some(code) => Cause::new(
-                format!(
-                    "the handshake between node {me} and {} fails with {code}",
-                    nodes(&ids)
-                ),
-                handshake_advice(code),
-            ),
+            Some(code) => failed_handshake(me, &ids, code),
             None if is_joining => Cause::new(
                 nodes_do(&ids, "is", "are") + " being added, but not responding",
                 format!("start {it} at the recorded address, or undo the addition with `quicraft remove`"),
@@ -78,6 +75,41 @@ nodes: ids.clone(),
         }
     });
     causes.collect()
+}
+
+/// Returns the cause for the nodes `ids`, whose handshakes with the node `me` fail with `code`.
+fn failed_handshake(me: u64, ids: &BTreeSet<u64>, code: &str) -> Cause {
+    let text = format!(
+        "the handshake between node {me} and {} fails with {code}",
+        nodes(ids)
+    );
+    if code != CloseCode::WrongCluster.label() {
+        return Cause::new(text, handshake_advice(code));
+    }
+    // Either side may have the only copy of the latest writes.
+    let remedy = "they belong to different clusters, so check the addresses; if a node was restored \
+        or recovered on its own, stop it and run `quicraft replace` in the other cluster; to restore \
+        a whole cluster, follow docs/runbook/backup.md";
+    Cause::new(text, remedy)
+}
+
+/// Returns the cause if most members of the reporting node belong to another cluster.
+pub(super) fn other_cluster(overview: &Overview) -> Option<Cause> {
+    let me = overview.node;
+    let node = overview.nodes.iter().find(|node| node.node == me)?;
+    if !node.has_symptom(OTHER_CLUSTER) {
+        return None;
+    }
+    let remedy = format!(
+        "if they have the data that you want, stop node {me} and run `quicraft replace {me} NEW-ID \
+         HOST:PORT` on one of them; otherwise see docs/runbook/not-ready.md"
+    );
+    let ids = BTreeSet::from([me]);
+    Some(Cause::new(outnumbered(&ids), remedy).affecting(Effect::RefusingRequests, &ids))
+}
+
+fn outnumbered(ids: &BTreeSet<u64>) -> String {
+    format!("most members of {} belong to another cluster", nodes(ids))
 }
 
 /// Returns the problems that the nodes report about themselves.
@@ -190,9 +222,9 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
             "stop the node once `quicraft operations` lists no change in progress",
             Effect::Unready,
         ),
-        "other_cluster" => (
-            format!("most of the members that {named} knows belong to another cluster"),
-            "after a restore, empty the other nodes' data directories; otherwise correct the member list",
+        OTHER_CLUSTER => (
+            outnumbered(ids),
+            "run `quicraft status` there to see whether you need `quicraft replace`",
             Effect::Unready,
         ),
         _ => (

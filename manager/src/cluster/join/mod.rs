@@ -7,6 +7,7 @@
 //! state could admit a voter with an empty disk.
 
 pub(crate) mod admission;
+mod first_contact;
 pub(super) mod identity;
 pub(super) mod second_cluster;
 
@@ -48,8 +49,11 @@ pub(super) async fn join(
     cluster: &Cluster,
     startup: MetaStartup,
 ) -> Result<(Arc<dyn MetaGroup>, u64), ClusterError> {
-    if last_recovery(cluster.transport())?.is_some_and(|it| it.finished.is_none()) {
-        return Err(ClusterError::RecoveryUnfinished { node: cluster.me() });
+    if let Some(recovery) = last_recovery(cluster.transport())? {
+        if recovery.finished.is_none() {
+            return Err(ClusterError::RecoveryUnfinished { node: cluster.me() });
+        }
+        first_contact::wait(cluster).await;
     }
     second_cluster::check(cluster)?;
     let mut disk = Disk {

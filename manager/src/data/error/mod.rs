@@ -107,6 +107,18 @@ pub enum RequestError {
         /// This node's ID.
         node: u64,
     },
+    /// Most of this node's members [belong to another cluster](crate::health::Reason::OtherCluster).
+    /// The request had no effect, and a node of that cluster can serve it.
+    #[error(
+        "group {group}: most members of node {node} belong to another cluster; use one of them, and \
+         call replace_node or run `quicraft replace` there (docs/runbook/not-ready.md)"
+    )]
+    OtherCluster {
+        /// The group's name.
+        group: GroupName,
+        /// This node's ID.
+        node: u64,
+    },
     /// **The command may or may not have been applied.** It was sent to a leader, but no response
     /// arrived.
     ///
@@ -200,6 +212,7 @@ impl RequestError {
             | Self::Unsendable { .. }
             | Self::Stopped { .. }
             | Self::Outvoted { .. }
+            | Self::OtherCluster { .. }
             | Self::Unknown { .. }
             | Self::Failed { .. } => false,
         }
@@ -214,6 +227,7 @@ impl RequestError {
             | Self::TooLarge { .. }
             | Self::Unsendable { .. }
             | Self::Stopped { .. }
+            | Self::OtherCluster { .. }
             | Self::Outvoted { .. } => false,
         }
     }
@@ -428,7 +442,8 @@ impl From<RequestError> for OperationError {
             },
             RequestError::Overloaded { group, limit } => Self::Overloaded { group, limit },
             RequestError::Stopped { group } => Self::Stopped { group },
-            RequestError::Outvoted { ref group, .. } => Self::Failed {
+            RequestError::Outvoted { ref group, .. }
+            | RequestError::OtherCluster { ref group, .. } => Self::Failed {
                 group: group.clone(),
                 reason: error.to_string(),
             },

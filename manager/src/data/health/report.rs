@@ -177,7 +177,7 @@ pub enum Reason {
     },
     /// Most of this node's configured members belong to another cluster, so this node's data may
     /// have a different history. That happens if it was restored or recovered, but they kept their
-    /// old data.
+    /// old data. The node refuses all proposals and reads meanwhile.
     OtherCluster {
         /// The IDs of those members, sorted.
         nodes: Vec<u64>,
@@ -401,9 +401,9 @@ impl fmt::Display for Reason {
             ),
             Self::OtherCluster { nodes } => write!(
                 f,
-                "nodes {nodes:?} of the member list belong to another cluster; if this node was \
-                 restored or recovered, stop all of them before you empty their data directories, \
-                 and otherwise correct the member list"
+                "nodes {nodes:?} of the member list belong to another cluster, so this node refuses \
+                 requests; if they have the data that you want, stop this node and run `quicraft \
+                 replace` on one of them; otherwise see docs/runbook/not-ready.md"
             ),
             Self::Restored => f.write_str(RESTORED),
             Self::WrongClock { .. } => write!(

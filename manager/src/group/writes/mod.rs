@@ -81,6 +81,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     ) -> Result<Vec<Outcome<Written<C>>>, MemberError> {
         self.raft.timers.record_request();
         self.raft.timers.check_quorum()?;
+        self.raft.origin.check_cluster_as_leader()?;
         // The response would come from a wrong state.
         if self.raft.origin.is_outvoted() {
             let text = "its replica differs from the majority, so it is stepping down";

@@ -1,44 +1,83 @@
-//! Detects that most of this node's configured members belong to another cluster.
+//! Detects that most of this node's configured members belong to another cluster, and makes the node
+//! refuse requests meanwhile.
 //!
-//! That happens when one node is restored or recovered, and the others start on their old data.
-//! Both sides then serve, so a load balancer would show clients two histories. The smaller side is
-//! only taken out of service. It keeps running, and is ready again once the refusals end.
+//! That happens when one node is restored or recovered, and the others keep their old data. The node
+//! is the only voter of its groups, so it would return outdated data, and acknowledge writes that the
+//! other cluster never gets. It keeps running, and serves again once enough members have joined it.
+//!
+//! A member that has fallen silent may only be restarting, so it counts until it has had a link. A
+//! member that this node's cluster has removed never gets a link, so it counts only while it dials.
+//! Nothing is stored, which lets an operator end the refusals by restarting the node.
 
 use std::time::Duration;
 
-use quicraft_transport::NodeId;
 use quicraft_transport::close::CloseCode;
+use quicraft_transport::{NodeId, TransportHandle};
 
 use crate::data::health::Reason;
-use crate::node::directory::Directory;
+use crate::node::directory::Progress;
+use crate::node::local_groups::LocalGroups;
 
-/// How long a refused handshake counts. Nodes dial again about a second after such a refusal.
+/// How long the dial of a removed node counts. Nodes dial again about a second after a refusal.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Returns the reason why this node must not serve, if most of its configured members have
-/// recently turned out to belong to another cluster.
-pub(super) fn reason(directory: &Directory) -> Option<Reason> {
-    let (transport, cluster) = (&directory.local.transport, directory.cluster()?);
-    let configured = &cluster.configured;
-    let (me, members) = (transport.node_id(), transport.roster().members());
-    let is_foreign = |&node: &NodeId| {
-        let peer = members.contains(&node).then(|| transport.peer(node));
-        if peer.as_ref().is_some_and(|it| it.is_linked()) {
-            return false;
-        }
-        let refusal = peer.and_then(|it| it.status().last_refusal);
-        let refusal = refusal.filter(|it| it.reason == CloseCode::WrongCluster.label());
-        let latest = transport
-            .last_expected_by(node)
-            .max(refusal.map(|it| it.at));
-        latest.is_some_and(|at| at.elapsed() < REFUSAL_LIFETIME)
-    };
-    let peers = configured.iter().filter_map(|&it| NodeId::new(it).ok());
-    let foreign = peers.filter(|&it| it != me).filter(is_foreign);
+/// Decides whether this node refuses requests, and returns the reason if it does.
+pub(crate) fn update(local: &LocalGroups, cluster: &Progress) -> Option<Reason> {
+    let transport = &local.transport;
+    let foreign = configured_peers(transport, cluster).filter(|&peer| is_foreign(transport, peer));
     let nodes: Vec<_> = foreign.map(NodeId::get).collect();
-    // A cluster that has outgrown this node's member list must not be outvoted by former members.
-    let later = members.iter().filter(|it| !configured.contains(&it.get()));
-    let linked = later.filter(|&&it| transport.peer(it).is_linked());
-    let is_most = !nodes.is_empty() && 2 * nodes.len() > configured.len() + linked.count();
-    is_most.then_some(Reason::OtherCluster { nodes })
+    let members = transport.roster().members().into_iter();
+    let linked = members.filter(|&peer| transport.peer(peer).is_linked());
+    let is_outnumbered =
+        !nodes.is_empty() && is_most(cluster, nodes.len(), linked.map(NodeId::get));
+    local.concerns.set_outnumbered(is_outnumbered);
+    is_outnumbered.then_some(Reason::OtherCluster { nodes })
+}
+
+/// Returns whether most members could still turn out to belong to another cluster, because they have
+/// neither registered in this one nor connected to this node.
+pub(crate) fn is_possible(transport: &TransportHandle, cluster: &Progress) -> bool {
+    let state = cluster.meta.state();
+    let registered = || {
+        let entries = state.admitted().filter(|entry| entry.seated);
+        entries.map(|entry| entry.record.node)
+    };
+    let unknown = configured_peers(transport, cluster).filter(|&peer| {
+        !transport.peer(peer).is_linked() && registered().all(|node| node != peer.get())
+    });
+    is_most(cluster, unknown.count(), registered())
+}
+
+fn configured_peers(
+    transport: &TransportHandle,
+    cluster: &Progress,
+) -> impl Iterator<Item = NodeId> {
+    let configured = cluster.configured.iter();
+    let ids = configured.filter_map(|&node| NodeId::new(node).ok());
+    ids.filter(|&node| node != transport.node_id())
+}
+
+/// Returns whether `count` nodes are most of the configured members and the nodes in `own` together.
+/// A cluster that has outgrown this node's member list must not be outvoted by former members.
+fn is_most(cluster: &Progress, count: usize, own: impl Iterator<Item = u64>) -> bool {
+    let later = own.filter(|node| !cluster.configured.contains(node));
+    2 * count > cluster.configured.len() + later.count()
+}
+
+/// Returns whether the latest contact with `node` has shown that it belongs to another cluster.
+fn is_foreign(transport: &TransportHandle, node: NodeId) -> bool {
+    let dialled = transport.last_expected_by(node);
+    if transport.roster().standing(node).bars().is_some() {
+        return dialled.is_some_and(|at| at.elapsed() < REFUSAL_LIFETIME);
+    }
+    let peer = transport.peer(node);
+    if peer.is_linked() {
+        return false;
+    }
+    let status = peer.status();
+    let refused = status
+        .last_refusal
+        .filter(|refusal| refusal.reason == CloseCode::WrongCluster.label())
+        .map(|refusal| refusal.at);
+    dialled.max(refused) > status.last_close.map(|close| close.at)
 }

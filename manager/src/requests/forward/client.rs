@@ -226,7 +226,13 @@ impl GroupClient {
         question: Question,
     ) -> Result<Served, RequestError> {
         let (origin, method) = (&*self.origin, question.method);
-        let permit = origin.admit();
+        let permit = match method {
+            method::PROPOSE | method::READ_POINT | method::QUERY => {
+                origin.check_cluster().and_then(|()| origin.admit())
+            }
+            // The node must still be able to transfer its leaderships.
+            _ => origin.admit(),
+        };
         let permit = permit.inspect_err(|error| origin.meter.record(method, Err(error)))?;
         let (caller, result) = oneshot::channel();
         let number = queue.push(Pending {

@@ -41,7 +41,9 @@ const fn outcome(error: &RequestError) -> &'static str {
         RequestError::Overloaded { .. } => "overloaded",
         RequestError::TooLarge { .. } => "too_large",
         RequestError::Unsendable { .. } => "unsendable",
-        RequestError::Stopped { .. } | RequestError::Outvoted { .. } => "stopped",
+        RequestError::Stopped { .. }
+        | RequestError::Outvoted { .. }
+        | RequestError::OtherCluster { .. } => "stopped",
         RequestError::Unknown { .. } => "unknown",
         RequestError::Failed { .. } => "failed",
     }

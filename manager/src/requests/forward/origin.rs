@@ -38,21 +38,30 @@ const PEERS_NAMED_MAX: usize = 4;
 /// The problems in the node's latest health report, for the errors of its requests. Clones share the
 /// same problems.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Concerns(Arc<Mutex<Vec<Reason>>>);
+pub(crate) struct Concerns {
+    reasons: Arc<Mutex<Vec<Reason>>>,
+    /// Whether most of the node's members belong to another cluster. Every request reads this.
+    is_outnumbered: Arc<AtomicBool>,
+}
 
 impl Concerns {
     pub(crate) fn set(&self, reasons: Vec<Reason>) {
-        *lock(&self.0) = reasons;
+        *lock(&self.reasons) = reasons;
+    }
+
+    /// Sets whether all groups refuse requests, because most members belong to another cluster.
+    pub(crate) fn set_outnumbered(&self, is_outnumbered: bool) {
+        self.is_outnumbered.store(is_outnumbered, Ordering::Relaxed);
     }
 
     fn text(&self) -> String {
-        Vec::from_iter(lock(&self.0).iter().map(Reason::to_string)).join("; and ")
+        Vec::from_iter(lock(&self.reasons).iter().map(Reason::to_string)).join("; and ")
     }
 
     /// Adds the problems to the `text` of an error in `group`. If one of them explains the error, it
     /// comes first, because the short form of an error shows only the first clause.
     fn explain(&self, group: &GroupName, text: String) -> String {
-        let cause = lock(&self.0).iter().find_map(|it| it.cause_in(group));
+        let cause = lock(&self.reasons).iter().find_map(|it| it.cause_in(group));
         let cause = cause.map(|it| it + "; ").unwrap_or_default();
         match self.text().as_str() {
             "" => text,
@@ -135,7 +144,7 @@ impl Origin {
 
     /// Returns whether the node's latest health report has any problem.
     pub(super) fn has_concerns(&self) -> bool {
-        !lock(&self.concerns.0).is_empty()
+        !lock(&self.concerns.reasons).is_empty()
     }
 
     /// Refuses all further proposals and reads from the application.
@@ -184,7 +193,25 @@ impl Origin {
             let (group, node) = (self.name.clone(), self.me());
             return Err(RequestError::Outvoted { group, node });
         }
+        self.check_cluster()
+    }
+
+    /// Checks that most of this node's members are not known to belong to another cluster.
+    pub(crate) fn check_cluster(&self) -> Result<(), RequestError> {
+        if self.concerns.is_outnumbered.load(Ordering::Relaxed) {
+            return Err(RequestError::OtherCluster {
+                group: self.name.clone(),
+                node: self.me(),
+            });
+        }
         Ok(())
+    }
+
+    /// Works like [`Origin::check_cluster`], for a request that has reached this node as the leader.
+    pub(crate) fn check_cluster_as_leader(&self) -> Result<(), MemberError> {
+        let text = "most of its members belong to another cluster";
+        self.check_cluster()
+            .map_err(|_| MemberError::NotNow(text.to_owned()))
     }
 
     /// Waits until no request is in flight or `deadline` passes. Returns the number of requests
