@@ -14,7 +14,8 @@ use openraft::entry::RaftEntry as _;
 use openraft::type_config::alias::{CommittedLeaderIdOf, EntryPayloadOf, LogIdOf};
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
 use quicraft_transport::openraft_010::{
-    CodecError, ValueEncoder, ValueForm, decode_value, encode_value,
+    CodecError, ValueEncoder, ValueForm, decode_entry_value, decode_value, encode_stored_entry,
+    encode_value,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,11 +49,11 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
     buffer.clear();
     match parts::<C>(entry) {
         Some((log_id, command)) if put_log_id::<C>(log_id, buffer) => {
-            ENCODER.write(command, ENTRY_BYTES_MAX, buffer)?;
+            encode_stored_entry(command, ENTRY_BYTES_MAX, buffer)?;
         }
         _ => {
             buffer.clear();
-            ENCODER.encode(entry, ENTRY_BYTES_MAX, buffer)?;
+            encode_stored_entry(entry, ENTRY_BYTES_MAX, buffer)?;
         }
     }
     // Copy to an exact allocation, because the entry stays in the cache.
@@ -73,13 +74,14 @@ fn put_log_id<C: RaftTypeConfig>(log_id: &LogIdOf<C>, into: &mut BytesMut) -> bo
 /// Decodes a log entry.
 pub(super) fn decode_entry<C: RaftTypeConfig>(bytes: &[u8]) -> Result<C::Entry, CodecError> {
     let [COMMAND, length, rest @ ..] = bytes else {
-        return decode(bytes);
+        return decode_entry_value(ValueForm::Named, bytes);
     };
     let parts = rest.split_at_checked(usize::from(*length));
     let parts = parts.ok_or_else(|| CodecError::Decode("the entry ends inside its log ID".into()));
     let (log_id, command) = parts?;
     let log_id = decode_value(ValueForm::Positional, log_id)?;
-    Ok(C::Entry::new_normal(log_id, decode(command)?))
+    let command = decode_entry_value(ValueForm::Named, command)?;
+    Ok(C::Entry::new_normal(log_id, command))
 }
 
 /// Returns the log ID and the command of `entry`. Returns `None` if the entry holds no command, or

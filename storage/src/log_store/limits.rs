@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use quicraft_transport::openraft_010::limits::CODEC_INPUT_BYTES_MAX;
-
-/// The maximum size of an encoded log entry: 16 MiB. Appending a larger entry fails. The same limit
-/// applies to values received from peers.
-pub const ENTRY_BYTES_MAX: usize = CODEC_INPUT_BYTES_MAX;
+/// The maximum size of an encoded log entry: 512 MiB. Appending a larger entry fails. The transport
+/// replicates at most 500 MiB with any settings, so the store holds whatever `check_command` accepts.
+pub const ENTRY_BYTES_MAX: usize = 512 << 20;
 
 /// The maximum number of bytes queued or being written, across all groups: 32 MiB. That is several
-/// hundred full appends, more than enough to keep a disk busy. At the limit, appends wait.
+/// hundred full appends, more than enough to keep a disk busy. At the limit, appends wait. A larger
+/// entry waits until it is the only one.
 pub const QUEUE_BYTES: usize = 32 << 20;
 
 /// The maximum number of queued operations, across all groups. This is enough for a thousand groups

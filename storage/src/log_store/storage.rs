@@ -30,12 +30,14 @@ use crate::{DiskWatch, LogSizes};
 /// The storage for the log and the vote of one group. Pass it to one `Raft`. Until it is dropped,
 /// it keeps the store open and has exclusive use of the group.
 ///
-/// An entry is rejected if it is larger than 16 MiB, or if it would not decode to the same value. A
-/// rejected entry stops the `Raft`, so do not propose such commands.
+/// An entry is rejected if it is larger than 512 MiB, or if it would not decode to the same value. A
+/// rejected entry stops the `Raft`, so call `TransportHandle::check_command` before `client_write`.
 pub struct GroupLog<C> {
     store: Arc<Inner>,
     reader: GroupLogReader<C>,
     lent: Lent,
+    /// [`ENTRY_BYTES_MAX`], which tests lower.
+    pub(super) entry_bytes_max: usize,
 }
 
 impl<C> Debug for GroupLog<C> {
@@ -50,6 +52,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
             reader: GroupLogReader::new(Arc::clone(&store.shared), Arc::clone(&lent.0)),
             store,
             lent,
+            entry_bytes_max: ENTRY_BYTES_MAX,
         }
     }
 
@@ -88,7 +91,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
         let unwritable = LogStoreError::unwritable(group, "log entry");
         let body = encode_entry::<C>(entry, buffer).map_err(unwritable)?;
         let bytes = body.len();
-        if bytes > ENTRY_BYTES_MAX {
+        if bytes > self.entry_bytes_max {
             return Err(LogStoreError::EntryTooLarge {
                 group,
                 index,

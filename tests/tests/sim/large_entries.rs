@@ -159,6 +159,50 @@ async fn command_check_accepts_the_limit_and_refuses_one_byte_more() {
     leader.group(1).write(largest).await.unwrap();
 }
 
+/// An element of a command. Every encoding turns a low `Large` into a `Small`.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(untagged)]
+enum Parameter {
+    Small(u8),
+    Large(u64),
+    Text(String),
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_check_measures_a_list_that_only_starts_with_a_byte() {
+    let cluster = SimCluster::start(small_limits(1)).await;
+    // The list and the number take one byte each, and the length of the text five.
+    let check = |size: usize| {
+        let list = vec![Parameter::Small(1), Parameter::Text("x".repeat(size - 7))];
+        cluster.node(1).transport.check_command(&list)
+    };
+    check(MIB).unwrap();
+    assert_matches!(check(MIB + 1), Err(CodecError::TooLong { size, limit: MIB }) if size == MIB + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_check_refuses_a_small_command_that_a_member_would_misread() {
+    let mut spec = small_limits(1);
+    spec.versions.insert(3, Versions::new(3, 4).unwrap());
+    let mut cluster = SimCluster::start(spec).await;
+    let check = |cluster: &SimCluster, parameter: Parameter| {
+        let command = (Some(None::<u8>), parameter);
+        cluster.node(1).transport.check_command(&command)
+    };
+    assert_matches!(
+        check(&cluster, Parameter::Small(1)),
+        Err(CodecError::Misread { .. })
+    );
+
+    cluster.upgrade(3, Versions::SPOKEN).await;
+    cluster.node(1).link_up(3).await;
+    check(&cluster, Parameter::Small(1)).unwrap();
+    assert_matches!(
+        check(&cluster, Parameter::Large(1)),
+        Err(CodecError::Misread { .. })
+    );
+}
+
 /// Follows the first remedy in `docs/errors.md`.
 #[tokio::test(start_paused = true)]
 async fn raising_the_limit_commits_an_entry_above_it() {

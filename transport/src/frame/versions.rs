@@ -27,6 +27,19 @@ pub(crate) const fn has_parts(version: u16) -> bool {
     version >= 8
 }
 
+/// Returns whether a leader on this protocol version may write a list of `u8` as a byte string in an
+/// entry of any size.
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
+pub(crate) const fn has_ambiguous_bytes(version: u16) -> bool {
+    version == 8
+}
+
+/// Returns whether an entry on a link of this protocol version may contain packed lists of `u8`.
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
+pub(crate) const fn has_packed_lists(version: u16) -> bool {
+    version >= 9
+}
+
 /// An inclusive range of protocol versions that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {

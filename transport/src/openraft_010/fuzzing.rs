@@ -62,7 +62,7 @@ fn append_again<C: RaftTypeConfig>(
     bytes: &[u8],
     form: ValueForm,
 ) -> Result<Result<Bytes, CodecError>, WireError> {
-    decode_append::<C>(bytes, form).map(|request| {
+    decode_append::<C>(bytes, form.into()).map(|request| {
         let frame = AppendSplitter::new(request, whole(form)).next_frame()?;
         Ok(frame.map_or_else(Bytes::new, |frame| frame.body))
     })
@@ -126,5 +126,5 @@ pub fn append_frame<C: RaftTypeConfig>(
 
 /// Decodes the request in a frame, as a follower would. Returns `None` if the bytes are rejected.
 pub fn append_request<C: RaftTypeConfig>(body: &[u8]) -> Option<AppendEntriesRequest<C>> {
-    decode_append::<C>(body, ValueForm::Named).ok()
+    decode_append::<C>(body, ValueForm::Named.into()).ok()
 }

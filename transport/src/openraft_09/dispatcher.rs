@@ -133,10 +133,12 @@ where
 
     /// Protocol rule R18: handles an append, with or without entries.
     async fn append(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Refusal> {
-        let form = form_of(context.method);
-        let request = offload::decode(body, move |body| decode_append::<C>(body, form)).await;
-        let request =
-            request.map_err(|error| self.dispatcher.undecodable_append(context, error))?;
+        let refusals = &self.dispatcher.refusals;
+        let decoder = refusals.decoder(context);
+        let request = offload::decode(body, move |body| decode_append::<C>(body, decoder)).await;
+        let request = request
+            .map_err(|error| self.dispatcher.undecodable_append(context, error))
+            .inspect_err(|refusal| refusals.record(context, refusal))?;
         self.dispatcher.check_origin(context, &request.vote)?;
         let range = AppendRange::of(&request);
         let response = self.raft.append_entries(request).await.map_err(stopped)?;

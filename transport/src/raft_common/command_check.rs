@@ -5,58 +5,87 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::CodecError;
-use super::host_value::{ValueEncoder, ValueForm, size_up_to};
+use super::host_value::{LeaderLog, ValueEncoder, ValueForm, size_up_to};
 use super::wire::FrameLimits;
 use crate::TransportHandle;
+use crate::frame::PROTOCOL_VERSION;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
-use crate::link::Peer;
 
-/// The factor by which the encodings for unusual types may exceed the usual one.
-const FALLBACK_FACTOR: usize = 8;
+/// How commands are encoded for a peer, and how large they may be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct CommandLimit {
+    encoder: ValueEncoder,
+    bytes: usize,
+}
+
+impl CommandLimit {
+    const fn new(encoder: ValueEncoder, request_bytes: usize) -> Self {
+        Self {
+            encoder,
+            bytes: request_bytes - REQUEST_OVERHEAD_BYTES,
+        }
+    }
+
+    const fn check_size(self, size: usize) -> Result<(), CodecError> {
+        let limit = self.bytes;
+        if size > limit {
+            return Err(CodecError::TooLong { size, limit });
+        }
+        Ok(())
+    }
+}
 
 impl TransportHandle {
-    /// Checks that `command` is small enough to be replicated. Call this before openraft's
-    /// `client_write`, because an entry that is too large stops its group.
+    /// Checks that `command` can be replicated, and stored in the log of `quicraft-storage`. Call this
+    /// before openraft's `client_write`, because an entry that is too large, or that no encoding
+    /// preserves, stops its group.
     ///
     /// The limit is the smallest [`replicated_entry_bytes_max`] of this node and the peers to which it has
     /// a link. It is about 8 MiB while a peer uses a protocol version below 8.
     ///
-    /// The check only counts bytes, and allocates no memory for them. Only a command with more than an
-    /// eighth of the limit is also encoded, which takes a few milliseconds per MiB.
+    /// A command above the limit is only measured, which allocates no memory. Any other command is
+    /// encoded and decoded as for replication, which takes a few milliseconds per MiB.
     ///
     /// # Errors
     ///
-    /// Returns [`CodecError::TooLong`] with the size and the limit. A command that had to be encoded can
-    /// also fail with the other errors of [`ValueEncoder::encode`].
+    /// Returns [`CodecError::TooLong`] with the size and the limit, or another error of
+    /// [`ValueEncoder::encode`].
     ///
     /// [`replicated_entry_bytes_max`]: crate::TransportConfig::replicated_entry_bytes_max
     pub fn check_command<D: Serialize + DeserializeOwned>(
         &self,
         command: &D,
     ) -> Result<(), CodecError> {
-        let (encoder, limit) = self.command_limit();
-        let mut size = size_up_to(command, usize::MAX);
-        if (limit / FALLBACK_FACTOR..=limit).contains(&size) {
-            size = encoder.encode(command, limit, &mut BytesMut::new())?.0;
+        let packed_size = size_up_to(command, usize::MAX)?;
+        for limit in self.command_limits() {
+            limit.check_size(packed_size)?;
+            let mut bytes = BytesMut::new();
+            let size =
+                LeaderLog::default().write(limit.encoder, (0, command), limit.bytes, &mut bytes)?;
+            limit.check_size(size)?;
         }
-        match size > limit {
-            true => Err(CodecError::TooLong { size, limit }),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
-    /// Returns the encoder and the limit for the peer that accepts the least.
-    fn command_limit(&self) -> (ValueEncoder, usize) {
-        let peers = self.local.peers().into_iter();
-        let members = peers.filter(|peer| self.local.is_member(peer.id()));
-        let least = members.min_by_key(Peer::request_bytes_max);
-        let (encoder, request_bytes) = match least.as_ref().map(FrameLimits::of) {
-            Some(limits) => (limits.encoder, limits.request_bytes),
-            None => (
-                ValueForm::Named.encoder().for_appends(),
+    /// Returns the distinct limits of the members, starting with the lowest, or this node's own limit if
+    /// it has no peers.
+    fn command_limits(&self) -> Vec<CommandLimit> {
+        let mut limits = Vec::new();
+        for peer in self.local.peers() {
+            let frames = FrameLimits::of(&peer);
+            let limit = CommandLimit::new(frames.encoder, frames.request_bytes);
+            if self.local.is_member(peer.id()) && !limits.contains(&limit) {
+                limits.push(limit);
+            }
+        }
+        if limits.is_empty() {
+            let encoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
+            limits.push(CommandLimit::new(
+                encoder,
                 self.config().request_bytes_max(),
-            ),
-        };
-        (encoder, request_bytes - REQUEST_OVERHEAD_BYTES)
+            ));
+        }
+        limits.sort_by_key(|limit| limit.bytes);
+        limits
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::io::AsyncRead;
 
+use super::ambiguous_bytes::EntryRefusals;
 use super::codec::in_full;
 use super::line::{Line, RaftTypes};
 use super::node_ids::NodeIds;
@@ -15,6 +16,7 @@ use super::snapshot_watch::{EventSink, SnapshotWatch, Watched};
 use super::wire::{
     SnapshotOfferReply, SnapshotOfferRequest, SnapshotReply, WireError, encode, transfer_length,
 };
+use crate::link::Peer;
 use crate::service::CallContext;
 use crate::{Event, GroupId, Refusal, RefusalCode, SnapshotDirection, TransportHandle};
 
@@ -27,6 +29,7 @@ pub(crate) struct Dispatcher<C: RaftTypes, S: SnapshotIo> {
     identity: Result<(), Refusal>,
     snapshots: Arc<SnapshotKeeper<C, S>>,
     raise: EventSink,
+    pub(crate) refusals: EntryRefusals,
 }
 
 impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
@@ -42,8 +45,14 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         let identity = check_raft_id(handle, group, ids.number(raft));
         let raising = handle.clone();
         let raise = Arc::new(move |event| raising.raise(event));
+        let linked = handle.clone();
+        let refusing_link = move |node| {
+            let peer = linked.local.known_peer(node);
+            peer.filter(Peer::has_undecodable_entry)?.status().link_id
+        };
         Self {
             identity,
+            refusals: EntryRefusals::new(Box::new(refusing_link)),
             ..Self::with_parts(ids, group, snapshots, raise, spawn_on(handle))
         }
     }
@@ -62,6 +71,7 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             identity: Ok(()),
             snapshots: SnapshotKeeper::new(group, snapshots, spawn),
             raise,
+            refusals: EntryRefusals::new(Box::new(|_| None)),
         }
     }
 

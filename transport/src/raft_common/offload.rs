@@ -14,9 +14,10 @@ use crate::task::spawn_blocking;
 /// millisecond for this much.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
-/// Returns whether `entries` are too large to be encoded on an async worker.
+/// Returns whether `entries` are too large to be encoded on an async worker. Entries that cannot be
+/// measured count as large.
 pub(crate) fn are_large<E: Serialize>(entries: &[E]) -> bool {
-    is_large(size_up_to(entries, INLINE_BYTES_MAX))
+    size_up_to(entries, INLINE_BYTES_MAX).map_or(true, is_large)
 }
 
 /// Returns whether a request of `bytes` bytes is too large to be decoded on an async worker.

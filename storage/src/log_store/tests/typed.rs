@@ -13,12 +13,12 @@ use openraft::storage::{
 use openraft::testing::log_id;
 use openraft::type_config::alias::{EntryOf, VoteOf};
 use openraft::vote::RaftVote as _;
-use quicraft_transport::GroupId;
+use quicraft_transport::{GroupId, TransportConfig};
 use serde::{Deserialize, Serialize};
 
 use super::super::codec::{decode_entry, encode_entry};
 use super::super::format::{HEAD_BYTES, HEADER_BYTES};
-use super::super::limits::{APPEND_BYTES, ENTRY_BYTES_MAX};
+use super::super::limits::APPEND_BYTES;
 use super::super::{GroupLog, LogStore, LogStoreError, LogStoreOptions, StoredLogs};
 
 /// A command that decodes correctly only if it was encoded with field names, because `memo` is
@@ -29,6 +29,8 @@ struct Transfer {
     memo: Option<u64>,
     moves: Vec<(u64, u64)>,
     text: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    signature: Vec<u8>,
 }
 
 impl fmt::Display for Transfer {
@@ -57,6 +59,7 @@ fn with_text(index: u64, text: String) -> EntryOf<Named> {
         memo: None,
         moves: vec![(5, 0)],
         text,
+        signature: Vec::new(),
     };
     let id = log_id::<Named>(1, "ada".to_owned(), index);
     EntryOf::<Named>::new(id, EntryPayload::Normal(transfer))
@@ -220,18 +223,42 @@ async fn out_of_order_and_oversized_entries_are_refused() {
             "{refused}"
         );
     }
+    log.entry_bytes_max = 1 << 20;
     let text = |bytes| "x".repeat(bytes);
     let rest = size_without_text();
-    let past = with_text(1, text(ENTRY_BYTES_MAX - rest + 1));
+    let past = with_text(1, text(log.entry_bytes_max - rest + 1));
     let refused = log.append([past], IOFlushed::noop()).await.unwrap_err();
-    let bytes = ENTRY_BYTES_MAX + 1;
+    let bytes = log.entry_bytes_max + 1;
     assert!(
         matches!(source(&refused), LogStoreError::EntryTooLarge { bytes: it, .. } if *it == bytes),
         "{refused}"
     );
-    let at = with_text(1, text(ENTRY_BYTES_MAX - rest));
+    let at = with_text(1, text(log.entry_bytes_max - rest));
     log.blocking_append([at]).await.unwrap();
     assert_eq!(indexes(&mut log).await, [0, 1]);
+}
+
+/// The entry exceeds the queue, a segment and the cache.
+#[tokio::test]
+async fn largest_entry_that_the_transport_replicates_by_default_survives_a_restart() {
+    let bytes = TransportConfig::default().replicated_entry_bytes_max;
+    let mut largest = with_text(0, "x".repeat(bytes));
+    if let EntryPayload::Normal(transfer) = &mut largest.payload {
+        transfer.signature = vec![1, 200];
+    }
+    let entries = [largest, transfer(1)];
+    let directory = tempfile::tempdir().unwrap();
+    let open = || LogStore::open(directory.path(), LogStoreOptions::default()).unwrap();
+
+    let store = open();
+    let mut log = store.group::<Named>(GROUP).unwrap();
+    log.blocking_append(entries.clone()).await.unwrap();
+    drop(log);
+    store.close().await.unwrap();
+
+    let mut log = open().group::<Named>(GROUP).unwrap();
+    let mut reader = log.get_log_reader().await;
+    assert!(reader.try_get_log_entries(..).await.unwrap() == entries);
 }
 
 /// Returns the number of parts that an append of entries with these `sizes` is split into.

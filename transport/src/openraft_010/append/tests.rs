@@ -333,7 +333,7 @@ async fn a_long_request_is_split_and_acknowledged_once() {
     assert!(played.poll().await.is_none());
     let mut indexes = Vec::new();
     while let Ok(frame) = played.frames.try_recv() {
-        let part = decode_append::<TestConfig>(&frame, ValueForm::Positional).unwrap();
+        let part = decode_append::<TestConfig>(&frame, ValueForm::Positional.into()).unwrap();
         indexes.push((part.prev_log_id.unwrap().index(), part.entries.len()));
     }
     assert_eq!(indexes, [(9, 2), (11, 2)]);
@@ -666,7 +666,7 @@ async fn a_peer_that_has_stalled_gets_one_entry_until_it_answers() {
     assert_eq!(acknowledged(played.next().await), 0);
     assert!(played.poll().await.is_none());
     let frame = played.frames.try_recv().unwrap();
-    let sent = decode_append::<TestConfig>(&frame, ValueForm::Positional).unwrap();
+    let sent = decode_append::<TestConfig>(&frame, ValueForm::Positional.into()).unwrap();
     assert_eq!(sent.entries, [entry(3, 1, 1, "x")]);
     assert_eq!(played.sent(), 0, "nothing is sent after the entry");
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
@@ -22,7 +22,6 @@ use crate::openraft_010::compat::outcome_of;
 use crate::openraft_010::sharing;
 use crate::openraft_010::wire::{AppendReply, decode_append, end_of};
 use crate::raft_common::dispatcher::internal;
-use crate::raft_common::line::form_of;
 use crate::raft_common::offload;
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::wire::WireError;
@@ -65,8 +64,11 @@ where
         requests: AppendStreamRequests,
     ) -> AppendStreamReplies {
         let (service, version) = (Arc::new(self), context.version);
-        let (checking, form) = (Arc::clone(&service), form_of(context.method));
-        let decode = move |body: &Bytes| sharing(body, |it| decode_append::<C>(it, form));
+        let checking = Arc::clone(&service);
+        let dispatcher = Arc::clone(&service.dispatcher);
+        let stream_context = context.clone();
+        let decoder = dispatcher.refusals.decoder(&context);
+        let decode = move |body: &Bytes| sharing(body, |body| decode_append::<C>(body, decoder));
         let decoded = Box::pin(requests.then(move |body| offload::decode(body, decode)));
         // Accepting a frame after one that was refused would leave a gap in the log.
         let decoded = decoded.scan(false, move |refused, request| {
@@ -81,6 +83,8 @@ where
             unconstrained(async move { service.append(request?, version).await })
         });
         let replies = replies.buffered(SESSION_REQUESTS_MAX);
+        let replies = replies
+            .inspect_err(move |refusal| dispatcher.refusals.record(&stream_context, refusal));
         Box::pin(stream::unfold(
             Some((replies, None)),
             move |state| async move {

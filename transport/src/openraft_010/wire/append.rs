@@ -20,7 +20,7 @@ use super::entry::{decode_entry, encode_entry};
 use super::{COMMIT_DELAYS_SINCE, HINTS_AND_TRANSFER_VOTES_SINCE, check_membership};
 use crate::openraft_010::compat::{AppendOutcome, conflict, higher_vote, split_hint};
 use crate::raft_common::codec::CodecError;
-use crate::raft_common::host_value::{LeaderLog, ValueForm, Verified};
+use crate::raft_common::host_value::{EntryDecoder, LeaderLog, Verified};
 use crate::raft_common::offload::{are_large, offload};
 use crate::raft_common::wire::entries::LENGTH_BYTES;
 use crate::raft_common::wire::{
@@ -180,11 +180,11 @@ pub(crate) fn end_of<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Op
 /// Decodes the request in a frame and checks that a correct leader could have sent it.
 pub(crate) fn decode_append<C: RaftTypeConfig>(
     body: &[u8],
-    form: ValueForm,
+    decoder: EntryDecoder,
 ) -> Result<AppendEntriesRequest<C>, WireError> {
     let (head, entries) = decode_head::<C>(body)?;
     let prev_index = head.prev_log_id.as_ref().map(|prev| prev.index());
-    let read = |entry: &[u8]| decode_entry::<C>(form, entry);
+    let read = |entry: &[u8]| decode_entry::<C>(decoder, entry);
     let entries = decode_entries(entries, prev_index, read, |entry: &C::Entry| {
         if let Some(membership) = entry.get_membership() {
             check_membership::<C>(&membership)?;

@@ -12,7 +12,7 @@ use openraft::type_config::alias::{CommittedLeaderIdOf, EntryPayloadOf, LogIdOf}
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
 
 use crate::raft_common::codec::{Codec as _, CodecError, RaftCodec};
-use crate::raft_common::host_value::{LeaderLog, ValueForm, decode_entry_value};
+use crate::raft_common::host_value::{EntryDecoder, LeaderLog, ValueForm};
 use crate::raft_common::wire::entries::with_length;
 use crate::raft_common::wire::{self, FrameLimits};
 
@@ -56,20 +56,17 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
 
 /// Decodes an entry that occupies all of `bytes`.
 pub(super) fn decode_entry<C: RaftTypeConfig>(
-    form: ValueForm,
+    decoder: EntryDecoder,
     bytes: &[u8],
 ) -> Result<C::Entry, CodecError> {
-    let (ValueForm::Named, [COMMAND, length, rest @ ..]) = (form, bytes) else {
-        return decode_entry_value(form, bytes);
+    let (ValueForm::Named, [COMMAND, length, rest @ ..]) = (decoder.form, bytes) else {
+        return decoder.decode(bytes);
     };
     let (log_id, command) = rest
         .split_at_checked(usize::from(*length))
         .ok_or_else(|| CodecError::Decode("the entry's log ID is truncated".into()))?;
     let log_id = RaftCodec::decode(log_id)?;
-    Ok(C::Entry::new_normal(
-        log_id,
-        decode_entry_value(form, command)?,
-    ))
+    Ok(C::Entry::new_normal(log_id, decoder.decode(command)?))
 }
 
 /// Returns the log ID and the command of `entry`. Returns `None` if the entry contains no command,
@@ -123,7 +120,7 @@ mod tests {
         ] {
             let bytes = encoded(&entry);
             assert!(hex(&bytes).starts_with(begin), "{}", hex(&bytes));
-            let read = decode_entry::<TestConfig>(ValueForm::Named, &bytes);
+            let read = decode_entry::<TestConfig>(ValueForm::Named.into(), &bytes);
             assert_eq!(read.unwrap(), entry);
         }
     }
@@ -132,7 +129,7 @@ mod tests {
     fn truncated_entry_is_rejected() {
         let bytes = encoded(&entry(3, 1, 5, "ab"));
         for end in 0..bytes.len() {
-            let read = decode_entry::<TestConfig>(ValueForm::Named, &bytes[..end]);
+            let read = decode_entry::<TestConfig>(ValueForm::Named.into(), &bytes[..end]);
             assert!(read.is_err(), "{end}");
         }
     }

@@ -38,7 +38,7 @@ fn candidate(term: u64, node: u64) -> VoteOf<TestConfig> {
 }
 
 fn decoded(frame: &[u8]) -> Result<AppendEntriesRequest<TestConfig>, WireError> {
-    decode_append(frame, ValueForm::Positional)
+    decode_append(frame, ValueForm::Positional.into())
 }
 
 /// Protocol rules R4, V1: the version numbers and method numbers have the specified values.

@@ -7,7 +7,7 @@ use openraft09::{NodeId, RaftLogId, RaftTypeConfig};
 
 use super::{Ids, LogId, Vote};
 use crate::raft_common::codec::CodecError;
-use crate::raft_common::host_value::{LeaderLog, ValueForm, decode_entry_value};
+use crate::raft_common::host_value::{EntryDecoder, LeaderLog};
 use crate::raft_common::wire::{
     AppendHead, FrameLimits, UnsendableEntry, WireError, check_voters, decode, decode_entries,
     decode_head, encode_entry, encode_tagged, encode_with_length, split_tag,
@@ -73,11 +73,11 @@ pub(crate) fn encode_append<C: RaftTypeConfig>(
 /// Decodes the request in a frame and checks that a correct leader could have sent it.
 pub(crate) fn decode_append<C: RaftTypeConfig>(
     body: &[u8],
-    form: ValueForm,
+    decoder: EntryDecoder,
 ) -> Result<AppendEntriesRequest<C>, WireError> {
     let (head, entries) = decode_head::<Ids<C::NodeId>>(body)?;
     let prev_index = head.prev_log_id.as_ref().map(|prev| prev.index);
-    let read = |entry: &[u8]| decode_entry_value(form, entry);
+    let read = |entry: &[u8]| decoder.decode(entry);
     let entries = decode_entries(entries, prev_index, read, |entry: &C::Entry| {
         if let Some(membership) = entry.get_membership() {
             let has_node = |id: &C::NodeId| membership.get_node(id).is_some();

@@ -67,7 +67,7 @@ fn append_frames_match_golden_bytes() {
         "0b00000004020101030207010302060600000004020801016107000000040209010262\
          63"
     );
-    let back = decode_append::<TestConfig>(&frame, ValueForm::Positional).unwrap();
+    let back = decode_append::<TestConfig>(&frame, ValueForm::Positional.into()).unwrap();
     assert_eq!(
         (back.vote, back.prev_log_id),
         (request.vote, request.prev_log_id)
@@ -187,15 +187,15 @@ fn implausible_messages_are_refused() {
     let mut gap = request(&["a", "b"]);
     gap.entries[1].log_id.index = 10;
     assert!(
-        decode_append::<TestConfig>(&whole(&gap), ValueForm::Positional).is_err(),
+        decode_append::<TestConfig>(&whole(&gap), ValueForm::Positional.into()).is_err(),
         "a gap"
     );
     let mut candidate = request(&[]);
     candidate.vote = Vote::new(4, 2);
-    assert!(decode_append::<TestConfig>(&whole(&candidate), ValueForm::Positional).is_err());
+    assert!(decode_append::<TestConfig>(&whole(&candidate), ValueForm::Positional.into()).is_err());
     let mut empty = request(&["a"]);
     empty.entries[0].payload = EntryPayload::Membership(Membership::new(vec![BTreeSet::new()], ()));
-    assert!(decode_append::<TestConfig>(&whole(&empty), ValueForm::Positional).is_err());
+    assert!(decode_append::<TestConfig>(&whole(&empty), ValueForm::Positional.into()).is_err());
 
     let leader = VoteRequest::new(Vote::new_committed(5, 3), None);
     assert!(
@@ -252,7 +252,7 @@ fn response_is_validated_against_the_sent_range() {
 proptest::proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-        drop(decode_append::<TestConfig>(&bytes, ValueForm::Positional));
+        drop(decode_append::<TestConfig>(&bytes, ValueForm::Positional.into()));
         drop(AppendReply::<u64>::decode(&bytes));
         drop(VoteRequestBody::<u64>::decode(&bytes));
         drop(VoteReply::<u64>::decode(&bytes));

@@ -17,10 +17,9 @@ pub(super) enum Encoding {
     /// MessagePack with names, which suits almost every value.
     MessagePack,
     /// Like `MessagePack`, but each `Vec<u8>` is written as a byte string, which takes a third less
-    /// space. It is also much faster, but the byte string decodes as a sequence again only if the
-    /// type's `Deserialize` implementation explicitly asks for a sequence. A later version of the type
-    /// might not, so this is the first choice only in append frames, which are never stored, and only
-    /// until the peer fails to decode an entry.
+    /// space. The byte string decodes as a sequence again only if the type's `Deserialize`
+    /// implementation explicitly asks for a sequence. A later version of the type might not, so this is
+    /// only for values that cannot be sent otherwise.
     PackedMessagePack,
     /// JSON, so that every value that round-trips through serde_json is supported by construction.
     Json,
@@ -32,11 +31,17 @@ pub(super) enum Encoding {
 }
 
 impl Encoding {
-    /// The encodings to try after both kinds of MessagePack, in order.
-    pub(super) const FALLBACKS: [Self; 3] = [Self::Json, Self::Tree, Self::Positional];
+    /// The encodings to try after plain MessagePack, in order.
+    pub(super) const FALLBACKS: [Self; 4] = [
+        Self::PackedMessagePack,
+        Self::Json,
+        Self::Tree,
+        Self::Positional,
+    ];
 
     /// Returns the tag byte that precedes a value and identifies its encoding. No encoding has the
-    /// tag 2, which marks a log entry whose log ID and command are encoded separately.
+    /// tag 2, which marks a log entry whose log ID and command are encoded separately, or the tag 5,
+    /// which marks [packed lists](super::lists).
     pub(super) const fn tag(self) -> u8 {
         match self {
             Self::MessagePack | Self::PackedMessagePack => 0,

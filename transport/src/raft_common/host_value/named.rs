@@ -71,14 +71,20 @@ impl io::Write for Appended<'_> {
 }
 
 /// Returns the size that `value` has with packed bytes, without storing them. Stops counting once the
-/// size exceeds `limit`, or if serialization fails.
-pub(crate) fn size_up_to<T: Serialize + ?Sized>(value: &T, limit: usize) -> usize {
-    let mut serializer = Serializer::new(Counted { size: 0, limit })
-        .with_struct_map()
-        .with_human_readable()
-        .with_bytes(BytesMode::ForceIterables);
-    drop(value.serialize(&mut serializer));
-    serializer.get_ref().size
+/// size exceeds `limit`.
+pub(crate) fn size_up_to<T: Serialize + ?Sized>(
+    value: &T,
+    limit: usize,
+) -> Result<usize, CodecError> {
+    let count = |bytes_mode| {
+        let mut counted = Counted { size: 0, limit };
+        match write(value, bytes_mode, &mut counted) {
+            Err(error) if counted.size <= limit => Err(error),
+            _ => Ok(counted.size),
+        }
+    };
+    // rmp-serde fails to pack a list that starts with a `u8` and continues with something else.
+    count(BytesMode::ForceIterables).or_else(|_| count(BytesMode::Normal))
 }
 
 /// An `io::Write` adapter that only counts, and fails above a limit.
@@ -162,6 +168,19 @@ pub(super) fn check_shape(bytes: &[u8]) -> Result<(), CodecError> {
         0 => Ok(()),
         rest => Err(CodecError::Trailing { rest }),
     }
+}
+
+/// Returns whether the valid MessagePack in `bytes` contains a byte string.
+pub(super) fn has_byte_string(mut bytes: &[u8]) -> bool {
+    while let Some(&marker) = bytes.split_off_first() {
+        let marker = Marker::from_u8(marker);
+        if matches!(marker, Marker::Bin8 | Marker::Bin16 | Marker::Bin32) {
+            return true;
+        }
+        let (data, _) = follows(marker, &mut bytes).unwrap_or_default();
+        bytes = bytes.get(data..).unwrap_or_default();
+    }
+    false
 }
 
 /// Skips one value at nesting level `depth`.

@@ -5,13 +5,12 @@
 //! values of other formats, such a command therefore identifies itself by the name of a newtype struct.
 
 use std::cell::RefCell;
-use std::fmt;
 
 use bytes::Bytes;
-use serde::ser::{Impossible, Serialize, Serializer};
+use serde::ser::{Serialize, Serializer};
 
 /// The name of the newtype struct around a [`Verbatim`] byte string. Formats do not encode it.
-const NAME: &str = "$quicraft::Verbatim";
+pub(super) const NAME: &str = "$quicraft::Verbatim";
 
 thread_local! {
     /// The input of the current call of [`sharing`].
@@ -61,74 +60,9 @@ pub fn sharing<T>(input: &Bytes, decode: impl FnOnce(&[u8]) -> T) -> T {
     decoded
 }
 
-/// Returns whether `value` serializes as nothing but a [`Verbatim`] byte string.
-pub(super) fn is_verbatim<T: Serialize>(value: &T) -> bool {
-    value.serialize(Probe).is_ok()
-}
-
-/// A serializer that accepts only a [`Verbatim`] value, and does not look inside any value.
-struct Probe;
-
-/// Implements methods of [`Probe`] that refuse their value.
-macro_rules! refuse {
-    ($($method:ident $(<$value:ident>)? ($($argument:ty),*) -> $output:ty;)*) => {$(
-        fn $method $(<$value: Serialize + ?Sized>)? (self, $(_: $argument),*) -> Result<$output, fmt::Error> {
-            Err(fmt::Error)
-        }
-    )*};
-}
-
-type Name = &'static str;
-type Never = Impossible<(), fmt::Error>;
-
-impl Serializer for Probe {
-    type Ok = ();
-    type Error = fmt::Error;
-    type SerializeSeq = Never;
-    type SerializeTuple = Never;
-    type SerializeTupleStruct = Never;
-    type SerializeTupleVariant = Never;
-    type SerializeMap = Never;
-    type SerializeStruct = Never;
-    type SerializeStructVariant = Never;
-
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: Name, _: &T) -> fmt::Result {
-        (name == NAME).then_some(()).ok_or(fmt::Error)
-    }
-
-    refuse! {
-        serialize_bool(bool) -> ();
-        serialize_i8(i8) -> ();
-        serialize_i16(i16) -> ();
-        serialize_i32(i32) -> ();
-        serialize_i64(i64) -> ();
-        serialize_u8(u8) -> ();
-        serialize_u16(u16) -> ();
-        serialize_u32(u32) -> ();
-        serialize_u64(u64) -> ();
-        serialize_f32(f32) -> ();
-        serialize_f64(f64) -> ();
-        serialize_char(char) -> ();
-        serialize_str(&str) -> ();
-        serialize_bytes(&[u8]) -> ();
-        serialize_none() -> ();
-        serialize_some<T>(&T) -> ();
-        serialize_unit() -> ();
-        serialize_unit_struct(Name) -> ();
-        serialize_unit_variant(Name, u32, Name) -> ();
-        serialize_newtype_variant<T>(Name, u32, Name, &T) -> ();
-        serialize_seq(Option<usize>) -> Never;
-        serialize_tuple(usize) -> Never;
-        serialize_tuple_struct(Name, usize) -> Never;
-        serialize_tuple_variant(Name, u32, Name, usize) -> Never;
-        serialize_map(Option<usize>) -> Never;
-        serialize_struct(Name, usize) -> Never;
-        serialize_struct_variant(Name, u32, Name, usize) -> Never;
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::probe::is_verbatim;
     use super::*;
 
     #[test]

@@ -14,7 +14,8 @@ use serde::de::DeserializeOwned;
 
 use super::digest::digest;
 use super::encoding::Encoding;
-use super::{ValueEncoder, verbatim};
+use super::entry::EntryEncoding;
+use super::{ValueEncoder, probe};
 use crate::link::lock;
 use crate::raft_common::codec::CodecError;
 
@@ -30,7 +31,7 @@ pub(crate) struct Verified {
 struct Run {
     leader: u64,
     encoder: ValueEncoder,
-    encoding: Encoding,
+    encoding: EntryEncoding,
     indexes: Range<u64>,
 }
 
@@ -60,27 +61,29 @@ impl LeaderLog {
         bytes_max: usize,
         into: &mut BytesMut,
     ) -> Result<usize, CodecError> {
-        let known = match verbatim::is_verbatim(value) {
-            true => Some(Encoding::MessagePack),
-            false => self.encoding_of(encoder, index),
+        let known = if probe::is_verbatim(value) {
+            Some(EntryEncoding::General(Encoding::MessagePack))
+        } else {
+            self.encoding_of(encoder, index)
         };
-        if let Some(size) = known.and_then(|it| encoder.write_as(it, value, bytes_max, into)) {
+        if let Some(encoding) = known
+            && let Some(size) = encoder.write_entry_as(encoding, value, bytes_max, into)
+        {
             return Ok(size);
         }
-        let (encoded, encoding) = encoder.choose(value, bytes_max, into);
-        let (size, _) = encoded?;
+        let (size, encoding) = encoder.choose_for_entry(value, bytes_max, into)?;
         self.record(encoder, index, encoding);
         Ok(size)
     }
 
-    fn encoding_of(&self, encoder: ValueEncoder, index: u64) -> Option<Encoding> {
+    fn encoding_of(&self, encoder: ValueEncoder, index: u64) -> Option<EntryEncoding> {
         let (verified, leader) = self.0.as_ref()?;
         let run = lock(&verified.run);
         let run = run.as_ref().filter(|it| it.indexes.contains(&index))?;
         ((run.leader, run.encoder) == (*leader, encoder)).then_some(run.encoding)
     }
 
-    fn record(&self, encoder: ValueEncoder, index: u64, encoding: Encoding) {
+    fn record(&self, encoder: ValueEncoder, index: u64, encoding: EntryEncoding) {
         let Some(&(ref verified, leader)) = self.0.as_ref() else {
             return;
         };
@@ -111,6 +114,7 @@ mod tests {
     use serde::{Deserialize, Deserializer};
 
     use super::*;
+    use crate::frame::PROTOCOL_VERSION;
     use crate::raft_common::host_value::{ValueForm, decode_entry_value};
 
     thread_local! {
@@ -129,7 +133,7 @@ mod tests {
         }
     }
 
-    const ENCODER: ValueEncoder = ValueForm::Named.encoder().for_appends();
+    const ENCODER: ValueEncoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
 
     /// Sends the entries at `indexes` as the leader of `term`, and returns how many were verified.
     fn verifications(verified: &Arc<Verified>, term: u64, indexes: Range<u64>) -> u32 {

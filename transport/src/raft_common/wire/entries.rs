@@ -6,10 +6,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{WireError, check_leader_vote, decode};
-use crate::frame::has_parts;
+use crate::frame::PROTOCOL_VERSION;
 use crate::link::Peer;
 use crate::raft_common::codec::{Codec, CodecError, RaftCodec};
-use crate::raft_common::host_value::{LeaderLog, ValueEncoder};
+use crate::raft_common::host_value::{AmbiguousBytes, LeaderLog, ValueEncoder};
 use crate::raft_common::line::RaftTypes;
 use crate::raft_limits::{APPEND_ENTRIES_MAX, CODEC_INPUT_BYTES_MAX};
 
@@ -49,17 +49,13 @@ impl FrameLimits {
     /// proposals. A log can already contain such an entry, and the group cannot commit anything
     /// further until that entry is replicated.
     pub(crate) fn of(peer: &Peer) -> Self {
-        let (request_bytes, encoder) = (peer.request_bytes_max(), ValueEncoder::for_peer(peer));
+        let request_bytes = peer.request_bytes_max();
+        let version = peer.version().unwrap_or(PROTOCOL_VERSION);
         Self {
             frame_bytes: peer.frame_bytes_max(),
             request_bytes,
             entry_bytes: request_bytes.saturating_sub(HEAD_BYTES_MAX),
-            encoder: match peer.version().is_none_or(has_parts) {
-                // The peer's version of the type may accept a `Vec<u8>` only as a sequence.
-                true if peer.has_undecodable_entry() => encoder.for_appends().without_packing(),
-                true => encoder.for_appends(),
-                false => encoder,
-            },
+            encoder: ValueEncoder::for_version(version).for_entries(version),
         }
     }
 
@@ -183,7 +179,9 @@ pub(crate) fn decode_head<C: RaftTypes>(
 /// validates each entry and returns its log index.
 ///
 /// If the application cannot decode an entry, this returns the entries before it, so that the log
-/// advances as far as possible. If the very first entry cannot be decoded, this returns an error.
+/// advances as far as possible. If the very first entry cannot be decoded, this returns an error. So does
+/// an entry with [`AmbiguousBytes`], because that refusal must reach the leader, which reads no response
+/// after a partial one.
 pub(crate) fn decode_entries<E>(
     mut body: &[u8],
     prev_index: Option<u64>,
@@ -199,7 +197,7 @@ pub(crate) fn decode_entries<E>(
         }
         let entry = match decode(split_part(&mut body)?) {
             Ok(entry) => entry,
-            Err(_) if !entries.is_empty() => break,
+            Err(error) if !entries.is_empty() && !AmbiguousBytes::has_caused(&error) => break,
             Err(source) => {
                 let index = next_index.unwrap_or(u64::MAX);
                 return Err(WireError::Entry { index, source });

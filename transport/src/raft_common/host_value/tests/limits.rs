@@ -1,5 +1,7 @@
 //! Tests the limits on values that are not in a log yet.
 
+use std::iter;
+
 use serde::Serializer;
 
 use super::*;

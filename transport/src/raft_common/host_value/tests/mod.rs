@@ -1,6 +1,7 @@
 //! Tests the encodings with many kinds of types.
 
 mod fallbacks;
+mod followers;
 mod limits;
 mod shapes;
 mod states;

@@ -15,7 +15,7 @@ use super::fallbacks::{All, Millis, present, through_json};
 use super::*;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-enum Shape {
+pub(super) enum Shape {
     UnitVariant,
     Unit(()),
     Marker(PhantomData<u8>),
@@ -28,6 +28,7 @@ enum Shape {
     Millis(Millis),
     Set(HashSet<u16>),
     Scalar(Scalar),
+    Scalars(Vec<Scalar>),
     Nested(Option<Option<bool>>),
     Optional(Option<Inner>),
     List(Vec<Self>),
@@ -52,7 +53,7 @@ type Inner = Box<Shape>;
 /// variants are confused depends on the encoding.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-enum Scalar {
+pub(super) enum Scalar {
     All(All),
     Small(u8),
     Signed(i64),
@@ -64,33 +65,33 @@ enum Scalar {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Field {
+pub(super) struct Field {
     inner: Inner,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
-enum Internal {
+pub(super) enum Internal {
     Struct { inner: Inner },
     Newtype(Field),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", content = "content")]
-enum Adjacent {
+pub(super) enum Adjacent {
     Newtype(Inner),
     Tuple(Inner, u8),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-enum Untagged {
+pub(super) enum Untagged {
     Struct(Field),
     Tuple(Inner, u8),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Flattened {
+pub(super) struct Flattened {
     #[serde(flatten)]
     field: Field,
 }
@@ -112,7 +113,7 @@ fn scalar() -> impl Strategy<Value = Scalar> {
     ]
 }
 
-fn shape() -> impl Strategy<Value = Shape> {
+pub(super) fn shape() -> impl Strategy<Value = Shape> {
     let leaf = prop_oneof![
         Just(Shape::UnitVariant),
         Just(Shape::Unit(())),
@@ -126,6 +127,7 @@ fn shape() -> impl Strategy<Value = Shape> {
         any::<u64>().prop_map(|it| Shape::Millis(Millis(Duration::from_millis(it)))),
         hash_set(any::<u16>(), 0..9).prop_map(Shape::Set),
         scalar().prop_map(Shape::Scalar),
+        vec(scalar(), 0..4).prop_map(Shape::Scalars),
         any::<Option<Option<bool>>>().prop_map(Shape::Nested),
     ];
     leaf.prop_recursive(4, 24, 2, |shape| {
@@ -181,7 +183,7 @@ proptest! {
 
     #[test]
     fn damaged_encoding_never_panics(value in shape(), at: prop::sample::Index, byte: u8) {
-        for encoding in iter::once(Encoding::PackedMessagePack).chain(Encoding::FALLBACKS) {
+        for encoding in Encoding::FALLBACKS {
             let mut bytes = BytesMut::new();
             let original = digest(&value, usize::MAX).unwrap();
             if encode_tagged(encoding, &value, original, WIDE, &mut bytes).is_ok() {

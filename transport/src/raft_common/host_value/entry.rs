@@ -1,0 +1,177 @@
+//! Encodes and decodes log entries, or the commands in them.
+//!
+//! Entries are the only values that use [packed lists](super::lists). That code is kept apart from
+//! [`ValueEncoder::encode`] and [`decode_value`](super::decode_value), so that it is not compiled for
+//! every type of response or query.
+
+use bytes::{BufMut as _, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::digest::{digest, has_digest};
+use super::encoding::Encoding;
+use super::probe::is_verbatim;
+use super::{ValueEncoder, ValueForm, decode_up_to, encode_tagged, lists, named};
+use crate::frame::PROTOCOL_VERSION;
+use crate::raft_common::codec::CodecError;
+use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
+
+/// The tag of MessagePack with packed lists.
+pub(super) const LISTS: u8 = 5;
+
+const PLAIN: u8 = Encoding::MessagePack.tag();
+
+/// The encoding that has been chosen for an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EntryEncoding {
+    /// MessagePack, with packed lists if the entry has any.
+    Lists,
+    /// An encoding that other values use too.
+    General(Encoding),
+}
+
+impl ValueEncoder {
+    /// Appends an entry, and returns its size like [`Self::encode`] and the encoding that preserves it.
+    pub(super) fn choose_for_entry<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+        bytes_max: usize,
+        into: &mut BytesMut,
+    ) -> Result<(usize, EntryEncoding), CodecError> {
+        if self.packs_lists {
+            let start = into.len();
+            let original = digest(value, usize::MAX)?;
+            if let Some(size) = self.write_entry_as(EntryEncoding::Lists, value, bytes_max, into)
+                && decode_entry_value::<T>(self.form, &into[start..])
+                    .is_ok_and(|read| has_digest(&read, original))
+            {
+                return Ok((size, EntryEncoding::Lists));
+            }
+            into.truncate(start);
+        }
+        let (encoded, encoding) = self.choose(value, bytes_max, into);
+        Ok((encoded?.0, EntryEncoding::General(encoding)))
+    }
+
+    /// Works like [`Self::write_as`] for an entry.
+    pub(super) fn write_entry_as<T: Serialize>(
+        self,
+        encoding: EntryEncoding,
+        value: &T,
+        bytes_max: usize,
+        into: &mut BytesMut,
+    ) -> Option<usize> {
+        if let EntryEncoding::General(encoding) = encoding {
+            return self.write_as(encoding, value, bytes_max, into);
+        }
+        let start = into.len();
+        into.put_u8(PLAIN);
+        let written = lists::encode(value, into);
+        let size = into.len() - start - 1;
+        if let Ok(has_list) = written
+            && size <= bytes_max
+        {
+            into[start] = if has_list { LISTS } else { PLAIN };
+            return Some(size);
+        }
+        into.truncate(start);
+        None
+    }
+}
+
+/// Appends a log entry or its command for a log store. The result is longer than `bytes_max` if the value
+/// has no shorter encoding. This function is public only so that Quicraft's other crates can use it.
+///
+/// A value of up to 16 MiB is written as Quicraft 0.1.5 reads it. A larger one is written as in an append
+/// frame, so that it takes no more room than when it was replicated.
+///
+/// # Errors
+///
+/// See [`ValueEncoder::encode`].
+pub fn encode_stored_entry<T: Serialize + DeserializeOwned>(
+    value: &T,
+    bytes_max: usize,
+    into: &mut BytesMut,
+) -> Result<(), CodecError> {
+    let encoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
+    let plain = Encoding::MessagePack;
+    if is_verbatim(value) && encoder.write_as(plain, value, bytes_max, into).is_some() {
+        return Ok(());
+    }
+    let original = digest(value, usize::MAX)?;
+    match encode_tagged(plain, value, original, CODEC_INPUT_BYTES_MAX, into) {
+        Ok(_) => Ok(()),
+        Err(CodecError::TooLong { .. }) => {
+            encoder.choose_for_entry(value, bytes_max, into).map(drop)
+        }
+        Err(_) => encoder.encode(value, bytes_max, into).map(drop),
+    }
+}
+
+/// Decodes a log entry or its command, whose size the link or the log store has already limited. This
+/// function is public only so that Quicraft's other crates can use it.
+///
+/// # Errors
+///
+/// Returns the decoder's error if `bytes` is not a valid encoding of `T`.
+pub fn decode_entry_value<T: DeserializeOwned>(
+    form: ValueForm,
+    bytes: &[u8],
+) -> Result<T, CodecError> {
+    match (form, bytes) {
+        (ValueForm::Named, [LISTS, value @ ..]) => lists::decode(value),
+        _ => decode_up_to(form, bytes, usize::MAX),
+    }
+}
+
+/// Decodes the entries that one leader sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EntryDecoder {
+    pub(crate) form: ValueForm,
+    /// Whether the leader [may have written](crate::raft_common::ambiguous_bytes) a list as a byte string.
+    pub(crate) refuses_ambiguous_bytes: bool,
+}
+
+impl From<ValueForm> for EntryDecoder {
+    fn from(form: ValueForm) -> Self {
+        Self {
+            form,
+            refuses_ambiguous_bytes: false,
+        }
+    }
+}
+
+impl EntryDecoder {
+    /// Decodes an entry or its command.
+    pub(crate) fn decode<T: Serialize + DeserializeOwned>(
+        self,
+        bytes: &[u8],
+    ) -> Result<T, CodecError> {
+        let value = decode_entry_value(self.form, bytes)?;
+        if self.refuses_ambiguous_bytes
+            && let (ValueForm::Named, [PLAIN, plain @ ..]) = (self.form, bytes)
+            && !is_verbatim(&value)
+            && named::has_byte_string(plain)
+            && let Ok(other) = lists::decode_byte_strings_as_lists::<T>(plain)
+            && !has_digest(&other, digest(&value, usize::MAX)?)
+        {
+            return Err(CodecError::Decode(Box::new(AmbiguousBytes)));
+        }
+        Ok(value)
+    }
+}
+
+/// The error for a value that depends on whether a byte string stands for a list.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "protocol version 8 does not say whether a byte string is a list; no action is needed, because \
+     the leader sends the entry again without that ambiguity"
+)]
+pub(crate) struct AmbiguousBytes;
+
+impl AmbiguousBytes {
+    /// Returns whether [`EntryDecoder::decode`] has failed with this error.
+    pub(crate) fn has_caused(error: &CodecError) -> bool {
+        matches!(error, CodecError::Decode(source) if source.is::<Self>())
+    }
+}
