@@ -364,6 +364,7 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
         is_impaired: true,
         down: BTreeSet::from([5]),
         copies: vec![copy_progress()],
+        doubts: BTreeMap::new(),
     };
     vec![
         (

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use quicraft_manager::replication::Rebalancing;
-use quicraft_manager::{GroupName, GroupResult, GroupSelection};
+use quicraft_manager::{Comparison, GroupName, GroupResult, GroupSelection};
 use serde::{Deserialize, Serialize};
 
 use super::context::{Body, Context, LONG_TIMEOUT, SHORT_TIMEOUT};
@@ -100,9 +100,16 @@ pub(super) async fn compare(
     headers: HeaderMap,
 ) -> Result<Json<Vec<Compared>>, Refusal> {
     let deadline = deadline_of(&headers, LONG_TIMEOUT)?;
-    let results = manager
-        .compare_replicas(GroupSelection::All, deadline)
-        .await;
+    // The `meta` group has a result only if it is named, or if its replicas differ.
+    let mut groups = GroupSelection::All;
+    if let Ok(state) = manager.cluster_state() {
+        let names = state.groups.keys().cloned().chain(manager.group_names());
+        groups = GroupSelection::Some(names.collect());
+    }
+    let mut results = manager.compare_replicas(groups, deadline).await;
+    // An application's own `meta` group may have no digests.
+    let is_empty = |found: &Comparison| found.digests.is_empty() && found.skipped.is_empty();
+    results.retain(|compared| !compared.result.as_ref().is_ok_and(is_empty));
     let results = results
         .into_iter()
         .map(|GroupResult { group, result, .. }| {

@@ -85,7 +85,7 @@ async fn command_shows_and_changes_the_cluster() {
     assert_eq!(prints(&cluster, "zones").await.lines().count(), 4);
     assert_eq!(
         prints(&cluster, "compare").await.matches("equal").count(),
-        3
+        4
     );
 
     prints(&cluster, "rebalance pause").await;

@@ -5,14 +5,18 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::type_config::alias::SnapshotMetaOf;
 use openraft::vote::RaftLeaderId;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_storage::Storage;
 use quicraft_transport::{GroupId, NodeId};
+use tokio::time::Instant;
 
 use crate::cluster::inspection::exports::{open_local, while_saving};
 use crate::data::backup::{GroupSnapshot, RaftHead, decode};
+use crate::plan::rank::Rank;
+use crate::requests::forward::reaches;
 use crate::{FactoryError, GroupName, RaftManager};
 
 /// The time that each replica first gets to begin its snapshot, and the most that it gets. The time
@@ -36,7 +40,8 @@ pub struct StateNotCopied {
 impl RaftManager {
     /// Stores a snapshot from one of the nodes `replicas` in `storage`. Call this when opening the
     /// group has failed with [`StateLost`](quicraft_storage::StorageError::StateLost), which gives
-    /// the index `purged`. The group can be opened afterwards.
+    /// the index `purged`. The group can be opened afterwards. A replica that differs from another one
+    /// is tried last.
     ///
     /// # Errors
     ///
@@ -58,9 +63,10 @@ impl RaftManager {
         C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
     {
         let (transport, (mut patience, longest)) = (self.transport(), PATIENCE);
+        let ranked = self.rank_sources((name, id), replicas).await;
         loop {
             let (mut reasons, mut has_timed_out) = (Vec::new(), false);
-            for &node in replicas {
+            for &(node, rank) in &ranked {
                 let copy = async {
                     if !transport.peer(NodeId::new(node)?).is_linked() {
                         return Err("it is not connected".into());
@@ -74,7 +80,10 @@ impl RaftManager {
                     store::<C>(storage, id, purged, opened?).await
                 };
                 match copy.await {
-                    Ok(()) => return Ok(()),
+                    Ok(()) => {
+                        rank.warn_if_doubtful(name, node, "the copy of a lost state");
+                        return Ok(());
+                    }
                     Err(error) => reasons.push(format!("node {node}: {error}")),
                 }
             }
@@ -84,6 +93,29 @@ impl RaftManager {
             }
             patience = longest.min(2 * patience);
         }
+    }
+
+    /// Returns the nodes `replicas` with their ranks in `group`, the best source first.
+    fn rank_sources<'a>(
+        &'a self,
+        group: (&'a GroupName, GroupId),
+        replicas: &'a [u64],
+    ) -> BoxFuture<'a, Vec<(u64, Rank)>> {
+        Box::pin(async move {
+            // A node that has just started has no reports yet.
+            let nodes = replicas.iter().copied();
+            let linked = nodes
+                .clone()
+                .filter(|&node| reaches(self.transport(), node));
+            let linked: Vec<_> = linked.collect();
+            let deadline = Instant::now() + self.config().ask_timeout;
+            let table = self.monitor().refresh(linked, deadline).await;
+            let state = self.local().peers.cluster();
+            let ranked = nodes.map(|node| (node, Rank::of(&state, &table, group, node)));
+            let mut ranked: Vec<_> = ranked.collect();
+            ranked.sort_by_key(|(_, rank)| rank.as_source());
+            ranked
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, RaftTypeConfig};
 use quicraft_storage::log_store::GroupLog;
-use quicraft_storage::{Checkpoint, Machine, Snapshots, State, Storage, StorageError};
+use quicraft_storage::{Checkpoint, Digest, Machine, Snapshots, State, Storage, StorageError};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{LargeValue, decode_own};
 
@@ -73,10 +73,7 @@ impl Meta {
     ) -> Result<(Self, StoredGroup<MetaTypes, Self>), StorageError> {
         let meta = Self::new();
         let group = StoredGroup::open(storage, GroupName::meta(), Self::GROUP, raft, meta.clone());
-        let mut group = group.await?;
-        // A node cannot leave this group, so its replica could not be rebuilt.
-        group.digests = None;
-        Ok((meta, group))
+        Ok((meta, group.await?))
     }
 }
 
@@ -95,6 +92,10 @@ impl State for Meta {
             let bytes = encoded.and_then(|it| it.verify_with(decode_own));
             output.write_all(&bytes.map_err(io::Error::other)?)
         }))
+    }
+
+    fn digest(&self) -> io::Result<Option<Digest>> {
+        Digest::of(&*self.state()).map(Some)
     }
 
     fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {

@@ -159,6 +159,8 @@ where
         };
         let (mut leader, mut changed) = (view.me, None);
         if step == GroupStep::AddLearner && !goal.dry {
+            let source = view.rank(leader);
+            source.warn_if_doubtful(&raft.origin.name, leader, "a new replica");
             Box::pin(raft.prefer_copy(aim.node, deadline)).await;
         } else if matches!(step, GroupStep::AwaitLag { .. })
             && let Some(missing) = raft.missing_for_copy_to(&id)

@@ -54,7 +54,7 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> LeaderState<'a, C, SM> {
                 .filter_map(|((&node, &lag), _)| Some((node, lag?)))
                 .collect(),
             lag_max: raft.origin.config.promote_lag_max,
-            ranks: progress.voters.iter().map(rank).collect(),
+            ranks: progress.lag.keys().map(rank).collect(),
         }
     }
 

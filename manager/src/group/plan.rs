@@ -10,13 +10,20 @@
 //! A voter is removed only if the remaining voters can continue without it. The joint configuration
 //! needs a majority of the remaining voters. If too many of them could not store entries, neither
 //! the change nor its rollback could ever commit.
+//!
+//! Every change passes through this module, whoever has asked for it and whatever that caller knew. It is
+//! therefore also the place where a step waits if it would give up the best replica, copy a worse one,
+//! or make the group depend on a drained node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::change::{GroupRefusal, GroupStep, JointChange};
 use crate::data::meta::GroupRole;
+use crate::observation::compare::Doubt;
+use crate::observation::peers::{GroupVerdict, Voter, VoterState};
 use crate::plan::leaders::successor;
 use crate::plan::rank::Rank;
+use crate::plan::stops::newly_needed;
 use crate::requests::forward::MemberError;
 
 /// The leader's view of its group.
@@ -34,7 +41,7 @@ pub(crate) struct View {
     pub(crate) lag: BTreeMap<u64, u64>,
     /// The maximum lag, in entries, at which a node may become a voter or the leader.
     pub(crate) lag_max: u64,
-    /// The rank of each voter as the next leader.
+    /// The rank of each member.
     pub(crate) ranks: BTreeMap<u64, Rank>,
 }
 
@@ -51,6 +58,26 @@ pub(crate) struct Aim {
 impl View {
     pub(super) fn votes(&self, node: u64) -> bool {
         self.configs.iter().any(|voters| voters.contains(&node))
+    }
+
+    pub(super) fn rank(&self, node: u64) -> Rank {
+        self.ranks.get(&node).copied().unwrap_or_default()
+    }
+
+    fn voters(&self) -> BTreeSet<u64> {
+        self.configs.iter().flatten().copied().collect()
+    }
+
+    /// Judges a group of `voters`, of which only those that have caught up count.
+    fn judge(&self, voters: &BTreeSet<u64>) -> GroupVerdict {
+        let voter = |&node: &u64| match self.close(node) {
+            Ok(_) => Voter::new(node, VoterState::Working),
+            Err(_) => Voter::new(node, VoterState::Down),
+        };
+        GroupVerdict {
+            voters: voters.iter().map(voter).collect(),
+            factor: voters.len(),
+        }
     }
 
     /// Checks whether `node` has caught up enough to vote or lead.
@@ -75,10 +102,9 @@ impl View {
         voters: impl Iterator<Item = &'a u64> + Clone,
     ) -> Result<u64, GroupRefusal> {
         let others = voters.copied().filter(|&node| node != self.me);
-        let rank = |node| self.ranks.get(&node).copied().unwrap_or_default();
         let close = others
             .clone()
-            .filter_map(|it| Some((it, rank(it), self.close(it).ok()?)));
+            .filter_map(|it| Some((it, self.rank(it), self.close(it).ok()?)));
         // Name a lagging voter in the error rather than an unresponsive one.
         let closest = || others.min_by_key(|it| self.lag.get(it).copied().unwrap_or(u64::MAX));
         let node = successor(close, 0).or_else(closest);
@@ -133,6 +159,7 @@ pub(crate) fn joint_step(view: &View, change: &JointChange) -> Result<GroupStep,
             "too many of the voters {to:?} are silent, unable to store entries or far behind"
         )));
     }
+    check_remaining(view, to)?;
     match to.contains(&view.me) {
         true => Ok(GroupStep::Promote),
         false => move_leader(view.successor_among(from.intersection(to))),
@@ -148,12 +175,12 @@ pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError>
     let Some(role) = aim.role else {
         return match (here, votes) {
             (false, _) => Ok(GroupStep::Done),
-            (true, false) => Ok(GroupStep::Remove),
+            (true, false) => check_learner(view, aim.node).map(|()| GroupStep::Remove),
             (true, true) => without(view, aim.node, GroupStep::Remove),
         };
     };
     if !here {
-        return Ok(GroupStep::AddLearner);
+        return check_source(view).map(|()| GroupStep::AddLearner);
     }
     if !aim.same {
         return Ok(GroupStep::SetNode);
@@ -188,10 +215,63 @@ fn without(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberE
             absent.join(", ")
         )));
     }
+    check_remaining(view, &left)?;
     if node != view.me {
         return Ok(step);
     }
     move_leader(view.successor())
+}
+
+/// Checks that the group may continue with the voters `remaining`.
+fn check_remaining(view: &View, remaining: &BTreeSet<u64>) -> Result<(), MemberError> {
+    let voters = view.voters();
+    for &node in voters.difference(remaining) {
+        let others = remaining.iter().map(|&voter| view.rank(voter));
+        if let Some(doubt) = view.rank(node).outranks(others) {
+            return Err(best_replica(node, doubt));
+        }
+    }
+    let is_drained = |node| view.rank(node).is_drained;
+    match newly_needed(&view.judge(&voters), &view.judge(remaining), &is_drained) {
+        Some(node) => Err(not_now(format!(
+            "it would then need node {node}, which is drained: restart that node first, or end its \
+             drain with `quicraft cancel`"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the group may lose the learner `node`.
+fn check_learner(view: &View, node: u64) -> Result<(), MemberError> {
+    let voters = view.voters().into_iter().map(|voter| view.rank(voter));
+    match view.rank(node).outranks(voters) {
+        // A learner may be empty, or a copy of a disputed replica that has not been compared yet.
+        Some(doubt) if doubt > Doubt::Disputed && view.close(node).is_ok() => {
+            Err(best_replica(node, doubt))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a new member may be copied from this leader. A leader that fails this check resigns by
+/// itself, as soon as the better voter can lead.
+fn check_source(view: &View) -> Result<(), MemberError> {
+    let own = view.rank(view.me);
+    let mut voters = view.voters().into_iter();
+    match voters.find(|&voter| view.rank(voter).outranks([own]).is_some()) {
+        Some(node) => Err(not_now(format!(
+            "its leader's replica {}, so a new replica waits until node {node} can lead",
+            own.doubt
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn best_replica(node: u64, doubt: Doubt) -> MemberError {
+    not_now(format!(
+        "node {node} has its best replica, and the best of the others {doubt}: compare the replicas \
+         and rebuild the wrong ones first (docs/replicas.md)"
+    ))
 }
 
 fn move_leader(to: Result<u64, GroupRefusal>) -> Result<GroupStep, MemberError> {
@@ -353,6 +433,74 @@ mod tests {
         };
         assert_eq!(refusal, GroupRefusal::VotersChanged);
         assert!(refusal.is_retryable());
+    }
+
+    fn doubting(mut view: View, nodes: &[u64], doubt: Doubt) -> View {
+        for &node in nodes {
+            view.ranks.entry(node).or_default().doubt = doubt;
+        }
+        view
+    }
+
+    #[track_caller]
+    fn assert_waits(step: Result<GroupStep, MemberError>, reason: &str) {
+        let is_expected = matches!(&step, Err(MemberError::NotNow(why)) if why.contains(reason));
+        assert!(is_expected, "{step:?}");
+    }
+
+    #[test]
+    fn last_replica_without_evidence_against_it_keeps_its_vote() {
+        let exchange = JointChange {
+            from: [1, 2, 3].into(),
+            to: [1, 2, 4].into(),
+        };
+        for doubt in [Doubt::Disputed, Doubt::Damaged, Doubt::Outvoted] {
+            let view = doubting(view(&[1, 2, 3], &[4]), &[1, 2], doubt);
+            assert_waits(next_step(&view, aim(3, None)), "node 3 has its best");
+            assert_waits(next_step(&view, aim(3, LEARNER)), "node 3 has its best");
+            assert_eq!(next_step(&view, aim(2, None)), Ok(GroupStep::Remove));
+            assert_eq!(joint_step(&view, &exchange), Ok(GroupStep::Promote));
+            let mut view = doubting(view, &[4], doubt);
+            assert_waits(joint_step(&view, &exchange), "node 3 has its best");
+            view.ranks.entry(3).or_default().is_down = true;
+            assert_eq!(next_step(&view, aim(3, None)), Ok(GroupStep::Remove));
+        }
+    }
+
+    #[test]
+    fn learner_that_has_caught_up_stays_while_all_voters_are_damaged() {
+        let disputed = doubting(view(&[1, 2], &[3]), &[1, 2], Doubt::Disputed);
+        assert_eq!(next_step(&disputed, aim(3, None)), Ok(GroupStep::Remove));
+        let mut damaged = doubting(disputed, &[1, 2], Doubt::Damaged);
+        assert_waits(next_step(&damaged, aim(3, None)), "node 3 has its best");
+        damaged.lag.remove(&3);
+        assert_eq!(next_step(&damaged, aim(3, None)), Ok(GroupStep::Remove));
+    }
+
+    #[test]
+    fn doubtful_leader_adds_a_member_only_if_no_voter_is_better() {
+        let view = doubting(view(&[1, 2], &[]), &[1], Doubt::Damaged);
+        assert_waits(next_step(&view, aim(3, VOTER)), "until node 2 can lead");
+        let view = doubting(view, &[2], Doubt::Damaged);
+        assert_eq!(next_step(&view, aim(3, VOTER)), Ok(GroupStep::AddLearner));
+    }
+
+    #[test]
+    fn no_step_makes_the_group_depend_on_a_drained_node() {
+        let mut view = view(&[1, 2, 3], &[4]);
+        view.ranks.entry(3).or_default().is_drained = true;
+        assert_waits(
+            next_step(&view, aim(2, LEARNER)),
+            "node 3, which is drained",
+        );
+        assert_eq!(next_step(&view, aim(3, LEARNER)), Ok(GroupStep::Demote));
+        let exchange = JointChange {
+            from: [1, 2, 3].into(),
+            to: [1, 3, 4].into(),
+        };
+        assert_eq!(joint_step(&view, &exchange), Ok(GroupStep::Promote));
+        view.ranks.entry(4).or_default().is_drained = true;
+        assert_waits(joint_step(&view, &exchange), "which is drained");
     }
 
     #[test]

@@ -5,8 +5,12 @@
 //! zone, and the group does not survive the loss of that zone. A joint change needs a majority of
 //! the old voters and a majority of the new ones, and both survive it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use quicraft_transport::GroupId;
+
+use super::rank::Rank;
 use super::schedule::needed_again;
 use super::voters::{Inputs, remaining_voters, will_resize};
 use crate::GroupName;
@@ -73,13 +77,17 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     let is_moving = |it| state.replica_move(group).and_then(|it| it.from) == Some(it);
     let is_spare = |&it: &u64| !record.voters.contains(&it) || is_moving(it);
     let is_elsewhere = |it| state.zone(it) != state.zone(node);
+    let doubt = |node| Rank::of(state, table, (group, GroupId::new(record.id)), node).doubt;
     let partner = if voters.contains(&node) {
         // A voter that is down is no loss, so its removal waits for nobody.
         let incoming = incoming.iter().copied().filter(|_| can_store(&node));
-        incoming.min_by_key(|&it| is_elsewhere(it))
+        incoming.min_by_key(|&learner| (doubt(learner), is_elsewhere(learner)))
     } else {
         let outgoing = outgoing.clone();
-        outgoing.min_by_key(|it| (!is_spare(it), can_store(it), is_elsewhere(*it)))
+        outgoing.min_by_key(|voter| {
+            let health = (can_store(voter), Reverse(doubt(*voter)));
+            (!is_spare(voter), health, is_elsewhere(*voter))
+        })
     };
     let alone = voters ^ &BTreeSet::from([node]);
     let exchanged = &alone ^ &BTreeSet::from_iter(partner);

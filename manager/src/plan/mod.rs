@@ -2,7 +2,8 @@
 //! observations](crate::observation::peers::Table). Nothing in this module does I/O, and nothing outside it
 //! chooses a leader or a voter.
 //!
-//! - `rank` orders the voters of a group as leaders, and `leaders` assigns the groups to them.
+//! - `rank` orders the replicas of a group, for every choice among them.
+//! - `leaders` assigns the groups to their best voters.
 //! - `voters` chooses the voters of each group, and `schedule` decides which moves begin now.
 //! - `joint` decides which votes of a group must change together.
 //! - `stops` decides whether the groups can do without the drained nodes.

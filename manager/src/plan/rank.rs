@@ -1,15 +1,21 @@
-//! Ranks the voters of a group as leaders.
+//! Ranks the replicas of a group, for every choice among them: which one leads, which one is copied,
+//! which ones are kept, and which node receives a new one.
 //!
-//! A leader must first of all be fit. Among equally fit voters, the best is the one that is cut off
-//! from the fewest live nodes, because a node can serve a group's requests only if it reaches the
-//! leader. The preferred zones only break ties. Every transfer that the manager starts uses this one
-//! order, so transfers do not undo each other.
+//! [`Rank::of`] gathers the facts. Evidence against a replica's state outweighs all others, except that
+//! a replica which cannot lead for now is passed over as the leader.
+//!
+//! Among equally fit leaders, the best is the one that is cut off from the fewest live nodes, because a
+//! node can serve a group's requests only if it reaches the leader. The preferred zones only break
+//! ties. Every transfer that the manager starts uses this one order, so transfers do not undo each
+//! other.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quicraft_transport::GroupId;
 
+use crate::data::operations::Intent;
+use crate::observation::compare::Doubt;
 use crate::observation::peers::{Fitness, Table};
 use crate::{GroupName, MetaState};
 
@@ -22,9 +28,14 @@ const SETTLED: Duration = Duration::from_secs(2);
 /// than this attracts no leaders.
 pub(crate) const STABLE: Duration = Duration::from_secs(10);
 
-/// The suitability of a voter as the leader of a group. Lower is better.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// The facts by which the replicas of a group are ordered. In each order, lower is better.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rank {
+    pub(crate) doubt: Doubt,
+    /// Whether the replica's node does not respond to this node.
+    pub(crate) is_down: bool,
+    /// Whether the replica's node is drained, and so may be stopped at any moment.
+    pub(crate) is_drained: bool,
     pub(crate) fitness: Fitness,
     /// The number of live nodes that the voter cannot reach.
     pub(crate) cuts: usize,
@@ -34,6 +45,7 @@ pub(crate) struct Rank {
 }
 
 impl Rank {
+    /// Ranks the replica that `node` has of a group, or would have.
     pub(crate) fn of(
         state: &MetaState,
         table: &Table,
@@ -42,11 +54,74 @@ impl Rank {
     ) -> Self {
         let (preferred, own) = (state.leader_zones(group), state.zone(node));
         let zone = preferred.iter().position(|zone| Some(zone) == own);
+        // A rebuild has settled the dispute in favour of its source.
+        let is_source = matches!(
+            state.operations.rebuild_in(group),
+            Some(&Intent::Rebuild { source, .. }) if source == node
+        );
         Self {
+            doubt: match table.doubt(node, id.get()) {
+                Doubt::Disputed if is_source => Doubt::None,
+                doubt => doubt,
+            },
+            is_down: !table.is_up(node),
+            is_drained: state.operations.drains(node),
             fitness: table.fitness(node, id.get()),
             cuts: cuts(table, node, SETTLED, Duration::ZERO),
             zone: zone.unwrap_or(preferred.len()),
         }
+    }
+
+    /// Returns the replica's position as the leader. This node's link to the replica does not count,
+    /// because only the group's leader needs that link for a transfer.
+    pub(crate) fn as_leader(self) -> impl Ord + Copy {
+        (self.ability(), self.cuts, self.zone)
+    }
+
+    /// Returns the part of the position [as the leader](Self::as_leader) for which a leader resigns.
+    pub(crate) fn ability(self) -> impl Ord + Copy {
+        // Leadership would not stay on a replica that lags or is drained, however sound it is.
+        let obstacle = (self.fitness.max(Fitness::Impaired), self.is_drained);
+        (obstacle, self.doubt, self.fitness)
+    }
+
+    /// Returns the replica's position as the source of a copy.
+    pub(crate) fn as_source(self) -> impl Ord + Copy {
+        // A replica that is down or lags would hold the request until its timeout.
+        (self.doubt, self.is_down || self.fitness >= Fitness::Lagging)
+    }
+
+    /// Returns the node's position as one that keeps or receives a replica.
+    pub(crate) fn as_holder(self) -> impl Ord + Copy {
+        (self.doubt, self.is_down, self.fitness, self.is_drained)
+    }
+
+    /// Returns whether the replica's node responds, and there is no evidence against its state.
+    pub(crate) fn is_trusted(self) -> bool {
+        self.doubt == Doubt::None && !self.is_down
+    }
+
+    /// Logs that the replica of `group` on `source` is used for `copy`, if there is evidence
+    /// against it.
+    pub(crate) fn warn_if_doubtful(self, group: &GroupName, source: u64, copy: &str) {
+        if self.doubt != Doubt::None {
+            tracing::warn!(
+                target: "quicraft::cluster", %group, source,
+                "{copy} is made from a replica that {}, because no better one is available; see \
+                 docs/replicas.md",
+                self.doubt
+            );
+        }
+    }
+
+    /// Returns the weakest evidence against the `others`, if each of them has more against it than
+    /// this replica. The group must then neither give this replica up nor copy one of the others.
+    ///
+    /// Replicas that are down are left out, so that a dead node can always be removed.
+    pub(crate) fn outranks(self, others: impl IntoIterator<Item = Self>) -> Option<Doubt> {
+        let running = others.into_iter().filter(|other| !other.is_down);
+        let weakest = running.map(|other| other.doubt).min()?;
+        (!self.is_down && self.doubt < weakest).then_some(weakest)
     }
 }
 
@@ -111,11 +186,53 @@ mod tests {
     /// Returns whether leadership moves in a group that prefers the zone of node 1.
     fn moves(links: &Table, from: u64, to: u64, led_for: Duration) -> bool {
         let rank = |node: u64| Rank {
-            fitness: Fitness::Fit,
             cuts: cuts(links, node, SETTLED, Duration::ZERO),
             zone: usize::from(node != 1),
+            ..Rank::default()
         };
         should_move(links, (from, rank(from)), (to, rank(to)), led_for)
+    }
+
+    fn with(doubt: Doubt, fitness: Fitness) -> Rank {
+        Rank {
+            doubt,
+            fitness,
+            ..Rank::default()
+        }
+    }
+
+    #[test]
+    fn evidence_comes_first_unless_the_replica_cannot_lead() {
+        let drained = Rank {
+            is_drained: true,
+            ..with(Doubt::None, Fitness::Impaired)
+        };
+        let slow = with(Doubt::None, Fitness::Impaired);
+        let lagging = with(Doubt::None, Fitness::Lagging);
+        let disputed = with(Doubt::Disputed, Fitness::Fit);
+        let damaged = with(Doubt::Damaged, Fitness::Fit);
+        let outvoted = with(Doubt::Outvoted, Fitness::Unable);
+        let leaders = [slow, disputed, damaged, drained, lagging, outvoted];
+        assert!(leaders.is_sorted_by(|one, next| one.as_leader() < next.as_leader()));
+        let sources = [slow, lagging, disputed, damaged, outvoted];
+        assert!(sources.is_sorted_by(|one, next| one.as_source() < next.as_source()));
+        let holders = [slow, drained, lagging, disputed, damaged, outvoted];
+        assert!(holders.is_sorted_by(|one, next| one.as_holder() < next.as_holder()));
+    }
+
+    #[test]
+    fn replica_that_is_down_neither_outranks_others_nor_stands_in_for_one() {
+        let sound = Rank::default();
+        let damaged = with(Doubt::Damaged, Fitness::Fit);
+        let down = Rank {
+            is_down: true,
+            ..sound
+        };
+        assert_eq!(sound.outranks([damaged, down]), Some(Doubt::Damaged));
+        assert_eq!(sound.outranks([damaged, sound]), None);
+        assert_eq!(damaged.outranks([damaged]), None);
+        assert_eq!(down.outranks([damaged]), None);
+        assert_eq!(sound.outranks([down]), None);
     }
 
     #[test]

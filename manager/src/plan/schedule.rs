@@ -4,6 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quicraft_transport::GroupId;
+
+use super::rank::Rank;
 use super::voters::Planned;
 use crate::GroupName;
 use crate::data::meta::MetaState;
@@ -95,16 +98,29 @@ pub(crate) fn is_overtaken(state: &MetaState, moving: ReplicaMove) -> bool {
     to.is_some_and(|node| state.is_vacating(node) || !state.stays(node))
 }
 
-/// Returns the node that a move is taking out of `group` without a substitute, if the group lacks
-/// voters by now. That happens when the factor is raised, or another voter departs, during the move.
+/// Returns the node that a move is taking out of `group`, if the group needs it after all.
+///
+/// That is so if evidence against all other voters has appeared during the move. It is also so if the
+/// node has no substitute and the group lacks voters by now, because the factor was raised or another
+/// voter departs.
 pub(crate) fn needed_again(state: &MetaState, table: &Table, group: &GroupName) -> Option<u64> {
     let moving = state.replica_move(group)?;
-    let node = moving.from.filter(|_| moving.to.is_none())?;
+    let record = state.groups.get(group)?;
+    // The node still has the data for as long as it is a learner.
+    let node = moving
+        .from
+        .filter(|node| record.learners.contains(node) && state.stays(*node))?;
+    let rank = |&node: &u64| Rank::of(state, table, (group, GroupId::new(record.id)), node);
+    if rank(&node)
+        .outranks(record.voters.iter().map(rank))
+        .is_some()
+    {
+        return Some(node);
+    }
     // The meta group may have fewer voters than its factor on purpose.
     let is_needed = state.meta.as_ref() != Some(group) && state.lacks_replicas(group);
-    let is_available = state.stays(node) && !state.is_vacating(node) && !table.is_lost(node);
-    let has_data = state.groups.get(group)?.learners.contains(&node);
-    (is_needed && is_available && has_data).then_some(node)
+    let is_available = !state.is_vacating(node) && !table.is_lost(node);
+    (moving.to.is_none() && is_needed && is_available).then_some(node)
 }
 
 /// The time for which the new replica of a move has made no progress.
@@ -158,6 +174,7 @@ mod tests {
     use super::*;
     use crate::data::meta::{Meta, MetaCommand, MetaReply};
     use crate::data::replication::ReplicationCommand;
+    use crate::observation::compare::Doubt;
     use crate::observation::peers::Disk;
     use crate::plan::voters::factor_tests::cluster;
     use crate::plan::voters::{Inputs, plan};
@@ -285,6 +302,27 @@ mod tests {
         assert_eq!(Some(node), moving.from);
         apply(&meta, ReplicationCommand::Vacate { node });
         assert_eq!(needed_again(&meta.state(), &table, &group), None);
+    }
+
+    #[test]
+    fn surplus_voter_is_needed_again_once_all_others_are_in_doubt() {
+        let meta = cluster(3, 3, 1);
+        let family = "orders".to_owned();
+        apply(
+            &meta,
+            ReplicationCommand::Factor {
+                family,
+                replicas: 2,
+            },
+        );
+        let (group, moving) = begun(&meta, &Table::default()).remove(0);
+        let state = meta.state();
+        let record = &state.groups[&group];
+        let voters: Vec<_> = record.voters.iter().copied().collect();
+        for (damaged, expected) in [(&voters[..1], None), (&voters[..], moving.from)] {
+            let table = Table::default().doubting(damaged, record.id, Doubt::Damaged);
+            assert_eq!(needed_again(&state, &table, &group), expected);
+        }
     }
 
     #[test]

@@ -7,6 +7,20 @@ use crate::data::meta::{MetaState, NodeStanding};
 use crate::data::operations::Intent;
 use crate::observation::peers::{GroupVerdict, Voter, VoterState};
 
+/// Returns a drained node that a group would come to depend on, if its voters changed from those in
+/// `before` to those in `after`.
+pub(crate) fn newly_needed(
+    before: &GroupVerdict,
+    after: &GroupVerdict,
+    is_drained: &dyn Fn(u64) -> bool,
+) -> Option<u64> {
+    let drained = after.voters.iter().find(|voter| is_drained(voter.node))?;
+    let checks = [GroupVerdict::survives, GroupVerdict::can_commit_without];
+    let mut checks = checks.into_iter();
+    let is_needed = checks.any(|holds| holds(before, is_drained) && !holds(after, is_drained));
+    is_needed.then_some(drained.node)
+}
+
 /// The nodes that may be stopped at any moment, and the operations that may take a vote meanwhile.
 #[derive(Clone)]
 pub(crate) struct Stops<'a> {

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt as _;
 use quicraft::manager::health::Reason;
-use quicraft::manager::{Comparison, GroupName, SessionLimits};
+use quicraft::manager::{
+    Comparison, GroupName, GroupSelection, Inspector, MetaCommand, ReleaseCommand, SessionLimits,
+};
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, NodeBuilder, Queryable, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
@@ -292,6 +294,95 @@ async fn replicas_without_a_majority_are_reported_and_keep_serving() {
     }
     let error = cluster.shutdown().await.unwrap_err();
     assert_error(&error, ErrorKind::ShardFailed, "none has a majority");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lower_factor_deletes_the_outvoted_replica_wherever_it_is() {
+    for position in 0..3 {
+        let cluster = TestCluster::start(4, |node| on_request(node).replicas("users", 3));
+        let cluster = cluster.await.unwrap();
+        let replicas = users(cluster.node(1)).replicas();
+        let wrong = replicas[position];
+        // The node that plans the change learns of the verdict only from the others.
+        let planner = (1..=4).find(|id| !replicas.contains(id)).unwrap();
+        let node = cluster.node(planner);
+        transfer(node, &GroupName::meta(), planner).await;
+        damage(cluster.node(wrong)).await;
+        assert_eq!(compare(node).await.outvoted(), [wrong].into());
+        node.set_replicas("users", 2).await.unwrap();
+        eventually(|| users(node).replicas().len() == 2).await;
+        assert!(!users(node).replicas().contains(&wrong));
+        cluster.wait_until_balanced().await.unwrap();
+        cluster.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_a_replica_learns_of_a_dispute_that_has_outlasted_restarts() {
+    let cluster = TestCluster::start(3, |node| on_request(node).replicas("users", 2));
+    let mut cluster = cluster.await.unwrap();
+    let replicas = users(cluster.node(1)).replicas();
+    damage(cluster.node(replicas[0])).await;
+    assert_eq!(compare(cluster.node(1)).await.differing().len(), 2);
+    for &id in &replicas {
+        cluster.restart(id).await.unwrap();
+    }
+    let node = cluster.node(6 - replicas[0] - replicas[1]);
+    transfer(node, &GroupName::meta(), node.id()).await;
+    eventually(|| node.rebalancing().unwrap().held == [name()]).await;
+
+    node.set_replicas("users", 1).await.unwrap();
+    assert!(node.rebalancing().unwrap().is_done());
+    let rebuilt = node
+        .rebuild_replica_from(&name(), replicas[0], replicas[1])
+        .await;
+    rebuilt.unwrap();
+    eventually(|| users(node).replicas().len() == 1).await;
+    assert_eq!(users(node).query(()).await.unwrap(), 0);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_another_cluster_state_serves_but_does_not_lead_until_it_is_replaced() {
+    let mut cluster = TestCluster::start(3, on_request).await.unwrap();
+    let meta = GroupName::meta();
+    assert_eq!(cluster.node(1).compare_replicas().await.len(), 1);
+    transfer(cluster.node(1), &meta, 3).await;
+    let state = Inspector::new(cluster.node(3).manager()).meta().unwrap();
+    drop(state.apply(&MetaCommand::Release(ReleaseCommand::Hold)));
+
+    let comparison = compare(cluster.node(1)).await;
+    assert_eq!(comparison.group, meta);
+    assert_eq!(comparison.differing(), [3].into());
+    let wrong = cluster.node(3);
+    let group = wrong.manager().operations(&meta).unwrap();
+    eventually(|| group.status().leader.is_some_and(|leader| leader != 3)).await;
+    for node in cluster.nodes() {
+        eventually(|| node.health().is_ready() && mismatch(node) == Some(false)).await;
+        let reasons = format!("{:?}", node.health().reasons);
+        assert!(
+            reasons.contains("node 3 has another cluster state"),
+            "{reasons}"
+        );
+    }
+    users(wrong).propose("ann".to_owned()).await.unwrap();
+    let error = wrong.remove_node(1).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "replace node 3");
+    let error = cluster.node(1).rebuild_replica(&meta, 3).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "quicraft replace");
+
+    cluster.stop(3).await.unwrap();
+    cluster.add_node().await.unwrap();
+    cluster.node(1).remove_node(3).await.unwrap();
+    let groups = GroupSelection::Some([meta].into());
+    let manager = cluster.node(1).manager();
+    let mut results = manager
+        .compare_replicas(groups, Instant::now() + PATIENCE)
+        .await;
+    let comparison = results.remove(0).result.unwrap();
+    assert!(comparison.is_match() && comparison.digests.keys().eq(&[1, 2, 4]));
+    eventually(|| cluster.nodes().all(|node| mismatch(node).is_none())).await;
+    cluster.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -616,3 +616,19 @@ async fn rebuild_does_not_copy_a_damaged_leader_that_no_comparison_has_found_yet
     assert_intact(cluster.node(1)).await;
     cluster.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_leader_is_not_copied_although_no_majority_outvotes_it() {
+    let mut cluster = cluster_with_damaged_leader("t").await;
+    cluster.kill(3).await.unwrap();
+    let compared = cluster.node(2).compare_replicas().await.remove(0);
+    let comparison = compared.result.unwrap();
+    assert!(comparison.failed() == [1].into() && comparison.outvoted().is_empty());
+    cluster.add_node().await.unwrap();
+    assert_intact(cluster.node(4)).await;
+    cluster.node(2).remove_node(3).await.unwrap();
+    let name = "sql/0".parse().unwrap();
+    cluster.node(2).rebuild_replica(&name, 1).await.unwrap();
+    assert_intact(cluster.node(1)).await;
+    cluster.shutdown().await.unwrap();
+}

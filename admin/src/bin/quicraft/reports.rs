@@ -175,6 +175,13 @@ pub(crate) fn describe_rebalancing(progress: &Rebalancing) -> String {
     if let Some(node) = progress.awaits_zone {
         text += &format!(" Replicas are not evened out until node {node} has a zone.");
     }
+    if let Some(group) = progress.held.first() {
+        text += &format!(
+            " The replicas of {} groups, including {group}, stay where they are, because they differ \
+             or have failed; see docs/replicas.md.",
+            progress.held.len()
+        );
+    }
     text
 }
 

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 
 use super::{RaftManager, Shared};
-use crate::GroupName;
+use crate::{GroupName, Meta};
 
 /// Inspects a manager without keeping it alive.
 #[derive(Debug)]
@@ -32,6 +32,11 @@ impl Inspector {
     /// Creates an inspector for `manager`.
     pub fn new(manager: &RaftManager) -> Self {
         Self(Arc::downgrade(&manager.shared))
+    }
+
+    /// Returns the handle to this node's cluster state, through which a test can falsify that state.
+    pub fn meta(&self) -> Option<Meta> {
+        Some(self.0.upgrade()?.directory.cluster()?.meta.clone())
     }
 
     /// Returns the manager's current state, or `None` if the manager no longer exists.

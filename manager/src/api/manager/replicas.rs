@@ -97,13 +97,14 @@ impl RaftManager {
     }
 
     /// Compares the replicas of each of `groups` at one log index, and returns the results sorted
-    /// by name. The `meta` group is left out. A group must [provide
-    /// digests](crate::GroupSpec::digests).
+    /// by name. A group must [provide digests](crate::GroupSpec::digests). With
+    /// [`GroupSelection::All`], the `meta` group has a result only if its replicas differ.
     ///
     /// A mismatch is also logged, and appears in the health report and the metrics. An
     /// [outvoted](Comparison::outvoted) replica refuses requests until it has been
     /// [rebuilt](Self::rebuild_replica), or until a later comparison finds it equal. It still
-    /// stores the log and votes, so the group's majority is not affected.
+    /// stores the log and votes, so the group's majority is not affected. A replica of the `meta` group
+    /// keeps serving, but gives up its leadership, and its node has to be replaced.
     ///
     /// # Errors
     ///
@@ -129,17 +130,27 @@ impl RaftManager {
     ) -> BoxFuture<'_, Vec<GroupResult<Comparison>>> {
         Box::pin(async move {
             let directory = self.directory();
-            let mut names = match groups {
+            let is_all = groups == GroupSelection::All;
+            let names = match groups {
                 GroupSelection::All => directory.all().iter().map(|it| it.name().clone()).collect(),
                 GroupSelection::Some(names) => names,
             };
             let meta = directory.state().and_then(|state| state.meta.clone());
-            names.retain(|name| Some(name) != meta.as_ref());
             let named = names.into_iter().map(|name| (name.clone(), name));
-            each_group(named.collect(), COMPARISONS_MAX, |name| async move {
+            let compared = each_group(named.collect(), COMPARISONS_MAX, |name| async move {
                 compare::request(&directory.find(&name)?, deadline).await
-            })
-            .await
+            });
+            let mut results = compared.await;
+            results.retain_mut(|GroupResult { group, result }| match result {
+                _ if meta.as_ref() != Some(group) => true,
+                Ok(comparison) => {
+                    // Versions up to 0.1.5 have no digest of this group, which is no fault of theirs.
+                    comparison.omit_members_without_digests();
+                    !is_all || !comparison.is_match()
+                }
+                Err(_) => !is_all,
+            });
+            results
         })
     }
 

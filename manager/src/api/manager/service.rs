@@ -21,6 +21,7 @@ use crate::cluster::inspection::exports::Exports;
 use crate::cluster::join::admission;
 use crate::cluster::operations::repair::RepairService;
 use crate::data::meta::operations::FINAL_REPAIRS_SINCE;
+use crate::observation::peers::DOUBTS_SINCE;
 use crate::requests::control::{Close, method};
 use crate::requests::forward;
 
@@ -97,7 +98,11 @@ impl Service for ControlService {
                 }
                 method::CONDITION => {
                     let condition = cluster.peers().own_condition();
-                    encoded(&(manager.monitor().peer_report(), condition))
+                    let report = manager.monitor().peer_report();
+                    if context.version < DOUBTS_SINCE {
+                        return encoded(&(report, condition));
+                    }
+                    encoded(&(report, &condition, &condition.doubts))
                 }
                 method::VITALS => vitals(&manager, context.version, deadline).await,
                 method::HEALTH => encoded(&manager.monitor().peer_report()),

@@ -20,7 +20,7 @@ use crate::data::zones::{SpreadRole, ZoneCommand};
 use crate::node::many::{Scan, pause_after_scan, scan_interval};
 use crate::observation::peers::Table;
 use crate::plan::schedule::{self, Hopeless, Stall};
-use crate::plan::voters::assignments;
+use crate::plan::voters::{Planned, assignments};
 use crate::{GroupName, GroupProgress};
 
 /// How long a plan is kept while nothing changes but the free space of the disks.
@@ -91,7 +91,7 @@ impl Controller {
                     && at.elapsed() < scan_interval(PLAN_LIFETIME, groups)
             });
             if !is_current {
-                let planned = self.planner.plan(&state, &table, None).await;
+                let planned = self.plan(&state, &mut table).await;
                 let per_node = cluster.config().moves_per_node_max;
                 steps.extend(schedule::begin(&state, &table, &planned, per_node));
                 self.assign(&mut work, assignments(&state, &planned));
@@ -109,6 +109,32 @@ impl Controller {
                 () = sleep(cluster.config().watch_interval) => {}
             }
         }
+    }
+
+    /// Returns the changes that are due. Before a group loses a replica without a substitute, `table`
+    /// is brought up to date, because this node may lack the result of the latest comparison.
+    async fn plan(&self, state: &MetaState, table: &mut Table) -> Vec<Planned> {
+        let planned = self.planner.plan(state, table, None).await;
+        let deletions = planned
+            .iter()
+            .filter(|change| change.from.is_some() && change.to.is_none());
+        let records = deletions.filter_map(|change| state.groups.get(&change.group));
+        let voters = records.flat_map(|record| record.voters.iter().copied());
+        let voters: BTreeSet<_> = voters.filter(|&node| table.is_up(node)).collect();
+        if voters.is_empty() {
+            return planned;
+        }
+        let cluster = &self.cluster;
+        let mut current = cluster
+            .monitor
+            .refresh(voters, cluster.ask_deadline())
+            .await;
+        current.leaderless.clone_from(&table.leaderless);
+        if current.is_like(table) {
+            return planned;
+        }
+        *table = current;
+        self.planner.plan(state, table, None).await
     }
 
     /// Starts attempts for the groups without a factor: first for those that have new `commands`,

@@ -17,7 +17,7 @@ use crate::data::backup::{
     BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupHead, GroupSnapshot,
     LEADER_WAIT, Writer,
 };
-use crate::observation::peers::Fitness;
+use crate::plan::rank::Rank;
 use crate::{ClusterError, GroupName, GroupRecord};
 
 /// Writes a backup of the whole cluster to `output`. If `is_partial` is `true`, a group that no
@@ -78,7 +78,7 @@ pub(crate) fn write_backup<'a>(
 }
 
 /// Opens an up-to-date snapshot of a group on the first member that can provide one. Among the
-/// members that work, this node is tried first.
+/// members with the best rank, this node is tried first.
 async fn snapshot(
     cluster: &Cluster,
     (name, record): (&GroupName, &GroupRecord),
@@ -98,14 +98,10 @@ async fn snapshot(
         let (group, reason) = (name.clone(), "most of its voters are down".to_owned());
         return Err(BackupError::Group { group, reason });
     }
-    let findings = &cluster.local.findings;
-    let differing = findings.differing_in(GroupId::new(record.id));
+    let rank = |node| Rank::of(&state, &table, (name, GroupId::new(record.id)), node);
     members.sort_by_key(|&node| {
-        // Each of these replicas would hold the request until its timeout.
-        let is_late = !table.is_up(node) || table.fitness(node, record.id) >= Fitness::Lagging;
         (
-            differing.contains(&node),
-            is_late,
+            rank(node).as_source(),
             state.is_arriving(name, node),
             // A replica that is being moved may still be empty, or may soon be deleted.
             state.is_moving(name, node),
@@ -126,7 +122,10 @@ async fn snapshot(
         let opened =
             opened.unwrap_or_else(|| Err(format!("its snapshot made no progress for {limit:?}")));
         match opened {
-            Ok(snapshot) => return Ok(snapshot),
+            Ok(snapshot) => {
+                rank(node).warn_if_doubtful(name, node, "a backup");
+                return Ok(snapshot);
+            }
             Err(error) => errors.push(format!("node {node}: {error}")),
         }
     }

@@ -43,12 +43,13 @@ pub(in crate::cluster) async fn compare_periodically(local: Arc<LocalGroups>) {
 }
 
 /// Returns the group that has waited longest, among those that have changed since they last
-/// matched. If `rechecks` is `true`, those in which this node is outvoted come first.
+/// matched. If `rechecks` is `true`, those in which this node's replica is in doubt come first.
 fn next_group(local: &LocalGroups, rechecks: bool) -> Option<(GroupId, GroupClient)> {
     let (mut replicas, cluster) = (local.findings.replicas(), local.peers.cluster());
     // Each node breaks ties in its own way, so that the nodes start with different groups.
     let order = |id: GroupId| shard_hash(&[id.get(), local.me()].map(u64::to_le_bytes).concat());
-    let is_urgent = |id| rechecks && local.findings.outvoted_in(id).contains(&local.me());
+    let doubts = local.findings.own_doubts();
+    let is_urgent = |id: GroupId| rechecks && doubts.contains_key(&id.get());
     replicas.sort_by_cached_key(|(id, replica)| (!is_urgent(*id), replica.tried, order(*id)));
     replicas.into_iter().find_map(|(id, replica)| {
         let (group, client) = local.hosted(&replica.name).ok()?;

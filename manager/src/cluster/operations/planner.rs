@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join;
+use quicraft_transport::GroupId;
 use tokio::time::{Instant, timeout_at};
 
 use crate::GroupName;
@@ -14,7 +15,8 @@ use crate::data::meta::MetaState;
 use crate::data::replication::Rebalancing;
 use crate::lock::lock;
 use crate::observation::peers::Table;
-use crate::plan::voters::{Inputs, Planned, awaits_zone, plan};
+use crate::plan::rank::Rank;
+use crate::plan::voters::{Inputs, Planned, awaits_zone, is_held, plan};
 use crate::requests::control::{is_outdated, method};
 
 /// How long the sizes of the groups are used before they are fetched again. They are fetched only
@@ -72,6 +74,12 @@ impl Planner {
         let sizes = self.sizes();
         let mut planned = self.plan_with(&sizes, &state, &table, None, usize::MAX);
         planned.retain(|it| state.replication_factor(&it.group).is_some());
+        let held = state.groups.iter().filter(|&(name, record)| {
+            let rank =
+                |&node: &u64| Rank::of(&state, &table, (name, GroupId::new(record.id)), node);
+            state.replication_factor(name).is_some() && is_held(record.voters.iter().map(rank))
+        });
+        let held = held.map(|(name, _)| name.clone()).collect();
         // A later call then leaves out the moves for which no disk has room.
         if !planned.is_empty() && self.are_sizes_outdated() {
             lock(&self.sizes).fetched = Some(Instant::now());
@@ -84,6 +92,7 @@ impl Planner {
             moves: replication.moves.clone(),
             planned: planned.len(),
             awaits_zone: awaits_zone(&state),
+            held,
         }
     }
 

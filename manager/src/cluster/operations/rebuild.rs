@@ -15,9 +15,8 @@ use crate::data::change::{GroupGoal, GroupStep};
 use crate::data::error::ClusterError;
 use crate::data::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
 use crate::data::operations::{Intent, Stage};
-use crate::observation::compare::{self, Likeness};
-use crate::observation::peers::{Fitness, Table, Trouble};
-use crate::plan::leaders::successor;
+use crate::observation::compare::{self, Doubt, Likeness};
+use crate::observation::peers::{Table, Trouble};
 use crate::plan::rank::Rank;
 use crate::requests::control::{at_most, halfway_to};
 use crate::requests::forward::{GroupClient, method};
@@ -95,6 +94,11 @@ async fn accept(
 ) -> Result<Intent, ClusterError> {
     let refused = |reason: String| not_rebuilt((group, node), reason);
     cluster.current_state(deadline).await?;
+    if *group == cluster.meta_name {
+        return Err(refused(format!(
+            "a node cannot leave that group; stop node {node}, and replace it with `quicraft replace`"
+        )));
+    }
     let is_still = |state: &MetaState| state.replica_move(group).is_none();
     let state = cluster
         .wait_until(at_most(deadline, cluster.config().step_timeout), is_still)
@@ -136,7 +140,11 @@ async fn accept(
     // A node that has just been started needs a moment to connect.
     let patience = deadline.min(cluster.ask_deadline());
     let source = loop {
-        let table = cluster.monitor.refresh(members.clone(), deadline).await;
+        let mut table = cluster.monitor.refresh(members.clone(), deadline).await;
+        // This node may have no replica, and older nodes report only that they are outvoted.
+        if let Some(compared) = &compared {
+            table.add_comparison(client.id().get(), compared);
+        }
         let seen = (&table, compared.as_ref());
         match choose_source(&state, seen, (&client, &progress), node, named) {
             Err(_) if Instant::now() < patience => cluster.pause().await,
@@ -201,9 +209,7 @@ fn choose_source(
             "the group would have no majority in the meantime; start or repair the nodes {down:?}"
         ));
     }
-    let (failed, outvoted) = compared
-        .map(|it| (it.failed(), it.outvoted()))
-        .unwrap_or_default();
+    let failed = compared.map(Comparison::failed).unwrap_or_default();
     let is_unreadable = match named {
         Some(source) => failed.contains(&source),
         None => working.iter().all(|it| failed.contains(it)),
@@ -217,14 +223,22 @@ fn choose_source(
         let reason = format!("node {source} is not one of the other working voters {working:?}");
         return working.contains(&source).then_some(source).ok_or(reason);
     }
-    let rank = |it| Rank::of(state, table, (group.name(), id), it);
-    let able = working
-        .into_iter()
-        .filter(|it| !failed.contains(it) && !outvoted.contains(it))
-        .filter(|&it| rank(it).fitness < Fitness::Unable);
-    let leader = able.clone().find(|&it| it == progress.leader);
-    let source = leader.or_else(|| successor(able.map(|it| (it, rank(it), 0)), 0));
-    source.ok_or_else(|| "the other replicas are outvoted; name the right one as the source".into())
+    let rank = |voter| Rank::of(state, table, (group.name(), id), voter);
+    // Among equals, an operator may have chosen the leader.
+    let best = working.into_iter().min_by_key(|&voter| {
+        let rank = rank(voter);
+        let is_follower = voter != progress.leader;
+        (rank.doubt, rank.is_drained, is_follower, rank.as_leader())
+    });
+    let source = best.ok_or("there is no other voter")?;
+    let doubt = rank(source).doubt;
+    if doubt > Doubt::Disputed || rank(node).outranks([rank(source)]).is_some() {
+        return Err(format!(
+            "the best of the other replicas {doubt}; if one of them is right, name it as the source"
+        ));
+    }
+    rank(source).warn_if_doubtful(group.name(), source, "a rebuilt replica");
+    Ok(source)
 }
 
 /// Carries out the rebuild `intent`, from the stage that it has reached.
@@ -351,7 +365,11 @@ impl Rebuild<'_> {
     async fn lead_from_source(&self) -> Result<String, ClusterError> {
         let (source, id) = (self.source, self.group.id().get());
         loop {
-            let trouble = self.observe().await?.trouble(source, id);
+            let table = self.observe().await?;
+            if table.doubt(source, id) == Doubt::Damaged {
+                return Err(self.failed(format!("the digest fails on its source, node {source}")));
+            }
+            let trouble = table.trouble(source, id);
             if trouble == Some(Trouble::Outvoted) && !self.is_trusted {
                 return Err(self.failed(format!(
                     "the replica on node {source} is outvoted; if it is right, name it as the source"

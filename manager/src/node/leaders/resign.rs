@@ -1,5 +1,6 @@
 //! Gives up the leadership of the groups that this node cannot serve, or should not serve because it
-//! is drained. The node decides that alone, so it needs neither the meta group nor a cluster.
+//! is drained or its replica is in doubt. The node decides that alone, so it needs neither the meta group
+//! nor a cluster.
 
 use std::sync::{Arc, Weak};
 
@@ -10,7 +11,8 @@ use crate::GroupOperations;
 use crate::data::health::limits::PROBE_INTERVAL;
 use crate::data::meta::MetaState;
 use crate::node::local_groups::LocalGroups;
-use crate::observation::peers::{Disk, Table, Trouble};
+use crate::observation::compare::Doubt;
+use crate::observation::peers::{Disk, Fitness, Table, Trouble};
 use crate::plan::leaders::successor;
 use crate::plan::rank::Rank;
 
@@ -41,36 +43,46 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
 /// Returns the groups that this node should stop leading, each with its next leader.
 fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperations>, u64)> {
     let (me, state, table) = (local.me(), local.peers.cluster(), local.peers.table());
-    let groups = local.running().into_iter().filter(|group| {
+    let chosen = local.running().into_iter().filter_map(|group| {
         // A leader that is merely behind stays, because its followers may be about to report the
         // same. A rebuild would take its source's leadership back from any successor.
-        let trouble = table.trouble(me, group.id().get());
-        trouble.is_some_and(|it| it != Trouble::Behind)
+        let id = group.id().get();
+        let is_unfit = table
+            .trouble(me, id)
+            .is_some_and(|trouble| trouble != Trouble::Behind)
             || table.disk(me) == Disk::Stalled
-            || is_drained && state.operations.rebuild_in(group.name()).is_none()
-    });
-    let chosen = groups.filter_map(|group| {
-        let to = better_voter(&state, &table, me, &*group)?;
+            || is_drained && state.operations.rebuild_in(group.name()).is_none();
+        if !is_unfit && table.doubt(me, id) == Doubt::None {
+            return None;
+        }
+        let to = better_voter(&state, &table, me, &*group, is_unfit)?;
         Some((group, to))
     });
     chosen.collect()
 }
 
-/// Returns the next leader of `group`, if the node `me` leads it and another voter is fitter.
+/// Returns the next leader of `group`, if the node `me` leads it and another voter is better.
+/// Unless the leader `is_unfit`, only a voter with less evidence against it is better.
 fn better_voter(
     state: &MetaState,
     table: &Table,
     me: u64,
     group: &dyn GroupOperations,
+    is_unfit: bool,
 ) -> Option<u64> {
     let sample = group.sample();
     let rank = |node| Rank::of(state, table, (group.name(), group.id()), node);
-    let (own, last) = (rank(me).fitness, sample.status.last_log_index.unwrap_or(0));
+    let own = rank(me);
+    let last = sample.status.last_log_index.unwrap_or(0);
     let followers = sample.followers?.into_iter();
     let voters = followers.filter(|it| sample.status.voters.contains(&it.node));
     let voters = voters.filter(|it| table.is_up(it.node));
     let ranked =
         voters.filter_map(|it| Some((it.node, rank(it.node), last.saturating_sub(it.matched?))));
-    let better = ranked.filter(|it| it.1.fitness < own);
+    let better = ranked.filter(|(_, theirs, _)| {
+        theirs.fitness < Fitness::Unable
+            && theirs.ability() < own.ability()
+            && (is_unfit || theirs.doubt < own.doubt)
+    });
     successor(better, group.id().get())
 }

@@ -73,7 +73,7 @@ impl Steering<'_> {
         let table = Table::default();
         let groups = state.groups.iter().filter(|(name, group)| {
             let zone = |node| Rank::of(state, &table, (name, GroupId::new(group.id)), node);
-            let is_preferred = |&node: &u64| zone(node) < zone(me);
+            let is_preferred = |&node: &u64| zone(node).zone < zone(me).zone;
             is_cut || group.voters.iter().any(is_preferred)
         });
         let hosted = groups.filter_map(|(name, _)| leaders.local.operations(name).ok());
@@ -96,7 +96,9 @@ impl Steering<'_> {
                 ..leaders.local.peers.table()
             },
         );
-        let rank = |it: &GroupStatus, node| Rank::of(state, &table, (&it.name, it.id), node);
+        let rank = |group: &GroupStatus, node| {
+            Rank::of(state, &table, (&group.name, group.id), node).as_leader()
+        };
         // A dead peer makes no voter better than another, and must not cause work in every group.
         let led = led.iter();
         let led = led.filter(|it| it.voters.iter().any(|&node| rank(it, node) < rank(it, me)));

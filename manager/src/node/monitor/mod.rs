@@ -32,6 +32,7 @@ use crate::node::directory::Directory;
 use crate::node::local_groups::LocalGroups;
 use crate::node::many::{Scan, scan_interval};
 use crate::observation::clock::ClusterClock;
+use crate::observation::compare::Doubt;
 use crate::observation::peers::{Condition, Disk, Table, Trouble};
 use crate::requests::control::{self, method};
 use crate::requests::forward::link_problem;
@@ -419,7 +420,7 @@ impl Monitor {
             let outvoted = cluster
                 .groups
                 .iter()
-                .filter(|it| table.outvoted.contains(&(it.1.id, me)));
+                .filter(|(_, group)| table.is_outvoted(me, group.id));
             let (outvoted, has_served) = (
                 &Vec::from_iter(outvoted.map(|it| it.0.clone())),
                 state.has_served,
@@ -466,10 +467,10 @@ impl State {
     ) -> Condition {
         let outvoted = local
             .findings
-            .outvoted()
+            .own_doubts()
             .into_iter()
-            .filter(|it| it.1 == local.me());
-        let outvoted = outvoted.map(|(id, _)| (id, Trouble::Outvoted));
+            .filter(|&(_, doubt)| doubt == Doubt::Outvoted)
+            .map(|(id, _)| (id, Trouble::Outvoted));
         for (id, trouble) in outvoted.chain(self.spared.iter().map(|&id| (id, Trouble::Full))) {
             let worst = troubles.entry(id).or_insert(trouble);
             *worst = trouble.max(*worst);

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
+use bytes::Bytes;
+use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec};
 use quicraft_transport::{CallError, RefusalCode, TransportHandle};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::quorum::Evidence;
 use crate::GroupStatus;
-use crate::observation::peers::{Condition, Disk};
-use crate::requests::control::{ask, is_outdated, method};
+use crate::observation::peers::{Condition, DOUBTS_SINCE, Disk};
+use crate::requests::control::{ask, call, is_before, is_outdated, method};
 
 /// The body of the response to a health probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,8 +82,10 @@ pub(super) async fn send(
 ) -> Option<Response> {
     if !is_outdated(transport, peer) {
         // Protocol rule M14. The peer's version may become known only during this call.
-        match ask(transport, peer, method::CONDITION, &(), deadline).await {
-            Ok((report, condition)) => {
+        match call(transport, peer, method::CONDITION, Bytes::new(), deadline).await {
+            Ok(reply) => {
+                let has_doubts = !is_before(transport, peer, DOUBTS_SINCE);
+                let (report, condition) = decode_condition(&reply, has_doubts).ok()?;
                 return Some(Response {
                     condition,
                     ..Response::new(Some(report))
@@ -97,6 +101,21 @@ pub(super) async fn send(
     }
 }
 
+/// Decodes the response to `CONDITION`.
+fn decode_condition(reply: &[u8], has_doubts: bool) -> Result<(PeerReport, Condition), CodecError> {
+    if !has_doubts {
+        return RaftCodec::decode(reply);
+    }
+    let (report, condition, doubts) = RaftCodec::decode(reply)?;
+    Ok((
+        report,
+        Condition {
+            doubts,
+            ..condition
+        },
+    ))
+}
+
 fn is_unknown_method(error: &(dyn Error + 'static)) -> bool {
     matches!(error.downcast_ref(), Some(CallError::Refused { refusal, .. }) if refusal.code == RefusalCode::UnknownMethod)
 }
@@ -104,7 +123,23 @@ fn is_unknown_method(error: &(dyn Error + 'static)) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::observation::compare::Doubt;
     use crate::requests::forward::encoded;
+
+    /// Protocol rule M14: the doubts follow the condition.
+    #[test]
+    fn doubts_have_a_stable_encoding() {
+        let mut reply = vec![0; 11];
+        assert!(decode_condition(&reply, false).unwrap().1.doubts.is_empty());
+        reply.extend([3, 7, 1, 8, 2, 9, 3]);
+        let (_, condition) = decode_condition(&reply, true).unwrap();
+        let expected = [
+            (7, Doubt::Disputed),
+            (8, Doubt::Damaged),
+            (9, Doubt::Outvoted),
+        ];
+        assert_eq!(condition.doubts, expected.into());
+    }
 
     #[test]
     fn report_has_a_stable_encoding() {

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Doubt;
 use crate::GroupName;
 
 /// The start of the reason that a member gives if its digest has failed (PROTOCOL.md, M8).
@@ -75,7 +76,8 @@ impl Comparison {
 
     /// Returns the nodes whose replicas differ from the one that a majority of the voters has, and
     /// those whose digest has failed although it has succeeded on a majority. These replicas stop
-    /// serving. Without such a majority, there is no way to tell which one is wrong.
+    /// serving, except in the `meta` group. Without such a majority, there is no way to tell which one
+    /// is wrong.
     pub fn outvoted(&self) -> BTreeSet<u64> {
         let majority = self.majority();
         let mut outvoted = self
@@ -110,7 +112,7 @@ impl Comparison {
         {
             return Likeness::Different(why(failed).unwrap_or_default());
         }
-        if self.skipped.get(&source).is_some_and(|it| it == NO_DIGEST) {
+        if self.has_no_digest(source) {
             return Likeness::Equal;
         }
         let (Some(own), Some(theirs)) = (self.digests.get(&copy), self.digests.get(&source)) else {
@@ -141,15 +143,55 @@ impl Comparison {
         }
     }
 
-    /// Returns the nodes that are outvoted after this comparison, given those that were `before`. A
-    /// member stays outvoted until it agrees with a majority.
-    pub(super) fn still_outvoted(&self, before: &BTreeSet<u64>) -> BTreeSet<u64> {
+    /// Returns the evidence against the members after this comparison, given the evidence `before`.
+    ///
+    /// A difference counts until the member agrees with a majority, so it is not forgotten while the
+    /// other side is down. A failed digest counts until the member provides one. A digest that fails on
+    /// every voter says nothing about any of them.
+    pub(crate) fn doubts(&self, before: &BTreeMap<u64, Doubt>) -> BTreeMap<u64, Doubt> {
         let majority = self.majority();
-        let unconfirmed = self.nodes_with(|own| Some(own) != majority);
-        let stays = |node: &&u64| unconfirmed.contains(node) || self.skipped.contains_key(node);
-        let mut outvoted = self.outvoted();
-        outvoted.extend(before.iter().filter(stays));
-        outvoted
+        let differing = self.differing();
+        let outvoted = self.outvoted();
+        let failed = self.failed();
+        let fails_everywhere = self.digests.is_empty() && self.voters.is_subset(&failed);
+        let found = |node| {
+            if outvoted.contains(&node) {
+                Doubt::Outvoted
+            } else if failed.contains(&node) && !fails_everywhere {
+                Doubt::Damaged
+            } else if differing.contains(&node) {
+                Doubt::Disputed
+            } else {
+                Doubt::None
+            }
+        };
+        let is_refuted = |node, doubt| match (doubt, self.digests.get(&node)) {
+            (Doubt::Damaged, Some(_)) => true,
+            (_, Some(&digest)) => Some(digest) == majority,
+            (Doubt::Outvoted, None) => false,
+            (Doubt::Damaged, None) if fails_everywhere => true,
+            (_, None) => self.has_no_digest(node),
+        };
+        let members = self.digests.keys().chain(self.skipped.keys());
+        let doubts = members.map(|&node| {
+            let earlier = before.get(&node).filter(|&&doubt| !is_refuted(node, doubt));
+            (node, found(node).max(earlier.copied().unwrap_or_default()))
+        });
+        doubts.filter(|&(_, doubt)| doubt != Doubt::None).collect()
+    }
+
+    /// Returns whether some voter has provided a digest.
+    pub(super) fn has_readable_voter(&self) -> bool {
+        self.votes().next().is_some()
+    }
+
+    /// Stops listing the members whose state machines provide no digest as left out.
+    pub(crate) fn omit_members_without_digests(&mut self) {
+        self.skipped.retain(|_, why| why != NO_DIGEST);
+    }
+
+    fn has_no_digest(&self, node: u64) -> bool {
+        self.skipped.get(&node).is_some_and(|why| why == NO_DIGEST)
     }
 
     fn votes(&self) -> impl Iterator<Item = &ReplicaDigest> {
@@ -239,6 +281,52 @@ mod tests {
         }
     }
 
+    /// Returns the nodes that are outvoted after `comparison`, given those that were `before`.
+    fn still_outvoted(comparison: &Comparison, before: &BTreeSet<u64>) -> Vec<u64> {
+        let before = before.iter().map(|&node| (node, Doubt::Outvoted));
+        let mut doubts = comparison.doubts(&before.collect());
+        doubts.retain(|_, doubt| *doubt == Doubt::Outvoted);
+        doubts.into_keys().collect()
+    }
+
+    #[test]
+    fn evidence_counts_without_a_majority() {
+        use Doubt::{Damaged, Disputed, Outvoted};
+        let cases: [(_, &[(u64, Doubt)]); 6] = [
+            ([11, 11, 0, 0], &[]),
+            ([11, 11, 12, 0], &[(3, Outvoted)]),
+            ([11, 12, 0, 0], &[(1, Disputed), (2, Disputed)]),
+            ([1, 11, 0, 0], &[(1, Damaged)]),
+            ([1, 0, 0, 0], &[(1, Damaged)]),
+            ([1, 1, 1, 0], &[]),
+        ];
+        for (digests, expected) in cases {
+            let doubts: Vec<_> = of(digests).doubts(&BTreeMap::new()).into_iter().collect();
+            assert_eq!(doubts, expected, "{digests:?}");
+        }
+    }
+
+    #[test]
+    fn evidence_lasts_until_a_comparison_refutes_it() {
+        use Doubt::{Damaged, Disputed};
+        for (before, digests, lasts) in [
+            (Disputed, [11, 0, 0, 0], true),
+            (Disputed, [0, 11, 11, 0], true),
+            (Disputed, [21, 11, 11, 0], true),
+            (Disputed, [11, 11, 0, 0], false),
+            (Damaged, [0, 11, 11, 0], true),
+            (Damaged, [11, 0, 0, 0], false),
+            (Damaged, [1, 1, 1, 0], false),
+        ] {
+            let doubts = of(digests).doubts(&[(1, before)].into());
+            let expected = lasts.then_some(&before);
+            assert_eq!(doubts.get(&1), expected, "{before:?}, {digests:?}");
+        }
+        let mut without = of([0; 4]);
+        without.skipped.insert(1, NO_DIGEST.to_owned());
+        assert!(without.doubts(&[(1, Disputed)].into()).is_empty());
+    }
+
     #[test]
     fn only_a_majority_of_the_voters_in_one_release_outvotes_a_replica() {
         let cases: [(_, &[u64], &[u64]); 7] = [
@@ -308,10 +396,7 @@ mod tests {
             let (mut comparison, before) = (of([11, 11, 12, 12]), before.iter().copied().collect());
             comparison.voters = voters.iter().copied().collect();
             comparison.discount(&before);
-            assert!(
-                comparison.still_outvoted(&before).iter().eq(after),
-                "{comparison}"
-            );
+            assert_eq!(still_outvoted(&comparison, &before), after, "{comparison}");
         }
     }
 
@@ -325,7 +410,7 @@ mod tests {
             ([0, 0, 11, 11], true),
         ] {
             // Node 5 has left the group.
-            let outvoted = of(digests).still_outvoted(&[3, 5].into());
+            let outvoted = still_outvoted(&of(digests), &[3, 5].into());
             assert!(outvoted.into_iter().eq(stays.then_some(3)), "{digests:?}");
         }
     }

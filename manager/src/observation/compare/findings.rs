@@ -1,29 +1,43 @@
 //! Stores what comparisons have found about this node's groups, and reports it.
 //!
-//! A restart loads the same wrong state again, so the groups in which this node is outvoted are
+//! A restart loads the same wrong state again, so the evidence against this node's own replicas is
 //! also stored in a file. The findings about other nodes are rebuilt by later comparisons.
+//!
+//! A replica of the meta group is never more than [disputed](Doubt::Disputed). It cannot be rebuilt,
+//! and a node that could not read it could neither start nor be recovered. A wrong verdict on that group
+//! therefore only moves its leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quicraft_transport::task::spawn_blocking_on;
 use quicraft_transport::{GroupId, TransportHandle};
 use tokio::time::Instant;
 
+use super::Doubt;
 use super::comparison::{Comparison, describe};
 use crate::GroupName;
 use crate::data::health::Reason;
+use crate::data::meta::{Meta, MetaState};
 use crate::lock::lock;
 
-/// The file in the incarnation's directory that lists the IDs of the groups in which this node is
-/// outvoted, one per line.
+/// The file in the incarnation's directory that has one line for each of this node's replicas that is
+/// in doubt. The line consists of the group's ID and one of the [`SUFFIXES`].
 const FILE: &str = "outvoted";
+
+/// The end of a line in the [`FILE`]. Versions up to 0.1.5 skip every line that is not just a number.
+const SUFFIXES: [(Doubt, &str); 3] = [
+    (Doubt::Disputed, " disputed"),
+    (Doubt::Damaged, " damaged"),
+    (Doubt::Outvoted, ""),
+];
 
 /// The results of comparisons on this node.
 #[derive(Debug)]
 pub(crate) struct Findings {
     transport: TransportHandle,
+    meta: OnceLock<Meta>,
     state: Mutex<State>,
     /// The text of the file. The lock keeps the writes in order.
     written: tokio::sync::Mutex<String>,
@@ -34,8 +48,8 @@ struct State {
     /// The replicas that provide digests.
     replicas: BTreeMap<GroupId, Replica>,
     mismatches: BTreeMap<GroupId, Mismatch>,
-    /// The groups in which this node is outvoted, including those that are not open.
-    outvoted: BTreeSet<GroupId>,
+    /// The evidence against this node's replicas, including those that are not open.
+    own: BTreeMap<GroupId, Doubt>,
     /// The time spent on digests since the last call of [`Findings::take_spent`].
     spent: Duration,
 }
@@ -53,24 +67,27 @@ pub(crate) struct Replica {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Mismatch {
     name: GroupName,
-    outvoted: BTreeSet<u64>,
-    /// The outvoted nodes, and those that differ from each other without a majority.
-    differing: BTreeSet<u64>,
+    /// The evidence against each replica that differs. It is [`Doubt::None`] for a replica that an
+    /// operator trusts.
+    doubts: BTreeMap<u64, Doubt>,
 }
 
 impl Mismatch {
-    /// Returns the mismatch that is known after `comparison`, if there is one.
-    fn of(comparison: &Comparison, outvoted: BTreeSet<u64>) -> Option<Self> {
-        let differing = &comparison.differing() | &outvoted;
-        (!differing.is_empty()).then(|| Self {
-            name: comparison.group.clone(),
-            outvoted,
-            differing,
+    /// Returns the mismatch that consists of `doubts`, unless there are none.
+    fn of(name: &GroupName, doubts: BTreeMap<u64, Doubt>) -> Option<Self> {
+        (!doubts.is_empty()).then(|| Self {
+            name: name.clone(),
+            doubts,
         })
     }
 
+    fn nodes_with(&self, wanted: Doubt) -> BTreeSet<u64> {
+        let matching = self.doubts.iter().filter(|&(_, &doubt)| doubt == wanted);
+        matching.map(|(&node, _)| node).collect()
+    }
+
     fn set_gauges(&self, value: u8) {
-        for node in &self.differing {
+        for node in self.doubts.keys() {
             let labels = [
                 ("group", self.name.to_string()),
                 ("replica", node.to_string()),
@@ -79,23 +96,49 @@ impl Mismatch {
         }
     }
 
-    fn describe(&self) -> String {
-        match self.outvoted.is_empty() {
-            true => describe(&self.differing, false),
-            false => describe(&self.outvoted, true),
+    fn describe(&self, is_meta: bool) -> String {
+        let outvoted = self.nodes_with(Doubt::Outvoted);
+        let nodes: BTreeSet<_> = self.doubts.keys().copied().collect();
+        match self.doubts.first_key_value().filter(|_| nodes.len() == 1) {
+            Some((node, _)) if is_meta => {
+                format!("node {node} has another cluster state, and must be replaced")
+            }
+            _ if is_meta => {
+                let nodes: Vec<_> = nodes.iter().collect();
+                format!(
+                    "nodes {nodes:?} disagree about the cluster state, so replace the wrong ones"
+                )
+            }
+            _ if !outvoted.is_empty() => describe(&outvoted, true),
+            Some((node, Doubt::None | Doubt::Disputed)) => {
+                format!("the replica on node {node} {}", Doubt::Disputed)
+            }
+            _ => describe(&nodes, false),
         }
     }
+}
+
+fn parse_line(line: &str) -> Option<(GroupId, Doubt)> {
+    SUFFIXES.into_iter().find_map(|(doubt, suffix)| {
+        let id = line.strip_suffix(suffix)?.parse().ok()?;
+        Some((GroupId::new(id), doubt))
+    })
+}
+
+fn format_line((id, doubt): (&GroupId, &Doubt)) -> Option<String> {
+    let (_, suffix) = SUFFIXES.iter().find(|(listed, _)| listed == doubt)?;
+    Some(format!("{}{suffix}\n", id.get()))
 }
 
 impl Findings {
     pub(crate) fn load(transport: TransportHandle) -> Self {
         // If the file is unreadable, the comparisons after the start find the mismatches again.
         let text = transport.kept(FILE).ok().flatten().unwrap_or_default();
-        let ids = text.lines().filter_map(|line| line.parse().ok());
         Self {
             transport,
+            meta: OnceLock::new(),
             state: Mutex::new(State {
-                outvoted: ids.map(GroupId::new).collect(),
+                own: text.lines().filter_map(parse_line).collect(),
                 ..State::default()
             }),
             written: tokio::sync::Mutex::new(text),
@@ -104,6 +147,20 @@ impl Findings {
 
     fn me(&self) -> u64 {
         self.transport.node_id().get()
+    }
+
+    /// Attaches the cluster state, which says which group is the meta group.
+    pub(crate) fn follow(&self, meta: &Meta) {
+        self.meta.get_or_init(|| meta.clone());
+    }
+
+    /// Returns the locally applied cluster state, which is empty if there is no cluster.
+    pub(crate) fn cluster(&self) -> Arc<MetaState> {
+        self.meta.get().map(Meta::state).unwrap_or_default()
+    }
+
+    fn is_meta(&self, name: &GroupName) -> bool {
+        self.cluster().meta.as_ref() == Some(name)
     }
 
     /// Registers a replica that provides digests. Returns whether it was outvoted when it last ran.
@@ -115,14 +172,10 @@ impl Findings {
             matched: None,
         };
         state.replicas.insert(id, replica);
-        let is_outvoted = state.outvoted.contains(&id);
-        let mismatch = is_outvoted.then(|| Mismatch {
-            name: name.clone(),
-            outvoted: [self.me()].into(),
-            differing: [self.me()].into(),
-        });
-        state.replace(id, mismatch);
-        is_outvoted
+        let own = state.own.get(&id).copied();
+        let doubts = own.into_iter().map(|doubt| (self.me(), doubt));
+        state.replace(id, Mismatch::of(name, doubts.collect()));
+        own == Some(Doubt::Outvoted)
     }
 
     /// Forgets a replica whose data has been deleted.
@@ -130,26 +183,31 @@ impl Findings {
         {
             let mut state = lock(&self.state);
             state.replicas.remove(&id);
-            state.outvoted.remove(&id);
+            state.own.remove(&id);
             state.replace(id, None);
         }
         self.store().await;
     }
 
-    /// Records a comparison, and returns whether this node is outvoted now. Call
+    /// Records a comparison, and returns the evidence against this node's replica. Call
     /// [`Findings::store`] afterwards.
-    pub(crate) fn record(&self, id: GroupId, comparison: &Comparison) -> bool {
-        let outvoted = comparison.still_outvoted(&self.outvoted_in(id));
-        let is_outvoted = outvoted.contains(&self.me());
-        let mismatch = Mismatch::of(comparison, outvoted);
+    pub(crate) fn record(&self, id: GroupId, comparison: &Comparison) -> Doubt {
+        let mut doubts = comparison.doubts(&self.doubts_in(id));
+        if self.is_meta(&comparison.group) {
+            doubts
+                .values_mut()
+                .for_each(|doubt| *doubt = Doubt::Disputed);
+        }
+        let own = doubts.get(&self.me()).copied();
+        let mismatch = Mismatch::of(&comparison.group, doubts);
         let mut state = lock(&self.state);
         if let Some(replica) = state.replicas.get_mut(&id) {
             replica.tried = Some(Instant::now());
             replica.matched = mismatch.is_none().then_some(comparison.index);
         }
-        match is_outvoted {
-            true => state.outvoted.insert(id),
-            false => state.outvoted.remove(&id),
+        match own {
+            Some(doubt) => state.own.insert(id, doubt),
+            None => state.own.remove(&id),
         };
         let is_match = comparison.is_match();
         let outcome = if is_match { "equal" } else { "different" };
@@ -160,14 +218,17 @@ impl Findings {
                 "{comparison}; see docs/replicas.md"
             );
         }
-        is_outvoted
+        own.unwrap_or_default()
     }
 
-    /// Writes the groups in which this node is outvoted to the disk, if they have changed.
+    /// Writes the evidence against this node's replicas to the disk, if it has changed.
     pub(crate) async fn store(&self) {
         let mut written = self.written.lock().await;
-        let line = |id: &GroupId| format!("{}\n", id.get());
-        let text: String = lock(&self.state).outvoted.iter().map(line).collect();
+        let text: String = lock(&self.state)
+            .own
+            .iter()
+            .filter_map(format_line)
+            .collect();
         if text == *written {
             return;
         }
@@ -188,47 +249,61 @@ impl Findings {
     pub(crate) fn outvoted_in(&self, id: GroupId) -> BTreeSet<u64> {
         let state = lock(&self.state);
         let mismatch = state.mismatches.get(&id);
-        mismatch.map(|it| it.outvoted.clone()).unwrap_or_default()
+        mismatch.map_or_else(BTreeSet::new, |known| known.nodes_with(Doubt::Outvoted))
     }
 
-    /// Returns the nodes whose replicas of a group have a failing digest or may be wrong.
-    pub(crate) fn differing_in(&self, id: GroupId) -> BTreeSet<u64> {
+    /// Returns the evidence against the replicas of a group, by node.
+    pub(crate) fn doubts_in(&self, id: GroupId) -> BTreeMap<u64, Doubt> {
         let state = lock(&self.state);
         let mismatch = state.mismatches.get(&id);
-        mismatch.map(|it| it.differing.clone()).unwrap_or_default()
+        mismatch.map_or_else(BTreeMap::new, |known| known.doubts.clone())
     }
 
-    /// Returns the group ID and the node of every replica that is known to be outvoted.
-    pub(crate) fn outvoted(&self) -> BTreeSet<(u64, u64)> {
+    /// Returns the evidence against every replica that is in doubt, by group ID and node.
+    pub(crate) fn doubts(&self) -> BTreeMap<(u64, u64), Doubt> {
         let state = lock(&self.state);
-        let groups = state.mismatches.iter();
-        let replicas = groups.flat_map(|(id, it)| it.outvoted.iter().map(|&node| (id.get(), node)));
-        replicas.collect()
+        let replicas = state.mismatches.iter().flat_map(|(id, mismatch)| {
+            let doubts = mismatch.doubts.iter();
+            doubts.map(|(&node, &doubt)| ((id.get(), node), doubt))
+        });
+        replicas
+            .filter(|&(_, doubt)| doubt != Doubt::None)
+            .collect()
     }
 
-    /// Withdraws the verdict that the replica on `node` is outvoted. The replicas still count as
+    /// Returns the evidence against this node's replicas that are in doubt, by group ID.
+    pub(crate) fn own_doubts(&self) -> BTreeMap<u64, Doubt> {
+        let replicas = self.doubts().into_iter();
+        let own = replicas.filter(|&((_, node), _)| node == self.me());
+        own.map(|((id, _), doubt)| (id, doubt)).collect()
+    }
+
+    /// Withdraws the evidence against the replica on `node`. The replicas are still reported as
     /// different. Call [`Findings::store`] afterwards.
     pub(crate) fn trust(&self, id: GroupId, node: u64) {
         let mut state = lock(&self.state);
-        if let Some(mismatch) = state.mismatches.get_mut(&id) {
-            mismatch.outvoted.remove(&node);
+        let mismatch = state.mismatches.get_mut(&id);
+        if let Some(doubt) = mismatch.and_then(|known| known.doubts.get_mut(&node)) {
+            *doubt = Doubt::None;
         }
         if node == self.me() {
-            state.outvoted.remove(&id);
+            state.own.remove(&id);
         }
     }
 
     /// Returns the reason for the health report, if any replicas differ.
     pub(crate) fn reason(&self) -> Option<Reason> {
         let state = lock(&self.state);
-        let is_here = |mismatch: &Mismatch| mismatch.outvoted.contains(&self.me());
+        let is_here =
+            |mismatch: &Mismatch| mismatch.doubts.get(&self.me()) == Some(&Doubt::Outvoted);
         let mismatches = || state.mismatches.values();
         let first = mismatches().min_by_key(|it| (!is_here(it), &it.name))?;
+        let difference = first.describe(self.is_meta(&first.name));
         let mut groups: Vec<_> = mismatches().map(|it| it.name.clone()).collect();
         groups.sort();
         Some(Reason::ReplicasDiffer {
             groups,
-            detail: format!("in {}, {}", first.name, first.describe()),
+            detail: format!("in {}, {difference}", first.name),
             is_outvoted: is_here(first),
         })
     }
@@ -269,5 +344,24 @@ impl State {
             self.mismatches.insert(id, new);
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_outvoted_replica_is_stored_as_a_plain_number() {
+        let id = GroupId::new(7);
+        for (doubt, line) in [
+            (Doubt::Disputed, "7 disputed\n"),
+            (Doubt::Damaged, "7 damaged\n"),
+            (Doubt::Outvoted, "7\n"),
+        ] {
+            assert_eq!(format_line((&id, &doubt)).unwrap(), line);
+            assert_eq!(parse_line(line.trim_end()), Some((id, doubt)));
+        }
+        assert_eq!(parse_line("7 unknown"), None);
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::comparison::{DIGEST_FAILED, NO_DIGEST};
-use super::{Comparison, Findings, ReplicaDigest};
+use super::{Comparison, Doubt, Findings, ReplicaDigest};
 use crate::requests::forward::{MemberError, Origin, encoded, method};
 use crate::{GroupClient, GroupProgress, OperationError};
 
@@ -221,7 +221,12 @@ impl Participant {
                 // A result that has been delayed must not replace a newer one.
                 if comparison.index > *concluded {
                     *concluded = comparison.index;
-                    self.set_outvoted(self.findings.record(self.origin.id, comparison));
+                    let doubt = self.findings.record(self.origin.id, comparison);
+                    let is_outvoted = doubt == Doubt::Outvoted;
+                    self.origin.set_outvoted(is_outvoted);
+                    // A damaged replica may win an election, and be asked for a copy before it resigns.
+                    let is_damaged = doubt == Doubt::Damaged && comparison.has_readable_voter();
+                    digests.set_suspect(is_outvoted || is_damaged);
                     self.findings.store().await;
                 }
                 Ok(None)

@@ -3,7 +3,7 @@
 //! [verdict](GroupVerdict) on each group.
 //!
 //! The module sends nothing. The transport provides the links, `timing` the slowness, `compare` the
-//! outvoted replicas, and `monitor` the reports that it receives with its probes.
+//! evidence against replicas, and `monitor` the reports that it receives with its probes.
 
 mod history;
 mod report;
@@ -11,13 +11,13 @@ mod table;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use quicraft_transport::{NodeId, TransportHandle};
 use tokio::time::Instant;
 
 use self::history::History;
-pub(crate) use self::report::{Condition, Disk, Trouble};
+pub(crate) use self::report::{Condition, DOUBTS_SINCE, Disk, Trouble};
 pub(crate) use self::table::{Fitness, Link, Row, Table};
 pub use self::verdict::{GroupVerdict, Voter, VoterState};
 use crate::RaftManagerConfig;
@@ -33,7 +33,6 @@ pub(crate) struct Peers {
     config: Arc<RaftManagerConfig>,
     probes: Weak<Probes>,
     findings: Arc<Findings>,
-    meta: OnceLock<Meta>,
     state: Mutex<State>,
 }
 
@@ -62,7 +61,6 @@ impl Peers {
             config,
             probes,
             findings,
-            meta: OnceLock::new(),
             state: Mutex::default(),
         }
     }
@@ -73,12 +71,12 @@ impl Peers {
 
     /// Makes later tables cover the nodes of this cluster.
     pub(crate) fn follow(&self, meta: &Meta) {
-        self.meta.get_or_init(|| meta.clone());
+        self.findings.follow(meta);
     }
 
     /// Returns the locally applied cluster state, which is empty if there is no cluster.
     pub(crate) fn cluster(&self) -> Arc<MetaState> {
-        self.meta.get().map(Meta::state).unwrap_or_default()
+        self.findings.cluster()
     }
 
     /// Records the report of `node`, which may be this node.
@@ -149,12 +147,19 @@ impl Peers {
         let down = members
             .filter(|&it| !reaches(&self.transport, it))
             .collect();
-        Condition { down, ..condition }
+        Condition {
+            down,
+            doubts: self.findings.own_doubts(),
+            ..condition
+        }
     }
 
     /// Returns whether this node's own row shows any reason to give up leaderships. This is much
     /// cheaper than building a table.
     pub(crate) fn is_troubled(&self) -> bool {
+        if !self.findings.own_doubts().is_empty() {
+            return true;
+        }
         let state = lock(&self.state);
         let report = state.reports.get(&self.me()).and_then(|it| it.1.as_ref());
         report.is_some_and(|it| it.0 == Disk::Stalled || !it.1.troubles.is_empty())
@@ -172,7 +177,7 @@ impl Peers {
                 .iter()
                 .map(|&it| (it, self.row(&cluster, it)))
                 .collect(),
-            outvoted: self.findings.outvoted(),
+            doubts: self.findings.doubts(),
             ..Table::default()
         };
         let mut state = lock(&self.state);

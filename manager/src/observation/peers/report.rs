@@ -5,6 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use quicraft_storage::CopyProgress;
 use serde::{Deserialize, Serialize};
 
+use crate::observation::compare::Doubt;
+
+/// The first protocol version in which a node reports [`Condition::doubts`].
+pub(crate) const DOUBTS_SINCE: u16 = 9;
+
 /// The state of a node's disks, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Disk {
@@ -59,4 +64,8 @@ pub(crate) struct Condition {
     pub(crate) down: BTreeSet<u64>,
     /// The snapshots that the node is saving, sending, receiving or loading.
     pub(crate) copies: Vec<CopyProgress>,
+    /// The evidence that comparisons have found against the node's replicas, by group ID. It is sent
+    /// after the condition, since protocol version 9.
+    #[serde(skip)]
+    pub(crate) doubts: BTreeMap<u64, Doubt>,
 }

@@ -1,7 +1,7 @@
 //! The table of observations, and the verdicts that follow from it. This module does no I/O.
 //!
 //! The verdicts only rank candidates. They never decide whether a node may vote, whether a read is
-//! current or whether data may be deleted, so a wrong verdict costs an election or a delay at most.
+//! current or that data may be deleted, so a wrong verdict costs an election or a delay at most.
 //! A node about which nothing is known counts as fit.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use quicraft_storage::{CopyProgress, CopyStage};
 
 use super::report::{Condition, Disk, Trouble};
+use crate::observation::compare::{Comparison, Doubt};
 use crate::requests::control::Links;
 
 /// How well a node responds.
@@ -62,7 +63,10 @@ impl Row {
             self.is_avoided,
             self.condition.is_out,
         ];
-        (self.link, self.disk, flags, &self.condition.troubles)
+        let Condition {
+            troubles, doubts, ..
+        } = &*self.condition;
+        (self.link, self.disk, flags, troubles, doubts)
     }
 }
 
@@ -70,8 +74,8 @@ impl Row {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
     pub(crate) rows: BTreeMap<u64, Row>,
-    /// The group ID and the node of each replica that this node has seen outvoted.
-    pub(crate) outvoted: BTreeSet<(u64, u64)>,
+    /// The evidence that this node's comparisons have found, by group ID and node.
+    pub(crate) doubts: BTreeMap<(u64, u64), Doubt>,
     /// The links of the nodes that were asked for them, by reporting node.
     pub(crate) links: BTreeMap<u64, Links>,
     /// The IDs of the groups whose leader the controller could not find.
@@ -84,7 +88,7 @@ impl Table {
     /// Returns whether the verdicts about all nodes and replicas are the same as in `other`.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         let [own, theirs] = [self, other].map(|it| it.rows.iter().map(|it| (it.0, it.1.summary())));
-        self.outvoted == other.outvoted && self.leaderless == other.leaderless && own.eq(theirs)
+        self.doubts == other.doubts && self.leaderless == other.leaderless && own.eq(theirs)
     }
 
     fn holds(&self, node: u64, is_fine: impl Fn(&Row) -> bool) -> bool {
@@ -154,8 +158,37 @@ impl Table {
     pub(crate) fn trouble(&self, node: u64, group: u64) -> Option<Trouble> {
         let row = self.rows.get(&node);
         let reported = row.and_then(|row| row.condition.troubles.get(&group).copied());
-        let is_outvoted = self.outvoted.contains(&(group, node));
-        reported.max(is_outvoted.then_some(Trouble::Outvoted))
+        reported.max(self.is_outvoted(node, group).then_some(Trouble::Outvoted))
+    }
+
+    /// Returns whether this node's comparisons have outvoted the replica that `node` has of the group with
+    /// the ID `group`.
+    pub(crate) fn is_outvoted(&self, node: u64, group: u64) -> bool {
+        self.doubts.get(&(group, node)) == Some(&Doubt::Outvoted)
+    }
+
+    /// Returns the strongest evidence against the replica that `node` has of the group with the ID
+    /// `group`, whether this node has found it or `node` has reported it.
+    pub(crate) fn doubt(&self, node: u64, group: u64) -> Doubt {
+        let row = self.rows.get(&node);
+        let reported = row.and_then(|row| row.condition.doubts.get(&group));
+        let compared = reported.max(self.doubts.get(&(group, node)));
+        compared
+            .copied()
+            .unwrap_or_default()
+            .max(match self.trouble(node, group) {
+                Some(Trouble::Failed) => Doubt::Failed,
+                Some(Trouble::Outvoted) => Doubt::Outvoted,
+                Some(Trouble::Behind | Trouble::Stuck | Trouble::Full) | None => Doubt::None,
+            })
+    }
+
+    /// Records the evidence in a comparison of the group with the ID `group`.
+    pub(crate) fn add_comparison(&mut self, group: u64, comparison: &Comparison) {
+        for (node, doubt) in comparison.doubts(&BTreeMap::new()) {
+            let worst = self.doubts.entry((group, node)).or_default();
+            *worst = doubt.max(*worst);
+        }
     }
 
     /// Records the `trouble` of a replica, unless a worse one is known.
@@ -232,6 +265,15 @@ impl Table {
             change(self.rows.entry(node).or_default());
         }
         self
+    }
+
+    /// Returns this table with `doubt` about the replicas that `nodes` have of `group`.
+    pub(crate) fn doubting(self, nodes: &[u64], group: u64, doubt: Doubt) -> Self {
+        self.with(nodes, |row| {
+            Arc::make_mut(&mut row.condition)
+                .doubts
+                .insert(group, doubt);
+        })
     }
 
     /// Returns this table with the link between two nodes down.

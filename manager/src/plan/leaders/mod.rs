@@ -55,7 +55,7 @@ pub(crate) fn successor(
     candidates: impl Iterator<Item = (u64, Rank, u64)>,
     salt: u64,
 ) -> Option<u64> {
-    let best = candidates.min_by_key(|&(node, rank, lag)| (rank, lag, node ^ salt));
+    let best = candidates.min_by_key(|&(node, rank, lag)| (rank.as_leader(), lag, node ^ salt));
     best.map(|(node, ..)| node)
 }
 
@@ -76,11 +76,15 @@ pub(crate) struct Handover {
 /// After the transfers, no node could hand a group to a node that leads at least two fewer groups,
 /// either directly or through other nodes. Nodes that are not fit receive no group, and keep
 /// only the groups that have no fit candidate. As few groups as possible move, and each group moves at
-/// most once. The same input gives the same plan on every node.
+/// most once, and never to a replica with more evidence against it. The same input gives the same plan
+/// on every node.
 pub(crate) fn balance(groups: &[LedGroup]) -> Vec<Handover> {
-    let assignments = groups
-        .iter()
-        .map(|group| Assignment::new(group, |node| group.rank(node).fitness == Fitness::Fit));
+    let assignments = groups.iter().map(|group| {
+        Assignment::new(group, |node| {
+            let rank = group.rank(node);
+            rank.fitness == Fitness::Fit && rank.doubt <= group.rank(group.leader).doubt
+        })
+    });
     solve(assignments.collect())
 }
 
@@ -108,8 +112,11 @@ struct Assignment<'a> {
 impl<'a> Assignment<'a> {
     fn new(group: &'a LedGroup, may_lead: impl Fn(u64) -> bool) -> Self {
         let allowed = group.candidates.iter().copied().filter(|&it| may_lead(it));
-        let best = allowed.clone().map(|it| group.rank(it)).min();
-        let open: Vec<_> = allowed.filter(|&it| Some(group.rank(it)) == best).collect();
+        let position = |node| group.rank(node).as_leader();
+        let best = allowed.clone().map(position).min();
+        let open: Vec<_> = allowed
+            .filter(|&node| Some(position(node)) == best)
+            .collect();
         let Some(&first) = open.first() else {
             return Self::pinned(group);
         };

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::observation::compare::Doubt;
 
 fn group(number: usize, leader: u64, candidates: impl IntoIterator<Item = u64>) -> LedGroup {
     LedGroup {
@@ -22,6 +23,7 @@ fn voter_that_is_passed_over_only_for_its_zone_needs_no_later_plan() {
         fitness,
         cuts,
         zone,
+        ..Rank::default()
     };
     for (second, expected) in [
         (rank(Fitness::Impaired, 0, 0), false),
@@ -66,6 +68,15 @@ fn only_a_drain_falls_back_to_the_best_voter_that_is_not_fit() {
     let groups = ranked(&groups, &[3].into(), Fitness::Impaired);
     assert_eq!(super::balance(&groups), []);
     assert_eq!(super::drain(&groups, 1)[0].to, 3);
+}
+
+#[test]
+fn only_a_drain_moves_leadership_to_a_replica_with_more_evidence_against_it() {
+    let mut groups = ranked(&[group(0, 1, 1..=2)], &[1].into(), Fitness::Impaired);
+    assert_eq!(super::balance(&groups).len(), 1);
+    groups[0].ranks.entry(2).or_default().doubt = Doubt::Damaged;
+    assert_eq!(super::balance(&groups), []);
+    assert_eq!(super::drain(&groups, 1)[0].to, 2);
 }
 
 /// Returns the groups after `plan` has been applied.

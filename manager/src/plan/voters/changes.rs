@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use super::Planned;
 use super::model::{Change, Group, Kind, Model, Node};
+use crate::observation::compare::Doubt;
 use crate::observation::peers::Disk;
 
 impl Model<'_> {
@@ -13,7 +14,7 @@ impl Model<'_> {
         let voters = group.voters.iter().copied();
         let departing = voters.filter(|&voter| group.loses(&self.nodes[voter]));
         let staying = group.voters.len() - departing.clone().count();
-        let from = departing.min_by_key(|&voter| self.can_store(group, voter));
+        let from = departing.min_by_key(|&voter| Reverse(self.rank(group, voter).as_holder()));
         let change = if staying < group.count {
             let cost = |&to: &usize| (self.penalty(group, (from, Some(to))), self.cost(group, to));
             (from, Some(self.receivers(group).min_by_key(cost)?))
@@ -23,7 +24,24 @@ impl Model<'_> {
             // The removal of a node takes its remaining votes.
             return None;
         };
-        self.is_possible(group, change).then_some(change)
+        (self.is_possible(group, change) && self.keeps_best(group, change)).then_some(change)
+    }
+
+    /// Returns whether a repair leaves `group` a replica that is as trustworthy as the one that it
+    /// gives up.
+    fn keeps_best(&self, group: &Group<'_>, (from, to): Change) -> bool {
+        let Some(from) = from else {
+            return true;
+        };
+        let others = group.voters.iter().filter(|&&voter| voter != from);
+        let mut others = others.map(|&voter| self.rank(group, voter));
+        if self.nodes[from].is_departing {
+            // A substitute is copied from the best replica.
+            return to.is_some() || self.rank(group, from).outranks(others).is_none();
+        }
+        // A lost node may return, and would then delete its replica.
+        let doubt = self.rank(group, from).doubt;
+        others.any(|other| !other.is_down && other.doubt <= doubt)
     }
 
     /// Returns the next change that is not a repair, and does not merely even out the load.
@@ -36,17 +54,19 @@ impl Model<'_> {
     pub(super) fn trim(&self, group: usize) -> Option<Change> {
         let group = &self.groups[group];
         let staying = self.staying(group);
-        if staying.clone().count() <= group.count || !self.is_settled(group) {
+        if staying.clone().count() <= group.count || !self.is_settled(group) || self.is_held(group)
+        {
             return None;
         }
-        let possible = staying.filter(|&from| self.is_possible(group, (Some(from), None)));
+        // If the most doubtful replicas cannot go yet, no better one goes in their place.
+        let doubt = |voter| self.rank(group, voter).doubt;
+        let worst = staying.clone().map(doubt).max()?;
+        let worst = staying.filter(|&from| doubt(from) == worst);
+        let possible = worst.filter(|&from| self.is_possible(group, (Some(from), None)));
         let from = possible.min_by_key(|&from| {
-            let has_room = self.table.disk(self.nodes[from].id) == Disk::Working;
-            // A drained node may be stopped at any moment, so the group must not come to rely on it.
-            let stays_up = !self.table.is_stopping(self.nodes[from].id);
-            let health = (self.can_store(group, from), stays_up, has_room);
+            let rank = Reverse(self.rank(group, from).as_holder());
             let load = Reverse(self.load(group.family, from));
-            (self.penalty(group, (Some(from), None)), health, load)
+            (self.penalty(group, (Some(from), None)), rank, load)
         });
         Some((Some(from?), None))
     }
@@ -65,7 +85,10 @@ impl Model<'_> {
     fn may_improve(&self, group: &Group<'_>) -> bool {
         let mut voters = self.voters_after(group, (None, None));
         let is_fine = |it: &Node<'_>| self.table.is_up(it.id) && !group.loses(it);
-        self.is_settled(group) && voters.all(is_fine) && self.is_possible(group, (None, None))
+        self.is_settled(group)
+            && voters.all(is_fine)
+            && !self.is_held(group)
+            && self.is_possible(group, (None, None))
     }
 
     /// Returns the next change that spreads the voters of a group better across zones.
@@ -84,10 +107,17 @@ impl Model<'_> {
         let costs = pairs.map(|(from, to)| {
             let (change, fuller) = ((Some(from), Some(to)), self.load(group.family, from));
             let penalty = self.penalty(group, change);
-            (penalty, self.cost(group, to), Reverse(fuller), change)
+            let worse = Reverse(self.rank(group, from).doubt);
+            (
+                penalty,
+                self.cost(group, to),
+                worse,
+                Reverse(fuller),
+                change,
+            )
         });
         let (after, .., change) = costs.min()?;
-        (after < before).then_some(change)
+        (after < before && self.is_possible(group, change)).then_some(change)
     }
 
     /// Returns the next change that moves a replica off a disk that is below its reserve.
@@ -105,11 +135,12 @@ impl Model<'_> {
         };
         let changes = changes.filter(keeps_spread);
         let (from, to) = changes.min_by_key(|it| self.cost(group, it.1))?;
-        self.may_improve(group).then_some((Some(from), Some(to)))
+        let change = (Some(from), Some(to));
+        (self.may_improve(group) && self.is_possible(group, change)).then_some(change)
     }
 
     /// Plans to release a standby of a group that needs no other change, if the group has more
-    /// replicas than the application gave it.
+    /// replicas than the application gave it, and none of them is in doubt.
     pub(super) fn release_standby(&mut self, group: usize) {
         let it = &self.groups[group];
         let Kind::Spread(settings) = it.kind else {
@@ -119,7 +150,9 @@ impl Model<'_> {
             it.record.voters.contains(&node.id) || settings.standby.contains(&node.id)
         };
         let members = self.nodes.iter().filter(is_member);
-        let is_surplus = members.filter(|node| !it.loses(node)).count() > settings.voters;
+        let is_sound = |node: &Node<'_>| self.table.doubt(node.id, it.record.id) == Doubt::None;
+        let is_surplus = members.clone().filter(|node| !it.loses(node)).count() > settings.voters
+            && members.clone().all(is_sound);
         if is_surplus && !settings.standby.is_empty() && !it.is_busy && !it.has_changed {
             let (group, from, to) = (it.name.clone(), None, None);
             self.planned.push(Planned { group, from, to });

@@ -9,6 +9,7 @@ use super::{Inputs, place, plan};
 use crate::data::operations::{Intent, Operation, Stage};
 use crate::data::replication::{MoveStep, ReplicaMove, ReplicationCommand};
 use crate::data::zones::{ZoneCommand, ZonePolicy};
+use crate::observation::compare::Doubt;
 use crate::observation::peers::{Disk, Link, Row, Table};
 use crate::plan::joint::{VoteChange, Way, choose};
 use crate::{
@@ -150,6 +151,92 @@ fn loads(meta: &Meta) -> Vec<usize> {
 
 fn meta_voters(meta: &Meta) -> Vec<u64> {
     Vec::from_iter(meta.state().groups[&GroupName::meta()].voters.clone())
+}
+
+/// Returns a cluster of `nodes` nodes with one shard on the first three, and that shard's ID.
+fn one_shard(nodes: u64, factor: usize) -> (Meta, u64) {
+    let meta = cluster(3, nodes, 1);
+    set_factor(&meta, "orders", factor);
+    let id = meta.state().groups.values().next_back().unwrap().id;
+    (meta, id)
+}
+
+/// Carries out all moves, and returns the voters of the only shard.
+fn final_voters(meta: &Meta, table: &Table) -> Vec<u64> {
+    rebalance_with(meta, table);
+    let state = meta.state();
+    shards(&state).flatten().copied().collect()
+}
+
+fn drain(meta: &Meta, node: u64) {
+    let mut state = MetaState::clone(&meta.state());
+    state.operations.running.push(Operation {
+        id: node,
+        intent: Intent::Drain { node, boot: 1 },
+        stage: Stage::Begun,
+    });
+    meta.install(state);
+}
+
+#[test]
+fn lower_factor_keeps_the_replica_without_evidence_against_it_in_any_zone() {
+    for doubt in [Doubt::Disputed, Doubt::Damaged, Doubt::Outvoted] {
+        for sound in 1..=3 {
+            let (meta, id) = one_shard(3, 1);
+            set_zones(&meta, |node| node % 2);
+            let others: Vec<_> = (1..=3).filter(|&node| node != sound).collect();
+            let table = Table::default().doubting(&others, id, doubt);
+            assert_eq!(final_voters(&meta, &table), [sound], "{doubt:?}");
+        }
+    }
+}
+
+#[test]
+fn lower_factor_waits_while_it_could_delete_the_right_state() {
+    let (meta, id) = one_shard(3, 2);
+    for table in [
+        Table::default().doubting(&[1, 2, 3], id, Doubt::Disputed),
+        Table::down(&[3]).doubting(&[1, 2], id, Doubt::Disputed),
+        Table::down(&[3]).doubting(&[1], id, Doubt::Outvoted),
+        Table::default().doubting(&[1], id, Doubt::Failed),
+    ] {
+        assert_eq!(final_voters(&meta, &table), [1, 2, 3], "{table:?}");
+    }
+}
+
+#[test]
+fn lost_node_keeps_the_only_replica_without_evidence_against_it() {
+    for (damaged, expected) in [(&[1][..], [1, 2, 4]), (&[1, 2], [1, 2, 3])] {
+        let (meta, id) = one_shard(4, 3);
+        let table = Table::down(&[3]).with(&[3], |row| row.is_lost = true);
+        let table = table.doubting(damaged, id, Doubt::Damaged);
+        assert_eq!(final_voters(&meta, &table), expected);
+    }
+}
+
+#[test]
+fn no_move_makes_a_group_depend_on_a_drained_node() {
+    // The zones alone would keep node 2.
+    let (meta, _) = one_shard(3, 2);
+    set_zones(&meta, |node| node % 2);
+    drain(&meta, 2);
+    assert_eq!(final_voters(&meta, &Table::default()), [1, 3]);
+    set_factor(&meta, "orders", 1);
+    let only = final_voters(&meta, &Table::default())[0];
+    drain(&meta, 4 - only);
+    set_factor(&meta, "orders", 2);
+    assert_eq!(final_voters(&meta, &Table::default()), [only]);
+}
+
+#[test]
+fn drained_node_is_the_last_to_receive_a_replica() {
+    let (meta, _) = one_shard(5, 4);
+    drain(&meta, 4);
+    assert_eq!(final_voters(&meta, &Table::default()), [1, 2, 3, 5]);
+    set_factor(&meta, "new", 1);
+    let names = [GroupName::parse("new/0").unwrap()];
+    let groups = place(Inputs::new(&meta.state(), &Table::default()), &names).unwrap();
+    assert!(!groups[0].voters.contains(&4));
 }
 
 #[test]

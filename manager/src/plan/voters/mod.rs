@@ -11,6 +11,9 @@
 //! Only a group with a factor takes part in the last two passes. Every change lowers the imbalance,
 //! and none but a repair makes a group's spread across zones worse. Planning therefore ends, and a
 //! later plan never undoes an earlier one.
+//!
+//! The [ranking](super::rank) decides which replicas go and which nodes receive one. No change makes a
+//! group depend on a drained node.
 
 mod changes;
 mod commands;
@@ -29,7 +32,9 @@ use self::model::{Kind, Model};
 pub(crate) use self::new_groups::place;
 use crate::GroupName;
 use crate::data::meta::{MetaState, NodeStanding};
+use crate::observation::compare::Doubt;
 use crate::observation::peers::Table;
+use crate::plan::rank::Rank;
 
 /// The inputs of the planner.
 #[derive(Clone, Copy)]
@@ -123,6 +128,20 @@ fn model_of<'a>(inputs: Inputs<'a>, group: &GroupName) -> Option<Model<'a>> {
 /// Returns whether the planner will give the only group of `model` a new voter.
 fn will_grow(model: &Model<'_>) -> bool {
     model.replenish(0).is_some_and(|it| it.1.is_some())
+}
+
+/// Returns whether a group whose voters have these `ranks` is only repaired, until an operator has
+/// dealt with its replicas.
+///
+/// Without a trusted replica, a move would copy a doubtful state, and might delete the right one. A
+/// replica that has failed may hold the only copy of some writes.
+pub(crate) fn is_held(mut ranks: impl Iterator<Item = Rank> + Clone) -> bool {
+    let worst = ranks.clone().map(|rank| rank.doubt).max();
+    match worst.unwrap_or_default() {
+        Doubt::None => false,
+        Doubt::Failed => true,
+        Doubt::Disputed | Doubt::Damaged | Doubt::Outvoted => !ranks.any(Rank::is_trusted),
+    }
 }
 
 /// Returns whether `node` may take over the votes of other nodes, if it is fit.

@@ -3,12 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Inputs, Planned, awaits_zone, is_eligible, paused};
+use quicraft_transport::GroupId;
+
+use super::{Inputs, Planned, awaits_zone, is_eligible, is_held, paused};
 use crate::GroupName;
 use crate::data::meta::{GroupRecord, META_VOTERS_MAX, MetaState, NodeStanding};
 use crate::data::replication::MoveStage;
 use crate::data::zones::{GroupZones, Zone};
-use crate::observation::peers::{Table, Trouble};
+use crate::observation::compare::Doubt;
+use crate::observation::peers::Table;
+use crate::plan::rank::Rank;
+use crate::plan::stops::newly_needed;
 
 /// The free space that a new replica needs, as a multiple of its size. The replica keeps its first
 /// copy until it has written its next snapshot.
@@ -33,7 +38,7 @@ pub(super) struct Node<'a> {
     pub(super) id: u64,
     pub(super) zone: Option<&'a Zone>,
     /// Whether the node is being removed.
-    is_departing: bool,
+    pub(super) is_departing: bool,
     is_lost: bool,
     /// Whether the node is a member that may be given votes, if it is fit.
     pub(super) is_eligible: bool,
@@ -79,6 +84,7 @@ impl Group<'_> {
 
 #[derive(Debug)]
 pub(super) struct Model<'a> {
+    state: &'a MetaState,
     pub(super) table: &'a Table,
     pub(super) awaits_zone: bool,
     pub(super) nodes: Vec<Node<'a>>,
@@ -107,6 +113,7 @@ impl<'a> Model<'a> {
             }
         });
         let mut model = Self {
+            state,
             table,
             awaits_zone: awaits_zone(state).is_some(),
             nodes: nodes.collect(),
@@ -249,11 +256,30 @@ impl<'a> Model<'a> {
         (held, self.nodes[node].total)
     }
 
-    /// Returns the cost of giving `node` a vote in `group`: whether it needs a copy, and its load.
-    pub(super) fn cost(&self, group: &Group<'_>, node: usize) -> (bool, (usize, usize)) {
+    /// Returns the rank of the replica that `node` has of `group`, or would have.
+    pub(super) fn rank(&self, group: &Group<'_>, node: usize) -> Rank {
+        let named = (group.name, GroupId::new(group.record.id));
+        Rank::of(self.state, self.table, named, self.nodes[node].id)
+    }
+
+    /// Returns the ranks of the voters of `group`.
+    pub(super) fn ranks(&self, group: &Group<'_>) -> impl Iterator<Item = Rank> + Clone {
+        group.voters.iter().map(|&voter| self.rank(group, voter))
+    }
+
+    /// Returns whether the evidence against the replicas of `group` rules out all changes that no
+    /// operator has asked for. See [`is_held`].
+    pub(super) fn is_held(&self, group: &Group<'_>) -> bool {
+        is_held(self.ranks(group))
+    }
+
+    /// Returns the cost of giving `node` a vote in `group`: its rank, whether it needs a copy, and its
+    /// load.
+    pub(super) fn cost(&self, group: &Group<'_>, node: usize) -> impl Ord + Copy + use<> {
         let is_standby =
             matches!(group.kind, Kind::Spread(it) if it.standby.contains(&self.nodes[node].id));
-        (!is_standby, self.load(group.family, node))
+        let rank = self.rank(group, node).as_holder();
+        (rank, !is_standby, self.load(group.family, node))
     }
 
     /// Returns the voters of `group` that need no substitute.
@@ -273,17 +299,20 @@ impl<'a> Model<'a> {
         voters.map(|voter| &self.nodes[voter])
     }
 
-    pub(super) fn can_store(&self, group: &Group<'_>, node: usize) -> bool {
-        self.table.can_store(self.nodes[node].id, group.record.id)
-    }
-
-    /// Returns whether `group` has a working majority, both before and after `change`.
+    /// Returns whether `group` has a working majority both before and after `change`, and does not
+    /// come to depend on a drained node.
     pub(super) fn is_possible(&self, group: &Group<'_>, change: Change) -> bool {
-        let has_majority = |change| {
-            let voters = self.voters_after(group, change).map(|it| it.id);
-            self.table.judge(group.record.id, voters).can_commit()
-        };
-        !group.is_busy && has_majority((None, None)) && has_majority(change)
+        if group.is_busy {
+            return false;
+        }
+        let [before, after] = [(None, None), change].map(|change| {
+            let voters = self.voters_after(group, change).map(|voter| voter.id);
+            self.table.judge(group.record.id, voters)
+        });
+        let is_drained = |node| self.state.operations.drains(node);
+        before.can_commit()
+            && after.can_commit()
+            && newly_needed(&before, &after, &is_drained).is_none()
     }
 
     /// Returns how badly the voters of `group` are spread after `change`: the number of pairs that
@@ -311,12 +340,18 @@ impl<'a> Model<'a> {
         let is_free = group.has_data_on(it.id)
             || !record.learners.contains(&it.id) && it.room.is_none_or(has_room);
         let has_zone = it.zone.is_some() || !matches!(group.kind, Kind::Spread(_));
+        // Evidence against a node without the data concerns a replica that has been deleted.
+        let unusable = if group.has_data_on(it.id) {
+            Doubt::Damaged
+        } else {
+            Doubt::Failed
+        };
         it.is_eligible
             && is_free
             && has_zone
             && !group.voters.contains(&node)
             && self.table.may_receive(it.id)
-            && self.table.trouble(it.id, record.id) != Some(Trouble::Failed)
+            && self.table.doubt(it.id, record.id) < unusable
     }
 
     pub(super) fn receivers(&self, group: &Group<'_>) -> impl Iterator<Item = usize> {

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use quicraft_transport::GroupId;
+
 use super::Inputs;
 use super::model::Model;
 use crate::data::meta::{NUMBERS_END, NodeStanding};
 use crate::observation::peers::Disk;
+use crate::plan::rank::Rank;
 use crate::{GroupName, NewGroup};
 
 /// Describes a group for each of `names`. A group with a factor goes to that many nodes, which are
@@ -30,6 +33,8 @@ pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGr
     let (mut held, mut led) = (vec![0_usize; model.nodes.len()], vec![0; model.nodes.len()]);
     let groups = names.iter().map(|name| {
         let factor = state.replication_factor(name);
+        // The group has no ID yet, so use one that no replica has.
+        let rank = |node| Rank::of(state, table, (name, GroupId::new(NUMBERS_END)), node);
         let is_candidate = |&it: &usize| factor.is_none() || model.nodes[it].is_eligible;
         let mut candidates = BTreeSet::from_iter(members.clone().filter(is_candidate));
         let mut voters: Vec<usize> = Vec::new();
@@ -37,7 +42,11 @@ pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGr
             let cost = |&it: &usize| {
                 let (id, zone) = (model.nodes[it].id, model.nodes[it].zone);
                 let neighbours = voters.iter().filter(|&&it| model.nodes[it].zone == zone);
-                let fitness = (!is_available(id), !table.may_receive(id));
+                let fitness = (
+                    !is_available(id),
+                    !table.may_receive(id),
+                    rank(id).is_drained,
+                );
                 (fitness, neighbours.count(), held[it], model.load(None, it))
             };
             let Some(next) = candidates.iter().copied().min_by_key(cost) else {
@@ -49,8 +58,10 @@ pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGr
         }
         let id = |it: usize| model.nodes[it].id;
         let (up, down): (Vec<_>, Vec<_>) = voters.iter().partition(|&&it| is_available(id(it)));
-        let founder = up.iter().copied().min_by_key(|&it| (led[it], it));
-        // The group has no ID yet, so use one that no replica has.
+        let founder = up
+            .iter()
+            .copied()
+            .min_by_key(|&voter| (rank(id(voter)).ability(), led[voter], voter));
         let verdict = table.judge(NUMBERS_END, voters.iter().map(|&it| id(it)));
         let Some(founder) = founder.filter(|_| verdict.can_commit()) else {
             return Err(down.into_iter().map(id).collect());

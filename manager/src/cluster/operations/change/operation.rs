@@ -6,6 +6,7 @@
 use std::slice::from_ref;
 
 use futures_util::future::BoxFuture;
+use quicraft_transport::GroupId;
 
 use super::drive::Change;
 use crate::cluster::Cluster;
@@ -13,6 +14,8 @@ use crate::data::change::ChangeStep;
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaCommand, MetaRefusal, MetaState};
 use crate::data::operations::{Intent, OperationCommand, Outcome, Stage};
+use crate::observation::compare::Doubt;
+use crate::plan::rank::Rank;
 
 /// Decides whether an operation may begin in the given state.
 type Check = for<'a> fn(
@@ -36,6 +39,10 @@ impl Change<'_> {
         check: Check,
     ) -> Result<(), ClusterError> {
         let mut state = self.current_state().await?;
+        // A node must be able to drain itself before it stops, and needs no plan for that.
+        if !matches!(intent, Intent::Drain { .. }) {
+            self.check_own_state(&state)?;
+        }
         let commands = intent.commands(Stage::Begun, &state)?;
         while self.operation.is_none() {
             check(self, &state, intent).await?;
@@ -56,6 +63,27 @@ impl Change<'_> {
             self.operation = operations.begun(seen, intent).or(joined).map(|it| it.id);
         }
         Ok(())
+    }
+
+    /// Refuses to plan from this node's cluster state if it differs from a better one.
+    fn check_own_state(&self, state: &MetaState) -> Result<(), MetaRefusal> {
+        let name = &self.cluster.meta_name;
+        let Some(record) = state.groups.get(name) else {
+            return Ok(());
+        };
+        let me = self.cluster.me();
+        let table = self.cluster.peers().table();
+        let rank = |node| Rank::of(state, &table, (name, GroupId::new(record.id)), node);
+        let mut voters = record.voters.iter();
+        match voters.find(|&&voter| rank(voter).outranks([rank(me)]).is_some()) {
+            Some(better) if rank(me).doubt == Doubt::Disputed => {
+                Err(MetaRefusal::Invalid(format!(
+                    "the cluster state on node {me} differs from that on other nodes; send the \
+                     request to node {better}, and replace node {me}"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the stage of the recorded operation, or `None` if there is none or it has ended.
