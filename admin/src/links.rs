@@ -138,7 +138,9 @@ pub fn forget(transport: &TransportHandle, peer: u64) -> bool {
 }
 
 /// Lets this node vote again after it was restored from a copy, without waiting for it to catch up.
-/// Writes that the node acknowledged after the copy was made may be lost.
+/// Writes that no connected voter holds are lost.
+/// [`RaftManager::finish_restore`](quicraft_manager::RaftManager::finish_restore) also reports the
+/// outcome.
 pub fn finish_restore(transport: &TransportHandle) {
     transport.finish_restore();
     tracing::warn!(target: "quicraft::admin", "an operator has finished the restore of this node");

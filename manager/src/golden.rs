@@ -536,7 +536,8 @@ fn additions_to_the_messages_of_a_repair() {
     assert_eq!(hex(&encoded(&BTreeSet::from([7_u64]))), "0107");
 }
 
-fn rows_of_repairs() -> [Row; 3] {
+fn rows_of_repairs() -> [Row; 4] {
+    use crate::cluster::Holding;
     use crate::cluster::operations::repair::messages::{Inspect, Inspection, TakeOver};
 
     let position = || bytes::Bytes::from_static(&[8]);
@@ -552,6 +553,9 @@ fn rows_of_repairs() -> [Row; 3] {
         can_vote: true,
         is_outvoted: true,
     };
+    let holdings = [Holding::Nothing, Holding::Pending, Holding::Contradicted];
+    assert_eq!(hex(&encoded(&holdings)), "000102");
+    let running = Holding::Running(state.clone());
     let inspection = Inspection {
         connected: None,
         replicas: [(7, Ok((state, vec![0])))].into(),
@@ -585,6 +589,12 @@ fn rows_of_repairs() -> [Row; 3] {
             13,
             (encoded(&take_over), "03 01 07 01 08"),
             (encoded(&()), ""),
+        ),
+        (
+            "HOLDING",
+            19,
+            (encoded(&(name("a/1"), 7_u64)), "03 612f31 07"),
+            (encoded(&running), "03 01 08 01 09 01 01 02 01"),
         ),
     ]
 }
@@ -635,7 +645,7 @@ fn every_method_of_a_group_has_golden_bytes() {
     }
 }
 
-/// Protocol rules M1, M3, M4, M6, M18: every request to a node, and its response, has a fixed encoding.
+/// Protocol rules M1, M3, M4, M6, M18, M20: every request to a node, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
     let mut rows = rows_of_nodes();

@@ -387,8 +387,9 @@ impl TransportHandle {
     ///
     /// Quicraft's group manager calls this once all groups on this node have caught up. Call it
     /// yourself only if a group cannot catch up because its other voters do not form a majority.
-    /// This node then votes with the data that it has, so **writes that it acknowledged after the
-    /// backup was taken may be lost**.
+    /// The manager then lets this node support the most recent log of the connected voters, so
+    /// **writes that no connected voter holds are lost**. `RaftManager::finish_restore` does the same,
+    /// and reports the outcome.
     pub fn finish_restore(&self) {
         self.local.finish_restore();
     }

@@ -230,9 +230,23 @@ pub(super) async fn forget(
     Ok(peer)
 }
 
-pub(super) async fn finish_restore(State(context): State<Context>) -> Json<Named> {
-    let transport = context.manager.transport();
-    links::finish_restore(transport);
-    let node = transport.node_id().get();
-    Json(Named { node })
+/// The response to a request to finish a restore.
+#[derive(Serialize)]
+pub(super) struct FinishedRestore {
+    node: u64,
+    /// The outcome in the node's groups, with one line for each distinct outcome.
+    report: String,
+}
+
+pub(super) async fn finish_restore(
+    State(context): State<Context>,
+    headers: HeaderMap,
+) -> Result<Json<FinishedRestore>, Refusal> {
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
+    let report = context.manager.finish_restore(deadline).await;
+    let report = report.map_err(|error| Refusal::new(StatusCode::CONFLICT, error.to_string()))?;
+    Ok(Json(FinishedRestore {
+        node: context.manager.transport().node_id().get(),
+        report: report.to_string(),
+    }))
 }

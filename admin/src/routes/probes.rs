@@ -62,8 +62,10 @@ fn probe(
 /// Returns whether `group` is running on this node, and has a leader.
 fn is_led(health: &Health, group: &GroupName) -> bool {
     let is_in = |groups: &[GroupName]| groups.binary_search(group).is_ok();
-    let has_failed =
-        |it: &Reason| matches!(it, Reason::GroupFailed { groups, .. } if is_in(groups));
+    let has_failed = |reason: &Reason| match reason {
+        Reason::GroupFailed { groups, .. } | Reason::Contradicted { groups } => is_in(groups),
+        _ => false,
+    };
     !is_in(&health.groups_without_leader) && !health.reasons.iter().any(has_failed)
 }
 

@@ -20,7 +20,7 @@ use super::operations::repair::RepairService;
 use super::records::inventory::Inventory;
 use super::replicas::catch_up::{CatchUp, in_cluster};
 use super::replicas::placement::Placement;
-use super::replicas::restore::finish_restore;
+use super::replicas::restore::follow_restores;
 use super::replicas::{Replicas, removal};
 use super::settings::releases::{self, Switches};
 use super::settings::zones::announce_zone;
@@ -167,7 +167,7 @@ impl ClusterRuntime {
         cluster.spawn(steer_leaders(directory, Arc::clone(&cluster.monitor), meta));
         cluster.spawn(placement.delete_left_groups());
         cluster.spawn(second_cluster::watch(shared()));
-        cluster.spawn(finish_restore(shared(), Arc::clone(&self.inventory)));
+        cluster.spawn(follow_restores(shared(), Arc::clone(&self.inventory)));
         let (replicas, known) = (Arc::clone(&self.replicas), &self.switches);
         cluster.spawn(releases::follow(shared(), replicas, known.clone()));
         cluster.spawn(releases::offer_until_active(shared()));

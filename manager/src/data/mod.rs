@@ -10,6 +10,7 @@ pub mod health;
 pub(crate) mod meta;
 pub mod operations;
 pub mod replication;
+pub(crate) mod restore;
 pub(crate) mod shard_family;
 pub(crate) mod shard_hash;
 pub(crate) mod wide_id;

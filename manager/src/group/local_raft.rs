@@ -24,8 +24,10 @@ use tokio::sync::watch;
 
 use super::backlog::Backlog;
 use super::commits::CommitWaiters;
+use super::contradiction::{self, HistoryCheck};
 use super::returning::Restrictions;
 use super::timers::Timers;
+use crate::data::health::CONTRADICTED;
 use crate::observation::compare::Participant;
 use crate::observation::peers::Peers;
 use crate::requests::forward::{MemberError, Origin};
@@ -45,6 +47,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) standard: StandardMembership<C>,
     pub(crate) origin: Arc<Origin>,
     pub(crate) restrictions: Arc<Restrictions<C>>,
+    pub(super) history: HistoryCheck,
     pub(super) timers: Timers,
     pub(super) participant: Participant,
     pub(super) peers: Arc<Peers>,
@@ -247,11 +250,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns the group's status as of `metrics`.
     pub(crate) fn status_from(&self, metrics: &RaftMetrics<C>) -> GroupStatus {
         let (voters, learners) = self.voters_and_learners(metrics.membership_config.membership());
-        let failure = metrics.running_state.as_ref().err();
+        let failure = if self.origin.is_contradicted() {
+            Some(CONTRADICTED.to_owned())
+        } else {
+            let error = metrics.running_state.as_ref().err();
+            error.map(super::errors::describe)
+        };
         GroupStatus {
             name: self.origin.name.clone(),
             id: self.origin.id,
-            failure: failure.map(super::errors::describe),
+            failure,
             term: metrics.current_term.to_string(),
             leader: self.leader_in(metrics.current_leader.as_ref(), metrics.state),
             voters,
@@ -338,9 +346,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Deref for LocalRaft<C, SM> {
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, SM> {
     fn leader(&self, vote: &VoteOf<C>) -> Result<(), Refusal> {
+        if self.origin.is_contradicted() {
+            return Err(contradiction::refusal());
+        }
         self.restrictions.leader(vote)?;
         self.timers.record_message();
         Ok(())
+    }
+
+    fn history(
+        &self,
+        vote: &VoteOf<C>,
+        log_ids: &mut dyn Iterator<Item = LogIdOf<C>>,
+    ) -> Result<(), Refusal> {
+        self.history.check(self, vote, log_ids)
     }
 
     fn storage(&self) -> Result<(), Refusal> {
@@ -356,6 +375,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, S
     }
 
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal> {
+        if self.origin.is_contradicted() {
+            return Err(contradiction::refusal());
+        }
         self.restrictions.candidate(last_log_id)
     }
 

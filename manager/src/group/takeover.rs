@@ -3,13 +3,12 @@
 //! The replica receives the new membership as if a lost node had won one more election and had
 //! committed it. The Raft therefore keeps running, stores the change like any other entry, and later
 //! brings the other survivors up to date as their leader. The caller must have made sure that no
-//! other replica can become the leader.
+//! other replica can become the leader. That election is in the term of a [fork](super::fork).
 //!
 //! An outvoted replica may have applied entries that the source lacks. Raft never takes those back,
 //! so the source then relabels its state as a snapshot from after them, which replaces that replica.
 
 use std::collections::BTreeMap;
-use std::iter::successors;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use openraft::entry::RaftEntry as _;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::type_config::alias::{LeaderIdOf, LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
-use openraft::vote::{RaftLeaderId as _, RaftTerm as _, RaftVote as _};
+use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::compat::outcome_of;
@@ -30,14 +29,11 @@ use tokio::time::Instant;
 
 use super::{LocalRaft, snapshot};
 use crate::data::backup::{FileReader, GroupHead, RaftHead, decode, encode};
+use crate::plan::history::{self, Recency, Source};
 use crate::plan::repair::ReplicaState;
 use crate::{ClusterNode, FactoryError, NodeRecord};
 
 type Outcome<T = ()> = Result<T, FactoryError>;
-
-/// The limit on how many terms an outvoted replica may be ahead of the source. Terms cannot be read
-/// from a log ID, so they are tried one by one.
-const TERMS_AHEAD_MAX: usize = 1 << 24;
 
 /// The [positions](ReplicaState::position) of the most recent surviving logs of a lost group.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -128,9 +124,8 @@ where
         term: C::Term,
         after: Option<&LogIdOf<C>>,
     ) -> Outcome<LeaderIdOf<C>> {
-        let term = self.raft.now.borrow_watched().current_term.max(term);
         let lost = self.raft.id_of(lost)?;
-        let terms = successors(Some(term.next()), |it| Some(it.next())).take(TERMS_AHEAD_MAX);
+        let terms = self.raft.fork_terms(term);
         let mut leaders = terms.map(|term| LeaderIdOf::<C>::new(term, lost.clone()));
         let is_later = |leader: &LeaderIdOf<C>| {
             after.is_none_or(|it| LogIdOf::<C>::new(leader.to_committed(), 0) > *it)
@@ -200,7 +195,8 @@ where
         takeover: Takeover<'_>,
     ) -> Outcome<(LeaderIdOf<C>, Option<LogIdOf<C>>)> {
         let (raft, last) = (&*self.raft, self.last_log_id());
-        if last != last_in::<C>(takeover.position)? {
+        let inspected = decode::<RaftHead<C>>(takeover.position)?;
+        if last != inspected.last {
             return Err("its log has changed in the meantime".into());
         }
         let NewestLogs { usable, outvoted } = &takeover.newest;
@@ -211,7 +207,9 @@ where
             Some((head, reader)) => Some((decode::<RaftHead<C>>(&head.raft)?, head, reader)),
             None => None,
         };
-        let backup = backup.filter(|it| is_wrong || it.0.snapshot > last);
+        let backup = backup.filter(|(state, ..)| {
+            is_wrong || state.history().compare(&inspected.history()) == Recency::Newer
+        });
         let kept = backup.as_ref().map_or(&last, |it| &it.0.snapshot).clone();
         if kept < usable {
             return Err(BackupChanged.into());
@@ -278,8 +276,9 @@ where
     fn inspect(&self) -> BoxFuture<'_, Outcome<ReplicaState>> {
         async {
             let raft = &*self.raft;
-            raft.with_raft_state(|_| ()).await?;
+            let committed = raft.with_raft_state(|state| state.local_committed().cloned());
             let mut head = RaftHead::<C>::new(C::Term::default(), Default::default());
+            head.committed = committed.await?;
             head.last = self.last_log_id();
             Ok(ReplicaState {
                 position: encode(&head)?,
@@ -293,12 +292,17 @@ where
     }
 
     fn rank(&self, positions: &[Bytes]) -> Outcome<Vec<usize>> {
-        let ids = positions.iter().map(|it| last_in::<C>(it));
-        let ids = ids.collect::<Outcome<Vec<_>>>()?;
-        let mut sorted = ids.clone();
-        sorted.sort();
-        let rank = |id| sorted.partition_point(|it| it < id);
-        Ok(ids.iter().map(rank).collect())
+        let mut sources = Vec::new();
+        for position in positions {
+            let head = decode::<RaftHead<C>>(position)?;
+            // The position of a replica never names a snapshot.
+            sources.push(if head.snapshot.is_some() {
+                Source::Backup(head.history())
+            } else {
+                Source::Replica(head.history())
+            });
+        }
+        Ok(history::rank(&sources))
     }
 
     fn take_over<'a>(&'a self, takeover: Takeover<'a>) -> BoxFuture<'a, Outcome> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use quicraft_transport::{GroupId, Registration, TransportHandle};
 
 use crate::data::config::{PROBES, Timing};
-use crate::group::{Backlogs, Cycles, Repairable, Retention, Services};
+use crate::group::{Backlogs, Contradictions, Cycles, Repairable, Retention, Services};
 use crate::lock::lock;
 use crate::node::group_table::GroupTable;
 use crate::node::watch::{Event, Watcher};
@@ -25,6 +25,7 @@ pub(crate) struct LocalGroups {
     pub(crate) watcher: Watcher,
     pub(crate) concerns: Concerns,
     pub(crate) findings: Arc<Findings>,
+    pub(crate) contradictions: Arc<Contradictions>,
     pub(crate) peers: Arc<Peers>,
     cycles: Arc<Cycles>,
     leaders: Arc<LeaderQueues>,
@@ -62,6 +63,7 @@ impl LocalGroups {
             probes: Mutex::new(probes),
             watcher: Watcher::new(&transport),
             findings,
+            contradictions: Arc::new(Contradictions::load(transport.clone())),
             peers: Arc::new(peers),
             cycles: Arc::new(Cycles::new(transport.runtime().clone())),
             leaders: Arc::new(LeaderQueues::new(
@@ -99,6 +101,7 @@ impl LocalGroups {
             cycles: Arc::clone(&self.cycles),
             backlogs: &self.backlogs,
             retention: Arc::clone(&self.retention),
+            contradictions: Arc::clone(&self.contradictions),
         }
     }
 

@@ -7,11 +7,14 @@
 //! - `voters` chooses the voters of each group, and `schedule` decides which moves begin now.
 //! - `joint` decides which votes of a group must change together.
 //! - `stops` decides whether the groups can do without the drained nodes.
+//! - `history` orders the copies of a group, from which `repair` and `restore` choose one to continue.
 
+pub(crate) mod history;
 pub(crate) mod joint;
 pub(crate) mod leaders;
 pub(crate) mod rank;
 pub(crate) mod repair;
+pub(crate) mod restore;
 pub(crate) mod schedule;
 pub(crate) mod stops;
 pub(crate) mod voters;

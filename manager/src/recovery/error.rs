@@ -22,7 +22,8 @@ pub enum RecoveryError {
     /// several nodes would create several clusters.
     #[error(
         "restore the backup only on node {first}, which has the lowest ID; start node {node} with \
-         an empty data directory, and it copies the data from node {first}"
+         an empty data directory, and it copies the data from node {first}; to repair only node \
+         {node}, restore nothing and run `quicraft replace`"
     )]
     NotFirst {
         /// This node's ID.
@@ -31,7 +32,10 @@ pub enum RecoveryError {
         first: u64,
     },
     /// A restore was started on a node that already has data.
-    #[error("node {node} already has data; restore into an empty data directory")]
+    #[error(
+        "node {node} already has data, and a restore needs an empty data directory; to repair one \
+         node of a cluster that still serves, run `quicraft replace` instead"
+    )]
     NotEmpty {
         /// This node's ID.
         node: u64,

@@ -62,3 +62,4 @@ pub use scratch::{RecoveryStorage, ScratchGroup};
 pub use crate::data::data_loss::{
     DataLoss, DeletedCopy, GroupCopy, GroupRecovery, RecoveryReport, RepairReport,
 };
+pub use crate::data::restore::{FinishRestoreError, RestoreOutcome, RestoreReport};

@@ -16,7 +16,7 @@ use quicraft_transport::{GroupId, NodeId, StoppedIncarnation, chance};
 use tokio::io::AsyncWrite;
 
 use super::{RecoveryError, RecoveryStorage, StoppedGroup};
-use crate::cluster::{Journal, left_groups, stored_groups};
+use crate::cluster::{Journal, left_groups, stored_groups, unfinished_restore};
 use crate::data::backup::{
     BackupHeader, BackupKind, BackupSummary, GroupHead, GroupSnapshot, Writer,
 };
@@ -290,8 +290,15 @@ impl StoppedNode {
             }
         }
         // A replica that has to catch up may lack writes that it has acknowledged.
-        let (is_behind, left) = (self.directory.is_behind()?, left_groups(&self.directory)?);
-        let is_catching_up = |head: &&mut GroupHead| is_behind || left.contains(&head.group.id);
+        let is_behind = self.directory.is_behind()?;
+        let left = left_groups(&self.directory)?;
+        let caught_up = unfinished_restore(&self.directory)?;
+        let is_catching_up = |head: &&mut GroupHead| {
+            let id = head.group.id;
+            is_behind
+                || left.contains(&id)
+                || caught_up.as_ref().is_some_and(|ids| !ids.contains(&id))
+        };
         for head in heads.iter_mut().filter(is_catching_up) {
             head.voters.clear();
         }

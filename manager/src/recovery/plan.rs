@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_transport::{GroupId, chance};
 
+use super::replica::Found;
 use super::{
     DeletedCopy, GroupCopy, GroupRecovery, RecoveryError, RecoveryReport, ScratchGroup,
     StoppedNode, state,
@@ -128,7 +129,7 @@ impl Recovery {
         let (mut groups, mut imports, mut kept) = (Vec::new(), BTreeMap::new(), Vec::new());
         for ((name, id), copies) in self.copies(&mut node).await? {
             let copies: Vec<_> = copies.iter().map(|(file, head)| (*file, head)).collect();
-            let newest = newest(&mut node, &name, id, &copies).await?;
+            let newest = newest(&mut node, &name, id, &self.files, &copies).await?;
             match newest.and_then(|at| copies.get(at)) {
                 Some(&(Some(file), _)) => drop(imports.insert(id, file)),
                 Some((None, _)) => kept.push((name.clone(), id)),
@@ -147,6 +148,9 @@ impl Recovery {
             groups.push(group);
         }
         node.check_damage(|id| imports.contains_key(&id))?;
+        if !self.is_restore {
+            self.check_histories(&mut node, &imports).await?;
+        }
         // A restore has no data to lose, so it does not have to be tried first.
         if !self.is_restore && node.storage.is_some() {
             self.try_copies(&mut node, &kept, &imports).await?;
@@ -206,6 +210,40 @@ impl Recovery {
             of_group.extend(head.group.last_index.map(|_| (file, head)));
         }
         Ok(copies)
+    }
+
+    /// Fails if a copy in `imports` lacks entries that this node has applied. The two belong to
+    /// different [histories](crate::plan::history), and only the operator can choose between them.
+    async fn check_histories(
+        &self,
+        node: &mut StoppedNode,
+        imports: &BTreeMap<u64, usize>,
+    ) -> Result<(), RecoveryError> {
+        for (at, file) in self.files.iter().enumerate() {
+            if !imports.values().any(|&source| source == at) {
+                continue;
+            }
+            let mut reader = file.read().await?;
+            while let Some(head) = reader.next_group().await? {
+                let name = &head.group.name;
+                let id = head.group.id;
+                if imports.get(&id) != Some(&at) || node.unusable.contains_key(&id) {
+                    continue;
+                }
+                let (group, _) = node.group(name, id).await?;
+                let continued = group.replica.is_continued_by(&head, &mut reader).await;
+                if !continued.map_err(RecoveryError::of(name))? {
+                    let reason = format!(
+                        "its history of group {name} lacks writes that node {} has applied; to keep \
+                         those writes, leave the file out, and to keep the file's history, recover \
+                         the node that it comes from",
+                        node.me
+                    );
+                    return Err(foreign(file, reason));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Tries the chosen copy of each group other than `meta` on a scratch state machine. `kept`
@@ -334,9 +372,18 @@ async fn newest(
     node: &mut StoppedNode,
     name: &GroupName,
     id: u64,
+    files: &[BackupFile],
     copies: &[(Option<usize>, &GroupHead)],
 ) -> Result<Option<usize>, RecoveryError> {
-    let heads: Vec<_> = copies.iter().map(|(_, head)| *head).collect();
+    let heads: Vec<_> = copies
+        .iter()
+        .map(|&(file, head)| Found {
+            head,
+            kind: file
+                .and_then(|at| files.get(at))
+                .map(|file| file.summary.header.kind),
+        })
+        .collect();
     let position = if node.unusable.contains_key(&id) {
         scratch(node, name, id).await?.0.newest(&heads)
     } else if heads.is_empty() {

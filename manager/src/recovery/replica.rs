@@ -21,8 +21,11 @@ use quicraft_transport::openraft_010::{NodeIds, SnapshotIo, SnapshotSink as _};
 use quicraft_transport::{GroupId, NodeId};
 
 use super::RecoveryAction as Action;
-use crate::data::backup::{FileReader, GroupHead, GroupSnapshot, RaftHead, Writer, decode, encode};
+use crate::data::backup::{
+    BackupKind, FileReader, GroupHead, GroupSnapshot, RaftHead, Writer, decode, encode,
+};
 use crate::data::health::LogSizes;
+use crate::plan::history::{self, Source, entry_of};
 use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, MetaCommand, NodeRecord};
 
 /// The number of entries that are read, appended or applied at a time. openraft replays a log in
@@ -106,11 +109,19 @@ pub(super) trait Replica: Send {
     fn load(&mut self, me: u64) -> Work<'_, GroupHead>;
 
     /// Returns the position of the most recent log in `copies`. The first one wins a tie.
-    fn newest(&self, copies: &[&GroupHead]) -> Outcome<Option<usize>>;
+    fn newest(&self, copies: &[Found<'_>]) -> Outcome<Option<usize>>;
 
     /// Writes the latest snapshot and the entries that follow it. `loaded` is the result of
     /// [`Replica::load`].
     fn export<'a>(&'a mut self, loaded: GroupHead, writer: &'a mut Writer<'_>) -> Work<'a>;
+
+    /// Returns whether the more recent log in `reader` can follow the entries that this replica has
+    /// applied. A snapshot from beyond those entries is assumed to contain them.
+    fn is_continued_by<'a>(
+        &'a mut self,
+        head: &'a GroupHead,
+        reader: &'a mut FileReader,
+    ) -> Work<'a, bool>;
 
     /// Replaces everything after the last applied entry with the more recent log in `reader`.
     fn import<'a>(
@@ -133,16 +144,27 @@ pub(super) trait Replica: Send {
     ) -> Work<'a>;
 }
 
+/// A copy of a group that a recovery has found.
+#[derive(Clone, Copy)]
+pub(super) struct Found<'a> {
+    pub(super) head: &'a GroupHead,
+    /// The kind of the file that has the copy, or `None` for the node's own copy.
+    pub(super) kind: Option<BackupKind>,
+}
+
 /// Returns the position of the most recent log in `copies`. The first one wins a tie.
-pub(super) fn newest<C: RaftTypeConfig>(copies: &[&GroupHead]) -> Outcome<Option<usize>> {
-    let (mut newest, mut position) = (None, None);
-    for (at, copy) in copies.iter().enumerate() {
-        let last = decode::<RaftHead<C>>(&copy.raft)?.last;
-        if last > newest {
-            (newest, position) = (last, Some(at));
-        }
+pub(super) fn newest<C: RaftTypeConfig>(copies: &[Found<'_>]) -> Outcome<Option<usize>> {
+    let mut sources = Vec::new();
+    for copy in copies {
+        let history = decode::<RaftHead<C>>(&copy.head.raft)?.history();
+        sources.push(match copy.kind {
+            Some(BackupKind::Online) => Source::Backup(history),
+            Some(BackupKind::Export) | None => Source::Replica(history),
+        });
     }
-    Ok(position)
+    let ranks = history::rank(&sources);
+    let highest = ranks.iter().max();
+    Ok(ranks.iter().position(|rank| Some(rank) == highest))
 }
 
 struct Typed<C: RaftTypeConfig, L, SM, S> {
@@ -237,6 +259,7 @@ where
             let memberships = memberships.map_err(|error| error.to_string())?;
             let mut raft = RaftHead::<C>::new(self.term().await?, Default::default());
             raft.last = self.spec.log.get_log_state().await?.last_log_id;
+            raft.committed = self.spec.machine.applied_state().await?.0;
             let mut head = GroupSnapshot::of(self.spec.name.clone(), self.spec.id, &raft)?.head;
             let membership = standard.get(memberships.effective().membership());
             for voters in membership.get_joint_config() {
@@ -248,7 +271,7 @@ where
         .boxed()
     }
 
-    fn newest(&self, copies: &[&GroupHead]) -> Outcome<Option<usize>> {
+    fn newest(&self, copies: &[Found<'_>]) -> Outcome<Option<usize>> {
         newest::<C>(copies)
     }
 
@@ -293,8 +316,34 @@ where
         .boxed()
     }
 
-    // The more recent log contains every entry that this node has applied, because each of its
-    // leaders had all committed entries.
+    fn is_continued_by<'a>(
+        &'a mut self,
+        head: &'a GroupHead,
+        reader: &'a mut FileReader,
+    ) -> Work<'a, bool> {
+        async move {
+            let theirs = decode::<RaftHead<C>>(&head.raft)?.history();
+            let Some(applied) = self.spec.machine.applied_state().await?.0 else {
+                return Ok(true);
+            };
+            let applied = entry_of::<C>(applied);
+            if let Some(snapshot) = theirs
+                .committed
+                .filter(|entry| entry.index >= applied.index)
+            {
+                return Ok(!snapshot.contradicts(&applied));
+            }
+            while let Some(entry) = reader.next_entry().await? {
+                let entry: C::Entry = decode(&entry)?;
+                if entry.index() == applied.index {
+                    return Ok(entry.log_id() == applied.id);
+                }
+            }
+            Ok(false)
+        }
+        .boxed()
+    }
+
     fn import<'a>(
         &'a mut self,
         me: u64,

@@ -16,7 +16,7 @@ use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink as _};
 use tokio::io::{AsyncRead, duplex};
 
-use super::replica::{BATCH_ENTRIES, Outcome, Replica, Work, newest};
+use super::replica::{BATCH_ENTRIES, Found, Outcome, Replica, Work, newest};
 use crate::data::backup::{BackupError, BackupHeader, GroupHead, RaftHead, Reader, Writer, decode};
 use crate::{FactoryError, GroupName};
 
@@ -105,7 +105,7 @@ impl<R: AsyncRead + Send + Unpin> GroupData for Reader<R> {
 
 pub(super) trait Scratch: Send {
     /// See [`newest`].
-    fn newest(&self, copies: &[&GroupHead]) -> Outcome<Option<usize>>;
+    fn newest(&self, copies: &[Found<'_>]) -> Outcome<Option<usize>>;
 
     /// Installs the snapshot in `data`, applies the entries that follow it, and builds a snapshot.
     fn try_copy<'a>(&'a mut self, head: &'a GroupHead, data: &'a mut dyn GroupData) -> Work<'a>;
@@ -123,7 +123,7 @@ where
     SM: RaftStateMachine<C, SnapshotData = S::Data>,
     S: SnapshotIo,
 {
-    fn newest(&self, copies: &[&GroupHead]) -> Outcome<Option<usize>> {
+    fn newest(&self, copies: &[Found<'_>]) -> Outcome<Option<usize>> {
         newest::<C>(copies)
     }
 

@@ -64,6 +64,8 @@ pub(crate) mod method {
     pub(crate) const CONDITION: u16 = 17;
     /// Protocol rule M19: asks for the node's [`Vitals`](crate::health::Vitals).
     pub(crate) const VITALS: u16 = 18;
+    /// Protocol rule M20: asks for the state of the node's replica of one group.
+    pub(crate) const HOLDING: u16 = 19;
 }
 
 /// The response to an identity request: which cluster the responding node belongs to, and what it

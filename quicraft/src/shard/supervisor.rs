@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{join, join5};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
-use quicraft_manager::{FactoryError, Group, MetaState, RaftManager};
+use quicraft_manager::{FactoryError, Group, MetaState, RaftManager, RequestError};
 use quicraft_storage::LogSizes;
 
 use super::application::Kind;
@@ -47,7 +47,11 @@ impl Supervisor {
         let state = raft.metrics().borrow_watched().running_state.clone();
         let source: FactoryError = match (machine.failure(), state) {
             (Some(error), _) => error.clone().into(),
-            (None, Err(Fatal::Stopped)) => return,
+            (None, Err(Fatal::Stopped)) => match self.group.check_serving() {
+                // The manager stops a replica that its leader has contradicted.
+                Err(RequestError::Failed { reason, .. }) => reason.into(),
+                _ => return,
+            },
             // A failure of the log is reported once, for the whole node.
             (None, _) if self.host.storage.log().failed().now_or_never().is_some() => return,
             // A Raft that panics does not record its state.

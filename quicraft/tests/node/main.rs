@@ -10,6 +10,7 @@ mod disk_space;
 mod durable;
 mod failures;
 mod file_state;
+mod histories;
 mod isolation;
 #[path = "../../examples/job_queue.rs"]
 #[expect(dead_code, reason = "the example has its own entry point")]

@@ -407,13 +407,14 @@ pub(crate) async fn forget(session: &Session, node: u64) -> Result<(), Failure> 
 
 pub(crate) async fn finish_restore(session: &Session) -> Result<(), Failure> {
     session.confirm(
-        "This lets the node vote although it may lack writes that it has acknowledged. Those writes \
-         may be lost.",
+        "This lets the node vote although it may lack writes that it has acknowledged. Writes that no \
+         connected voter holds are lost, so start all other nodes first.",
     )?;
     let finished = post(session, "finish-restore", Value::Null).await?;
-    session.print(
-        &finished,
-        "The node no longer waits to catch up before it votes. If a peer still refuses it with \
-         STALE_INCARNATION, run `quicraft forget` on that peer.",
-    )
+    let mut text = "The node no longer waits for a majority of the other voters.".to_owned();
+    // Version 0.1.5 and earlier send no report.
+    if let Some(report) = finished["report"].as_str() {
+        text = format!("{text}\n{report}");
+    }
+    session.print(&finished, &text)
 }

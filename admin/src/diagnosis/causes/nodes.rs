@@ -21,7 +21,8 @@ const WRONG_CLOCK: &str = "wrong_clock";
 const OTHER_CLUSTER: &str = "other_cluster";
 
 const RESTORED_REMEDY: &str = "once the peers have admitted the node, wait; if a group still has no \
-    majority, run `quicraft finish-restore` on the restored node, which can lose writes";
+    majority, start all other nodes and run `quicraft finish-restore` on the restored node, which \
+    loses the writes that no connected voter holds";
 
 pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
     let me = overview.node;
@@ -180,6 +181,12 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
         "group_failed" => (
             format!("replicas have failed on {named}: {detail}"),
             "fix the cause, and restart the node",
+            Effect::Degraded,
+        ),
+        "contradicted" => (
+            format!("{have} stopped replicas that may hold the only copy of some writes"),
+            "keep the data directory, and save those writes before you replace anything; see \
+             docs/restore-node.md",
             Effect::Degraded,
         ),
         "replicas_differ" => (

@@ -4,7 +4,7 @@
 //! This file covers the manager's lifetime and its local groups, `cluster` covers formation and
 //! membership, `operations` covers leadership, health, status and backups, and `replicas` covers
 //! the releases and comparisons that keep replicas equal. `replication` covers rebalancing,
-//! `repair` the loss of a majority, and `recorded` the list of operations.
+//! `repair` and `restore` the loss of a majority, and `recorded` the list of operations.
 //! `factory` and `service` connect the cluster to the application and to requests from other nodes.
 
 mod cluster;
@@ -16,6 +16,7 @@ pub(crate) mod renamed;
 mod repair;
 mod replicas;
 mod replication;
+mod restore;
 mod service;
 
 use std::any::Any;

@@ -96,6 +96,10 @@ impl Service for ControlService {
                 method::INSPECT | method::BACKUP_CONTENTS | method::TAKE_OVER => {
                     serve_repair(&runtime.membership.repairs, &context, &body).await
                 }
+                method::HOLDING => {
+                    let (name, id) = decoded(&body)?;
+                    encoded(&runtime.replicas.holding(&name, id, deadline).await)
+                }
                 method::CONDITION => {
                     let condition = cluster.peers().own_condition();
                     let report = manager.monitor().peer_report();

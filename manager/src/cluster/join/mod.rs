@@ -92,7 +92,7 @@ pub(super) async fn join(
     };
     if disk.blank {
         // The peers have confirmed that this node is new, so it has nothing to catch up on.
-        cluster.transport().finish_restore();
+        cluster.end_restore();
     }
     let group = startup.start.await;
     let group = group.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;

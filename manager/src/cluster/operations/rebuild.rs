@@ -5,11 +5,13 @@
 //! compared with the source before it votes, and is made again if another leader may have sent it.
 //! The replicas are also compared first, so that nothing is deleted in favour of a damaged source.
 
+use quicraft_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, ChangeOptions, supervise};
 use super::drain;
 use crate::cluster::inspection::broadcast;
+use crate::cluster::replicas::holdings::Holding;
 use crate::cluster::{Cluster, Membership};
 use crate::data::change::{GroupGoal, GroupStep};
 use crate::data::error::ClusterError;
@@ -132,6 +134,13 @@ async fn accept(
         .map_err(|it| refused(it.to_string()))?;
     // If this fails or takes too long, the comparison after the copy is still required.
     let compared = compare::request(&client, halfway_to(deadline)).await.ok();
+    if named.is_none() && is_contradicted(cluster, &client, node).await {
+        return Err(refused(
+            "the replica has committed entries that its leader lacks, and may hold the only copy of \
+             some writes; save them as docs/restore-node.md describes, and then name the source"
+                .into(),
+        ));
+    }
     let progress = client
         .progress(at_most(deadline, cluster.config().step_timeout))
         .await;
@@ -161,6 +170,17 @@ async fn accept(
         source,
         is_trusted: named.is_some(),
     })
+}
+
+/// Returns whether the replica on `node` holds a [history](crate::plan::history) that its group has left.
+async fn is_contradicted(cluster: &Cluster, group: &GroupClient, node: u64) -> bool {
+    match NodeId::new(node) {
+        Ok(peer) if node != cluster.me() => {
+            let holding = cluster.holding_of(peer, group.name(), group.id().get());
+            holding.await == Ok(Holding::Contradicted)
+        }
+        _ => cluster.local.contradictions.contains(group.id()),
+    }
 }
 
 /// Fails if one of `nodes` reports that its disk has no room for a copy of `group`. The replica would

@@ -6,6 +6,9 @@ use quicraft_transport::{IncarnationError, TransportHandle};
 /// The groups that this node stores, and the groups that it has left.
 pub(super) const GROUPS: &str = "groups";
 
+/// The groups in which this node has caught up after a restore, until it has done so in all of them.
+pub(super) const RESTORE: &str = "restore";
+
 /// The addresses that this node last reported to the cluster, one per line.
 pub(in crate::cluster) const ADDRESSES: &str = "addresses";
 

@@ -14,9 +14,10 @@ use std::sync::{Mutex, MutexGuard};
 use quicraft_transport::{RestoreState, StoppedIncarnation, TransportHandle};
 
 use super::files::{self, FileError, GROUPS, keep};
+use super::unfinished_restore;
 use crate::GroupName;
 use crate::cluster::Cluster;
-use crate::group::Left;
+use crate::group::{CONTRADICTED_FILE, Left};
 use crate::lock::lock;
 
 /// The on-disk record of the groups that this node stores and the groups that it has left.
@@ -236,7 +237,8 @@ impl Inventory {
 pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
     let text = handle.kept(GROUPS).ok().flatten();
     let record = text.and_then(|text| Record::parse(&text));
-    let behind = *handle.restore_state().borrow() == RestoreState::Behind;
+    let behind = *handle.restore_state().borrow() == RestoreState::Behind
+        || unfinished_restore::load(handle).is_some_and(|caught_up| !caught_up.contains(&group));
     record.is_some_and(|it| {
         it.left.contains_key(&group) || (behind && it.stored.contains_key(&group))
     })
@@ -269,6 +271,8 @@ pub(crate) fn reset_inventory(
     directory.remove(files::ADDRESSES)?;
     directory.remove(files::FORMER_ADDRESSES)?;
     directory.remove(files::FIRST_CLUSTER)?;
+    directory.remove(files::RESTORE)?;
+    directory.remove(CONTRADICTED_FILE)?;
     // The node still has to delete any group that it stored and that has been deleted since.
     let mut stored = stored_groups(directory)?;
     stored.extend(groups);

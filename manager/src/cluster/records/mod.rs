@@ -3,3 +3,4 @@
 pub(super) mod files;
 pub(super) mod inventory;
 pub(super) mod journal;
+pub(super) mod unfinished_restore;

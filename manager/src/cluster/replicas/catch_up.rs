@@ -8,13 +8,13 @@ use std::sync::Arc;
 use openraft::RaftTypeConfig;
 use openraft::raft::linearizable_read::ReadLogId;
 use openraft::storage::RaftStateMachine;
-use quicraft_transport::{GroupId, NodeId, RestoreState};
-use tokio::time::timeout;
+use quicraft_transport::{GroupId, NodeId};
+use tokio::time::{timeout, timeout_at};
 
-use super::restore::restore_state_leaves;
 use crate::cluster::Cluster;
 use crate::cluster::records::inventory::{Inventory, Record};
-use crate::group::{Group, InCluster, Left, Returned};
+use crate::data::restore::RestoreOutcome;
+use crate::group::{Group, InCluster, Left, RestorePhase, Returned};
 use crate::{GroupName, RemoteGroup};
 
 /// Returns the facts from the cluster that this node needs to open a group, such as whether the
@@ -25,9 +25,10 @@ pub(in crate::cluster) fn in_cluster(
     name: &GroupName,
     id: GroupId,
 ) -> InCluster {
+    let is_managed = *name == cluster.meta_name || inventory.stores(id.get());
     InCluster {
         left: left_earlier(cluster, inventory, name, id),
-        managed: *name == cluster.meta_name || inventory.stores(id.get()),
+        restore: is_managed.then(|| Arc::clone(&cluster.progress.restore)),
         taken_over: cluster.spec.takes_over(name, id.get()),
         is_meta: *name == cluster.meta_name,
     }
@@ -70,10 +71,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             }
         };
         let repairing = async {
-            if let Some(returned) = &restrictions.restore
-                && self.is_restored_while_running().await
-            {
-                Box::pin(self.repair(returned)).await;
+            if let Some(returned) = &restrictions.restore {
+                tokio::select! {
+                    biased;
+                    () = self.follow_restore(returned) => {}
+                    () = self.group.stopped() => {}
+                }
             }
         };
         // The node follows no leader until both have learned their floor, so neither can catch
@@ -102,42 +105,78 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         }
     }
 
-    /// Waits until this node learns that it was restored from an older copy of its data. Returns
-    /// `false` if the group stops first.
-    async fn is_restored_while_running(&self) -> bool {
-        tokio::select! {
-            biased;
-            () = restore_state_leaves(&self.cluster, RestoreState::Undetected) => true,
-            () = self.group.stopped() => false,
+    /// Restricts the replica while this node reports a restore. Returns once the replica has caught
+    /// up with the group's leader, or has stopped.
+    async fn follow_restore(&self, returned: &Returned<C>) {
+        let restore = &self.cluster.progress.restore;
+        let id = self.group.id().get();
+        let mut phase = restore.phase_in(id);
+        loop {
+            let catching_up = async {
+                match phase {
+                    RestorePhase::Normal => std::future::pending().await,
+                    RestorePhase::Behind => Box::pin(self.await_leader(returned)).await,
+                    RestorePhase::Forced => Box::pin(self.elect_leader(returned)).await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = restore.until(|| restore.phase_in(id) != phase) => {}
+                () = catching_up => break,
+            }
+            phase = restore.phase_in(id);
+            if phase == RestorePhase::Normal {
+                self.resume_elections();
+            }
+        }
+        if returned.has_caught_up() {
+            restore.record_caught_up(id);
+            self.resume_elections();
         }
     }
 
-    /// Keeps this node from starting elections in the group after a restore from an older copy of
-    /// its data. Elections resume when the node has caught up with the group's leader, or when an
-    /// operator declares the restore finished.
-    async fn repair(&self, returned: &Returned<C>) {
-        self.group.raft().runtime_config().elect(false);
-        let catching_up =
-            async { self.learn_floor(returned).await && self.reach_floor(returned).await };
-        tokio::select! {
-            biased;
-            () = restore_state_leaves(&self.cluster, RestoreState::Behind) => {}
-            caught_up = catching_up => {
-                if !caught_up {
+    /// Catches up with a leader that the other voters have elected.
+    async fn await_leader(&self, returned: &Returned<C>) {
+        self.update_elections();
+        if self.learn_floor(returned).await {
+            self.reach_floor(returned).await;
+        }
+    }
+
+    /// Catches up with a leader, and helps to elect one for as long as there is none.
+    async fn elect_leader(&self, returned: &Returned<C>) {
+        self.update_elections();
+        let mut has_forked = false;
+        while !returned.has_caught_up() {
+            if let Ok(point) = self.ask_floor().await {
+                returned.told(&point);
+                self.report_outcome(RestoreOutcome::Led);
+                // The leader may fail before it has sent the entries.
+                let reached = timeout_at(self.cluster.ask_deadline(), self.reach_floor(returned));
+                if reached.await == Ok(false) {
                     return;
                 }
-                self.cluster.progress.set_caught_up(self.group.id().get());
+            } else {
+                self.support_newest_log(returned, &mut has_forked).await;
+                self.cluster.pause().await;
             }
         }
-        self.resume_elections();
+    }
+
+    /// Lets this node start elections in the group if, and only if, its restrictions allow that.
+    pub(super) fn update_elections(&self) {
+        let raft = &self.group.inner.raft;
+        if raft.restrictions.campaigns() {
+            raft.resume_elections();
+        } else {
+            raft.runtime_config().elect(false);
+        }
     }
 
     /// Lets this node start elections in the group again, unless the node still has to catch up
     /// after a rejoin or a restore.
     fn resume_elections(&self) {
-        if self.group.inner.raft.restrictions.campaigns() {
-            self.group.inner.raft.resume_elections();
-        }
+        self.update_elections();
         self.cluster.set_problem(self.group.name(), None);
     }
 

@@ -16,7 +16,9 @@
 //! mistaken for the data of a later group with the same name.
 
 pub(super) mod catch_up;
+mod forced;
 pub(super) mod group_bootstrap;
+pub(crate) mod holdings;
 pub(super) mod placement;
 pub(super) mod removal;
 pub(super) mod restore;
@@ -345,17 +347,32 @@ impl Replicas {
     }
 
     /// Deletes a group's data, unless the group still exists and this node could forget that it has
-    /// left. The node would then vote with an empty or partial log after a restart.
+    /// left. The node would then vote with an empty or partial log after a restart. A contradicted
+    /// replica is deleted only if an operator rebuilds it.
     async fn destroy_or_retain(&self, name: &GroupName, id: u64) {
         let cluster = &self.cluster;
-        if self.inventory.is_durable() || cluster.meta.state().retired.contains(&id) {
+        let state = cluster.meta.state();
+        let is_rebuilt = state.operations.awaits_deletion(name) == Some(cluster.me());
+        let reason = if state.retired.contains(&id) {
+            None
+        } else if !self.inventory.is_durable() {
+            Some(
+                "its transport has no data directory; pass Incarnation::persisted(directory) to the \
+                 transport's builder",
+            )
+        } else if cluster.local.contradictions.contains(GroupId::new(id)) && !is_rebuilt {
+            Some("it may hold the only copy of some writes; see docs/restore-node.md")
+        } else {
+            None
+        };
+        drop(state);
+        let Some(reason) = reason else {
             return self.destroy(name, id).await;
-        }
+        };
         tracing::warn!(
             target: "quicraft::cluster",
             node = cluster.me(), group = %name,
-            "keeping the data of a group that this node has left, because its transport has no \
-             data directory; pass Incarnation::persisted(directory) to the transport's builder"
+            "keeping the data of a group that this node has left, because {reason}"
         );
         self.inventory.retain(id, name.clone());
         cluster.set_problem(name, None);
@@ -384,6 +401,11 @@ impl Replicas {
             cluster.pause().await;
         }
         cluster.peers().record_opening(id, false);
+        cluster
+            .local
+            .contradictions
+            .set(GroupId::new(id), false)
+            .await;
         cluster.local.findings.forget(GroupId::new(id)).await;
         // If this fails, the next incarnation deletes the group again.
         let forgotten = self.inventory.update(|it| drop(it.stored.remove(&id)));

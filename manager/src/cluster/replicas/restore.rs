@@ -2,53 +2,79 @@
 //!
 //! The transport reports the restore when a peer refuses the node, which is after its groups have
 //! started, and before any peer that knows of the restore admits it. From then on, the rejoin rule
-//! restricts every group until it has caught up with its leader.
+//! restricts every group until it has caught up with its leader. If a group has no leader, an
+//! operator can [force] the restore, which lets the replica help to elect one.
 //!
-//! The copy does not show which groups the node joined later. The restore is therefore finished
-//! only when the node has caught up in every group that the current state of `meta` assigns to it.
+//! The copy does not show which groups the node joined later. The restore therefore ends only when
+//! the node has caught up in every group that the current state of `meta` assigns to it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quicraft_transport::RestoreState;
+use futures_util::future::join_all;
+use quicraft_transport::NodeId;
+use tokio::time::{Instant, timeout_at};
 
 use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::records::inventory::{Inventory, Record};
+use crate::cluster::records::unfinished_restore;
+use crate::data::error::THIS_NODE_IS_STALE;
 use crate::data::meta::{GroupRecord, MetaState};
+use crate::data::restore::{FinishRestoreError, RestoreOutcome, RestoreReport};
+use crate::group::RestorePhase;
 
-/// Waits until the transport reports a restore state other than `state`.
-pub(super) async fn restore_state_leaves(cluster: &Cluster, state: RestoreState) {
-    let mut states = cluster.transport().restore_state();
-    // The handle keeps the channel open.
-    drop(states.wait_for(|now| *now != state).await);
+/// Follows every restore of this node: waits until it has caught up in all its groups, and then lifts
+/// the restrictions. Runs until the cluster stops.
+pub(in crate::cluster) async fn follow_restores(cluster: Arc<Cluster>, inventory: Arc<Inventory>) {
+    let restore = &cluster.progress.restore;
+    while !cluster.stop.is_cancelled() {
+        restore
+            .until(|| restore.phase() != RestorePhase::Normal)
+            .await;
+        catch_up(&cluster, &inventory).await;
+        cluster.end_restore();
+        tracing::info!(
+            target: "quicraft::cluster",
+            node = cluster.me(), "caught up in all groups after a restore"
+        );
+    }
 }
 
-/// Waits until this node learns that it was restored from an older copy of its data. Then waits
-/// until the node has caught up in all its groups, and tells the transport that the restore is
-/// finished.
-pub(in crate::cluster) async fn finish_restore(cluster: Arc<Cluster>, inventory: Arc<Inventory>) {
-    restore_state_leaves(&cluster, RestoreState::Undetected).await;
-    while cluster.progress.is_behind() {
+/// Waits until this node has caught up in all its groups, and keeps a record of the progress.
+async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
+    let restore = &cluster.progress.restore;
+    let mut stored = None;
+    let mut next_dial = Instant::now();
+    loop {
+        let finished = restore.finished_groups();
+        if stored.as_ref() != Some(&finished)
+            && unfinished_restore::store(cluster.transport(), Some(&finished)).await
+        {
+            stored = Some(finished);
+        }
+        if restore.phase() == RestorePhase::Forced && Instant::now() >= next_dial {
+            redial_refusing_peers(cluster);
+            next_dial = cluster.ask_deadline();
+        }
         if let Ok(state) = cluster.current_state(cluster.ask_deadline()).await
-            && has_caught_up(&cluster, &inventory, &state)
+            && has_caught_up(cluster, inventory, &state)
         {
             // The node may have joined and left any other group after the copy was taken.
             let left = |record: &mut Record| {
-                let groups = other_groups(&cluster, &state);
+                let groups = other_groups(cluster, &state);
                 let groups = groups.filter(|id| !record.stored.contains_key(id));
                 record.left.extend(groups.map(|id| (id, String::new())));
             };
             inventory
-                .update_until_stored(&cluster, &cluster.meta_name, left)
+                .update_until_stored(cluster, &cluster.meta_name, left)
                 .await;
             cluster.set_problem(&cluster.meta_name, None);
+            stored = None;
             // One of those groups may have been opened in the meantime.
-            if has_caught_up(&cluster, &inventory, &state) {
-                cluster.transport().finish_restore();
-                tracing::info!(
-                    target: "quicraft::cluster",
-                    node = cluster.me(), "caught up in all groups after a restore"
-                );
+            if unfinished_restore::store(cluster.transport(), None).await
+                && has_caught_up(cluster, inventory, &state)
+            {
                 return;
             }
         }
@@ -56,21 +82,95 @@ pub(in crate::cluster) async fn finish_restore(cluster: Arc<Cluster>, inventory:
     }
 }
 
+/// Lets this node's replicas help to elect leaders, and reports what each of them does.
+pub(crate) async fn force(
+    cluster: &Cluster,
+    deadline: Instant,
+) -> Result<RestoreReport, FinishRestoreError> {
+    let node = cluster.me();
+    let restore = &cluster.progress.restore;
+    if restore.phase() == RestorePhase::Normal {
+        return Err(FinishRestoreError::NotRestored { node });
+    }
+    // A refusal is remembered for minutes, but the peer may have been stopped since.
+    let redialled = redial_refusing_peers(cluster)
+        .into_iter()
+        .map(|id| async move {
+            let peer = cluster.transport().peer(id);
+            peer.wait_connected(deadline.min(cluster.ask_deadline()))
+                .await
+        });
+    join_all(redialled).await;
+    let peers: BTreeSet<_> = refusing_peers(cluster).map(NodeId::get).collect();
+    if !peers.is_empty() {
+        return Err(FinishRestoreError::Refused { node, peers });
+    }
+
+    cluster.transport().finish_restore();
+    tracing::warn!(target: "quicraft::cluster", node, "an operator has finished the restore");
+    let running = cluster.local.running().into_iter();
+    let groups: BTreeMap<_, _> = running
+        .filter(|group| group.status().failure.is_none())
+        .map(|group| (group.name().clone(), group.id().get()))
+        .collect();
+    let outcome_of = |id: u64, outcomes: &BTreeMap<u64, RestoreOutcome>| match outcomes.get(&id) {
+        Some(outcome) => outcome.clone(),
+        None if restore.has_caught_up(id) => RestoreOutcome::Led,
+        None => RestoreOutcome::Undecided,
+    };
+    let mut changes = restore.outcomes.subscribe();
+    let decided = changes.wait_for(|outcomes| {
+        let mut ids = groups.values();
+        ids.all(|&id| outcome_of(id, outcomes) != RestoreOutcome::Undecided)
+    });
+    drop(timeout_at(deadline, decided).await);
+    let outcomes = restore.outcomes.borrow();
+    let groups = groups
+        .into_iter()
+        .map(|(name, id)| (name, outcome_of(id, &outcomes)))
+        .collect();
+    Ok(RestoreReport { groups })
+}
+
+/// Returns the peers whose latest response was to refuse this node as restored.
+fn refusing_peers(cluster: &Cluster) -> impl Iterator<Item = NodeId> {
+    let members = cluster.transport().roster().members().into_iter();
+    members.filter(|peer| cluster.refusal_of(peer.get()) == Some(THIS_NODE_IS_STALE))
+}
+
+/// Dials the peers that have refused this node again, and returns them.
+fn redial_refusing_peers(cluster: &Cluster) -> Vec<NodeId> {
+    let peers: Vec<_> = refusing_peers(cluster).collect();
+    for &peer in &peers {
+        cluster.transport().unpark(peer);
+    }
+    peers
+}
+
+impl Cluster {
+    /// Lifts the restrictions of a restore in all groups.
+    pub(in crate::cluster) fn end_restore(&self) {
+        self.progress.restore.end();
+        self.transport().finish_restore();
+    }
+}
+
 /// Returns whether this restored node has caught up in all its groups. These are the
 /// bootstrapped groups that are assigned to the node or for which it stores data.
 fn has_caught_up(cluster: &Cluster, inventory: &Inventory, state: &MetaState) -> bool {
     let mut groups = state.groups.iter().filter(|(_, group)| group.founded);
-    !groups.any(|(name, group)| {
+    groups.all(|(name, group)| {
         let here = belongs_here(cluster, name, group) || inventory.stores(group.id);
-        here && cluster.progress.is_behind_in(group.id)
+        !here || cluster.progress.restore.has_caught_up(group.id)
     })
 }
 
 /// Returns the IDs of the bootstrapped groups that are not assigned to this node.
 fn other_groups(cluster: &Cluster, state: &MetaState) -> impl Iterator<Item = u64> {
     let groups = state.groups.iter();
-    let others = groups.filter(|(name, it)| it.founded && !belongs_here(cluster, name, it));
-    others.map(|(_, group)| group.id)
+    groups
+        .filter(|(name, group)| group.founded && !belongs_here(cluster, name, group))
+        .map(|(_, group)| group.id)
 }
 
 fn belongs_here(cluster: &Cluster, name: &GroupName, group: &GroupRecord) -> bool {

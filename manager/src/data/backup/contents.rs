@@ -153,6 +153,9 @@ pub(crate) struct RaftHead<C: RaftTypeConfig> {
     pub(crate) membership: StoredMembershipOf<C>,
     /// The last entry in the backup.
     pub(crate) last: Option<LogIdOf<C>>,
+    /// The last entry that a replica knows to be committed. Files do not have this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) committed: Option<LogIdOf<C>>,
 }
 
 impl<C: RaftTypeConfig> RaftHead<C> {
@@ -163,6 +166,7 @@ impl<C: RaftTypeConfig> RaftHead<C> {
             last: meta.last_log_id.clone(),
             snapshot: meta.last_log_id,
             membership: meta.last_membership,
+            committed: None,
         }
     }
 }

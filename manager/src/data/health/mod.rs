@@ -35,7 +35,7 @@ pub use quicraft_storage::{
     CopyProgress, CopyStage, DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim,
 };
 
-pub(crate) use self::report::nodes;
+pub(crate) use self::report::{CONTRADICTED, named, nodes};
 pub use self::report::{Health, LowDiskSpace, Reason};
 pub use self::vitals::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 

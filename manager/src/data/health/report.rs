@@ -202,6 +202,16 @@ pub enum Reason {
         /// The free space that is missing for the largest of them, in bytes.
         missing: u64,
     },
+    /// This node's replicas of some groups have stopped, because their leaders lack entries that the
+    /// replicas have committed. That happens to a node that was missing when a restore was
+    /// [finished](crate::RaftManager::finish_restore).
+    ///
+    /// **The replicas may hold the only copy of some writes.** They keep their files, and stay stopped
+    /// after a restart.
+    Contradicted {
+        /// The groups whose replicas have stopped.
+        groups: Vec<GroupName>,
+    },
 }
 
 impl Reason {
@@ -223,7 +233,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(crate) const LABELS: [&str; 15] = [
+    pub(crate) const LABELS: [&str; 16] = [
         "starting",
         "stopping",
         "excluded",
@@ -239,6 +249,7 @@ impl Reason {
         "restored",
         "wrong_clock",
         "no_room_for_copy",
+        "contradicted",
     ];
 
     /// Returns a short, stable name for use in metrics and logs.
@@ -259,6 +270,7 @@ impl Reason {
             Self::Restored => 12,
             Self::WrongClock { .. } => 13,
             Self::NoRoomForCopy { .. } => 14,
+            Self::Contradicted { .. } => 15,
         }]
     }
 
@@ -268,6 +280,7 @@ impl Reason {
             Self::GroupFailed { groups, .. }
             | Self::NoQuorum { groups, .. }
             | Self::CatchingUp { groups }
+            | Self::Contradicted { groups }
             | Self::SnapshotFailed { groups, .. }
             | Self::NoRoomForCopy { groups, .. }
             | Self::ReplicasDiffer { groups, .. } => groups,
@@ -310,6 +323,9 @@ impl Reason {
             Self::NoQuorum { .. } => "there is no quorum",
             Self::CatchingUp { .. } => "this node is catching up",
             Self::GroupFailed { .. } => "the group has failed on this node",
+            Self::Contradicted { .. } => {
+                "this node's replica holds a history that the group has left"
+            }
             _ => return None,
         };
         Some(cause.to_owned())
@@ -406,6 +422,11 @@ impl fmt::Display for Reason {
                  replace` on one of them; otherwise see docs/runbook/not-ready.md"
             ),
             Self::Restored => f.write_str(RESTORED),
+            Self::Contradicted { groups } => write!(
+                f,
+                "the replica of {} has stopped, because {CONTRADICTED}",
+                named(groups)
+            ),
             Self::WrongClock { .. } => write!(
                 f,
                 "the node's clock is {}, so it may refuse valid certificates; correct the clock",
@@ -421,10 +442,15 @@ impl fmt::Display for Reason {
     }
 }
 
+/// The failure of a replica that is [contradicted](Reason::Contradicted).
+pub(crate) const CONTRADICTED: &str = "it has committed entries that its leader lacks, so it may hold \
+    the only copy of some writes; save them before you replace it (see docs/restore-node.md)";
+
 /// The text of [`Reason::Restored`].
 const RESTORED: &str = "the node was restored from a copy, and does not vote until it has caught up; \
-    run `quicraft forget` on the peers that refuse it; if a group has no majority without it, run \
-    `quicraft finish-restore` on it, which can lose writes";
+    run `quicraft forget` on the peers that refuse it; if a group has no majority without it, start \
+    all other nodes and run `quicraft finish-restore` on it, which loses the writes that no connected \
+    voter holds";
 
 /// Writes the text of [`Reason::NoQuorum`].
 fn write_no_quorum(
@@ -451,7 +477,7 @@ pub(crate) fn nodes<'a>(ids: impl IntoIterator<Item = &'a u64>) -> String {
 }
 
 /// Names the first few of `groups`, and counts the rest.
-fn named(groups: &[GroupName]) -> String {
+pub(crate) fn named(groups: &[GroupName]) -> String {
     let first = groups.iter().take(GROUPS_NAMED_MAX);
     let first = first.map(ToString::to_string).collect::<Vec<_>>();
     let first = first.join(", ");

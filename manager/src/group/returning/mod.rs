@@ -10,13 +10,14 @@
 //! is no leader to ask until it has voted. A vote request for the group's first election lifts the
 //! rule. A leader's silence does not, because its response may only be late.
 
+mod restore;
 mod rule;
 
 #[cfg(test)]
 mod explored;
 
 use std::io;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
 use openraft::RaftTypeConfig;
@@ -25,10 +26,11 @@ use openraft::storage::{RaftLogReader as _, RaftLogStorage};
 use openraft::type_config::alias::{CommittedLeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec, RaftGuard};
-use quicraft_transport::{Refusal, RefusalCode, RestoreState};
-use tokio::sync::watch;
+use quicraft_transport::{Peer, Refusal, RefusalCode};
 
 use crate::lock::lock;
+use crate::plan::restore::Permission;
+pub(crate) use restore::{Restore, RestorePhase};
 use rule::{Floor, Standing};
 
 /// Whether this node left a group at an earlier time.
@@ -66,7 +68,10 @@ impl<C: RaftTypeConfig> Restrictions<C> {
 
     /// Makes the node an ordinary member, because a repair has declared its log to be the group's.
     pub(super) fn lift(&self) {
-        for returned in self.each().filter(|it| !it.campaigns()) {
+        for returned in self
+            .each()
+            .filter(|returned| returned.standing() != Standing::Whole)
+        {
             *lock(&returned.standing) = Standing::Whole;
         }
     }
@@ -81,9 +86,17 @@ pub(crate) struct Returned<C: RaftTypeConfig> {
     standing: Mutex<StandingOf<C>>,
     /// Whether the node may be an initial voter that has never taken part in the group.
     may_be_new: bool,
-    /// The transport's restore state, if this restriction is for a node restored from an older copy
-    /// of its data. The restriction then applies only while that state is `Behind`.
-    restore: Option<watch::Receiver<RestoreState>>,
+    /// The state of the restore, if this restriction is for a node restored from an older copy of its
+    /// data. The restriction then applies only until the restore has ended.
+    restore: Option<Restored>,
+}
+
+/// The restore that restricts one group.
+struct Restored {
+    node: Arc<Restore>,
+    group: u64,
+    /// The peers that were not connected when the replica got its [`Permission`].
+    unasked: Mutex<Vec<Peer>>,
 }
 
 impl<C: RaftTypeConfig> Returned<C> {
@@ -127,13 +140,34 @@ impl<C: RaftTypeConfig> Returned<C> {
     }
 
     /// Creates the restriction for a node that is restored from an older copy of its data. It
-    /// applies only while `state` is `Behind`.
-    pub(crate) const fn after_restore(state: watch::Receiver<RestoreState>) -> Self {
+    /// applies to the `group` only while `node` reports a restore.
+    pub(crate) fn after_restore(node: Arc<Restore>, group: u64) -> Self {
         Self {
             standing: Mutex::new(Standing::Unknown),
             may_be_new: false,
-            restore: Some(state),
+            restore: Some(Restored {
+                node,
+                group,
+                unasked: Mutex::default(),
+            }),
         }
+    }
+
+    /// Grants a restored replica the `permission`, or withdraws an earlier one. The permission is
+    /// suspended as soon as one of the `unasked` peers connects, because its log may be more recent.
+    pub(crate) fn permit(&self, permission: Option<Permission<LogIdOf<C>>>, unasked: Vec<Peer>) {
+        let mut standing = lock(&self.standing);
+        if let Some(restore) = &self.restore
+            && *standing != Standing::Whole
+        {
+            *lock(&restore.unasked) = unasked;
+            *standing = permission.map_or(Standing::Unknown, Standing::Permitted);
+        }
+    }
+
+    /// Returns whether the log has reached the floor, or a repair has lifted the restriction.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        *lock(&self.standing) == Standing::Whole
     }
 
     /// Returns whether the floor, the log entry that the node must reach, has to be stored on disk.
@@ -173,7 +207,7 @@ impl<C: RaftTypeConfig> Returned<C> {
         let mut standing = lock(&self.standing);
         let now = standing.clone().at(last);
         *standing = now;
-        standing.campaigns()
+        *standing == Standing::Whole
     }
 
     /// Lifts all restrictions if the node may be new, and a candidate whose log ends with `last`
@@ -187,9 +221,21 @@ impl<C: RaftTypeConfig> Returned<C> {
     }
 
     fn standing(&self) -> StandingOf<C> {
-        match &self.restore {
-            Some(state) if *state.borrow() != RestoreState::Behind => Standing::Whole,
-            _ => lock(&self.standing).clone(),
+        let Some(restore) = &self.restore else {
+            return lock(&self.standing).clone();
+        };
+        let phase = restore.node.phase_in(restore.group);
+        if phase == RestorePhase::Normal {
+            return Standing::Whole;
+        }
+        let standing = lock(&self.standing);
+        let is_suspended = matches!(*standing, Standing::Permitted(_))
+            && (phase != RestorePhase::Forced
+                || lock(&restore.unasked).iter().any(Peer::is_linked));
+        if is_suspended {
+            Standing::Unknown
+        } else {
+            standing.clone()
         }
     }
 }

@@ -15,6 +15,8 @@
 //! The group never needs the votes that the node refuses. Any membership that includes the new
 //! member comes after the floor, and a majority of that membership's voters have the floor entry.
 
+use crate::plan::restore::Permission;
+
 /// The entry that a rejoined node must have before it acts as an ordinary member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Floor<T, L> {
@@ -34,6 +36,9 @@ pub(crate) enum Standing<T, L> {
     Unknown,
     /// The node has rejoined, and its log has not yet reached the given entry.
     Below(Floor<T, L>),
+    /// The node was restored and has no leader to ask, but an operator has let it take part in an
+    /// election.
+    Permitted(Permission<L>),
 }
 
 impl<T: Ord, L: Ord> Standing<T, L> {
@@ -61,7 +66,7 @@ impl<T: Ord, L: Ord> Standing<T, L> {
     /// Returns whether the node may follow `leader`.
     pub(crate) fn follows(&self, leader: &T) -> bool {
         match self {
-            Self::Whole => true,
+            Self::Whole | Self::Permitted(_) => true,
             Self::Unknown => false,
             Self::Below(floor) => *leader >= floor.leader,
         }
@@ -71,6 +76,7 @@ impl<T: Ord, L: Ord> Standing<T, L> {
     pub(crate) fn votes_for(&self, last: Option<&L>) -> bool {
         match self {
             Self::Whole => true,
+            Self::Permitted(permission) => last >= permission.newest.as_ref(),
             Self::Unknown => false,
             Self::Below(floor) => last.is_some_and(|last| *last >= floor.entry),
         }
@@ -78,6 +84,10 @@ impl<T: Ord, L: Ord> Standing<T, L> {
 
     /// Returns whether the node may start an election.
     pub(crate) const fn campaigns(&self) -> bool {
-        matches!(self, Self::Whole)
+        match self {
+            Self::Whole => true,
+            Self::Permitted(permission) => permission.may_campaign,
+            Self::Unknown | Self::Below(_) => false,
+        }
     }
 }

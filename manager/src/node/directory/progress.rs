@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use quicraft_transport::RestoreState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::GroupName;
 use crate::data::error::{ClusterError, FactoryError};
 use crate::data::meta::{GroupRecord, Meta, MetaState, NodeStanding};
+use crate::group::{Restore, RestorePhase};
 use crate::lock::lock;
 use crate::node::local_groups::LocalGroups;
 use crate::node::watch::{FormationReport, FormationState};
@@ -57,9 +57,7 @@ pub(crate) struct Progress {
     /// The members in this node's settings.
     pub(crate) configured: BTreeSet<u64>,
     pub(crate) phase: watch::Sender<Phase>,
-    /// The IDs of the groups in which this node has caught up with the leader since the node was
-    /// restored from an older copy of its data.
-    caught_up: Mutex<BTreeSet<u64>>,
+    pub(crate) restore: Arc<Restore>,
     /// The problem that currently blocks each node or group, keyed by the name of that node or
     /// group.
     problems: Mutex<BTreeMap<String, String>>,
@@ -71,6 +69,7 @@ impl Progress {
         configured: BTreeSet<u64>,
         meta: Meta,
         declared: Arc<dyn Declared>,
+        restore: Restore,
     ) -> Self {
         Self {
             me: local.me(),
@@ -79,7 +78,7 @@ impl Progress {
             meta,
             configured,
             phase: watch::Sender::new(Phase::Asking(BTreeMap::new())),
-            caught_up: Mutex::default(),
+            restore: Arc::new(restore),
             problems: Mutex::default(),
         }
     }
@@ -124,21 +123,10 @@ impl Progress {
         )
     }
 
-    /// Returns whether this node was restored from an older copy of its data, and still has to
-    /// catch up in at least one group.
+    /// Returns whether this node was restored from an older copy of its data, and waits for a leader
+    /// to catch up with in at least one group.
     pub(crate) fn is_behind(&self) -> bool {
-        *self.local.transport.restore_state().borrow() == RestoreState::Behind
-    }
-
-    /// Returns whether this node was restored from an older copy of its data, and still has to
-    /// catch up in the group with this ID.
-    pub(crate) fn is_behind_in(&self, id: u64) -> bool {
-        self.is_behind() && !lock(&self.caught_up).contains(&id)
-    }
-
-    /// Records that this restored node has caught up in the group with this ID.
-    pub(crate) fn set_caught_up(&self, id: u64) {
-        lock(&self.caught_up).insert(id);
+        self.restore.phase() == RestorePhase::Behind
     }
 
     /// Records the problem that blocks a node or a group, or clears the problem if `why` is `None`.
@@ -220,7 +208,7 @@ impl Progress {
         if group.role(self.me).is_none() {
             return FormationState::Done;
         }
-        let is_behind = self.is_behind_in(group.id);
+        let is_behind = !self.restore.has_caught_up(group.id);
         if !is_behind && self.local.table.is_resting(name) {
             return FormationState::Done;
         }

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use quicraft_transport::{GroupId, TransportHandle};
+use quicraft_transport::GroupId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -334,7 +334,7 @@ impl Monitor {
             Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
             of_node => {
                 reasons.extend(other_cluster.into_iter().chain(restored).chain(of_node));
-                reasons.extend(state.reasons_of(&groups, &local.transport));
+                reasons.extend(state.reasons_of(&groups, local));
                 reasons.extend(of_snapshots.chain(local.findings.reason()));
             }
         }
@@ -496,11 +496,24 @@ impl State {
         peers.chain(self.is_low().then_some(me)).collect()
     }
 
-    fn reasons_of(&self, groups: &Assessment, transport: &TransportHandle) -> Vec<Reason> {
+    fn reasons_of(&self, groups: &Assessment, local: &LocalGroups) -> Vec<Reason> {
+        let transport = &local.transport;
         let mut reasons = Vec::new();
-        if let Some(error) = groups.failed.values().next().cloned() {
-            let groups = groups.failed.keys().cloned().collect();
-            reasons.push(Reason::GroupFailed { groups, error });
+        let (contradicted, failed): (Vec<_>, Vec<_>) =
+            groups.failed.keys().cloned().partition(|name| {
+                let hosted = local.hosted(name);
+                hosted.is_ok_and(|(_, client)| client.origin.is_contradicted())
+            });
+        if !contradicted.is_empty() {
+            reasons.push(Reason::Contradicted {
+                groups: contradicted,
+            });
+        }
+        if let Some(error) = failed.first().and_then(|name| groups.failed.get(name)) {
+            reasons.push(Reason::GroupFailed {
+                groups: failed,
+                error: error.clone(),
+            });
         }
         if !groups.no_quorum.is_empty() {
             let cause = |&node: &u64| match self.assessor.responses.contains_key(&node) {

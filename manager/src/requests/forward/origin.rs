@@ -14,7 +14,7 @@ use super::group_queue::GroupQueue;
 use super::leader_queue::LeaderQueues;
 use super::meter::CommandMeter;
 use crate::data::config::RaftManagerConfig;
-use crate::data::health::{Reason, nodes};
+use crate::data::health::{CONTRADICTED, Reason, nodes};
 use crate::lock::lock;
 use crate::{GroupName, NodeAt, OperationError, RequestError};
 
@@ -93,6 +93,8 @@ pub(crate) struct Origin {
     spared: AtomicBool,
     /// Whether the state of the local replica differs from that of the majority.
     outvoted: AtomicBool,
+    /// Whether the local replica has stopped, because its leader has contradicted it.
+    contradicted: AtomicBool,
     concerns: Concerns,
 }
 
@@ -116,6 +118,7 @@ impl Origin {
             removed: AtomicBool::new(false),
             spared: AtomicBool::new(false),
             outvoted: AtomicBool::new(false),
+            contradicted: AtomicBool::new(false),
             concerns,
             name,
             id,
@@ -184,8 +187,22 @@ impl Origin {
         self.outvoted.load(Ordering::Relaxed)
     }
 
+    /// Records that the local replica holds a history that its group has left. All further requests
+    /// are refused.
+    pub(crate) fn mark_contradicted(&self) {
+        self.contradicted.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`Origin::mark_contradicted`] was called.
+    pub(crate) fn is_contradicted(&self) -> bool {
+        self.contradicted.load(Ordering::Relaxed)
+    }
+
     /// Checks that the application may start a proposal or a read.
     pub(crate) fn accepts(&self) -> Result<(), RequestError> {
+        if self.is_contradicted() {
+            return Err(self.error(self.me(), MemberError::Failed(CONTRADICTED.to_owned())));
+        }
         if self.refusing.load(Ordering::Relaxed) {
             return Err(self.stopped());
         }

@@ -26,7 +26,8 @@ pub use self::append::{
 };
 pub use self::hint::{conflict, higher_vote, split_hint};
 pub use self::membership::{MembershipTypes, StandardMembership};
-pub(crate) use self::vote::{TransferClaim, transfer_claim, transfer_vote_request};
+pub use self::vote::transfer_vote_request;
+pub(crate) use self::vote::{TransferClaim, transfer_claim};
 
 /// Returns whether this build uses openraft 0.10.0-alpha.37.
 pub fn is_alpha<C: openraft::RaftTypeConfig>() -> bool {

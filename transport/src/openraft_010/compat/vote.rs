@@ -52,7 +52,7 @@ pub(crate) fn transfer_claim<C: RaftTypeConfig>(request: &VoteRequest<C>) -> Tra
 /// The mark is set by converting the request through serde. If the application's vote type cannot
 /// be serialized and deserialized again, the request is returned unmarked. That is safe, because
 /// the voter then waits for the leader's lease to expire.
-pub(crate) fn transfer_vote_request<C: RaftTypeConfig>(
+pub fn transfer_vote_request<C: RaftTypeConfig>(
     request: VoteRequest<C>,
     from: VoteOf<C>,
 ) -> VoteRequest<C> {

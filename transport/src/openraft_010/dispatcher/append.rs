@@ -114,7 +114,7 @@ where
     ) -> Result<AppendEntriesRequest<C>, Refusal> {
         let request =
             request.map_err(|error| self.dispatcher.undecodable_append(context, error))?;
-        self.check_leader(context, &request.vote)?;
+        self.check_append(context, &request)?;
         if !request.entries.is_empty() {
             self.check_storage()?;
         }

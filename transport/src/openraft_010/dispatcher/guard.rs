@@ -23,6 +23,24 @@ pub trait RaftGuard<C: RaftTypeConfig>: Send + Sync {
     /// Returns the refusal to send to the leader.
     fn leader(&self, vote: &VoteOf<C>) -> Result<(), Refusal>;
 
+    /// Checks the log IDs in a heartbeat, an append request or a snapshot from a leader that has
+    /// passed [`leader`](Self::leader). They are all in that leader's log, and come in no particular
+    /// order. The default accepts everything.
+    ///
+    /// openraft assumes that the leader has every entry that this node has committed. An application
+    /// that forces a group to continue without its majority can verify that here.
+    ///
+    /// # Errors
+    ///
+    /// Returns the refusal to send to the leader.
+    fn history(
+        &self,
+        _vote: &VoteOf<C>,
+        _log_ids: &mut dyn Iterator<Item = LogIdOf<C>>,
+    ) -> Result<(), Refusal> {
+        Ok(())
+    }
+
     /// Checks whether this node may store entries or a snapshot from a leader that has passed
     /// [`leader`](Self::leader). Heartbeats are not affected. The default accepts everything.
     ///

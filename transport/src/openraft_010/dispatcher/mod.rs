@@ -21,8 +21,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
+use openraft::entry::RaftEntry;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::StreamAppendError;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{Raft, RaftTypeConfig};
@@ -213,7 +214,7 @@ where
         let leader = self.dispatcher.ids.try_raft(context.from.node());
         let request = decode_heartbeat::<C>(body, leader);
         let request = request.map_err(undecodable)?;
-        self.check_leader(context, &request.vote)?;
+        self.check_append(context, &request)?;
         let (vote, prev) = (request.vote.clone(), request.prev_log_id.clone());
         let outcome = tokio::select! {
             biased;
@@ -293,6 +294,9 @@ where
         self.check_storage()?;
         let (claim, offset) = (head.claim(), head.offset);
         let (vote, meta) = head.into_parts();
+        if let Some(guard) = &self.guard {
+            guard.history(&vote, &mut meta.last_log_id.iter().cloned())?;
+        }
         let install = async |snapshot| {
             let snapshot = SnapshotOf::<C, S::Data> { meta, snapshot };
             let response = self.raft.install_full_snapshot(vote, snapshot);
@@ -310,6 +314,22 @@ where
         self.dispatcher.check_origin(context, vote)?;
         let guard = self.guard.as_ref();
         guard.map_or(Ok(()), |guard| guard.leader(vote))
+    }
+
+    /// Works like [`Self::check_leader`] for a heartbeat or an append, and also lets the guard check
+    /// the log IDs in the `request`.
+    fn check_append(
+        &self,
+        context: &CallContext,
+        request: &AppendEntriesRequest<C>,
+    ) -> Result<(), Refusal> {
+        self.check_leader(context, &request.vote)?;
+        let Some(guard) = &self.guard else {
+            return Ok(());
+        };
+        let named = request.prev_log_id.iter().chain(&request.leader_commit);
+        let sent = request.entries.iter().map(RaftEntry::log_id);
+        guard.history(&request.vote, &mut named.cloned().chain(sent))
     }
 
     /// Checks that the [`RaftGuard`], if there is one, allows this node to store more data.

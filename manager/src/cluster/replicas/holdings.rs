@@ -1,0 +1,108 @@
+//! Asks other nodes what they hold of one group, and responds to that request (protocol rule M20).
+//! Unlike the requests of a repair, this works while the `meta` group has no leader.
+
+use std::collections::BTreeSet;
+
+use quicraft_transport::{GroupId, LinkState, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
+
+use super::Replicas;
+use crate::GroupName;
+use crate::cluster::Cluster;
+use crate::data::error::THIS_NODE_IS_STALE;
+use crate::lock::lock;
+use crate::node::directory::Phase;
+use crate::observation::peers::Trouble;
+use crate::plan::repair::ReplicaState;
+use crate::requests::control::{is_before, method};
+
+/// The first protocol version with [`method::HOLDING`].
+const HOLDINGS_SINCE: u16 = 9;
+
+/// The state of a node's replica of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Holding {
+    /// The node has no replica that could run.
+    Nothing,
+    /// The replica is opening or busy, so the node should be asked again.
+    Pending,
+    /// The replica has stopped, because its leader has contradicted its committed entries.
+    Contradicted,
+    Running(ReplicaState),
+}
+
+/// The reason why a node has not described its replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cluster) enum Unanswered {
+    /// The node cannot be reached.
+    Absent,
+    /// The node is running or is still being dialled, but has not responded.
+    Silent,
+    /// The node's protocol version lacks the request.
+    Outdated,
+}
+
+impl Replicas {
+    /// Describes this node's replica of a group.
+    pub(crate) async fn holding(&self, name: &GroupName, id: u64, deadline: Instant) -> Holding {
+        let cluster = &self.cluster;
+        if cluster.local.contradictions.contains(GroupId::new(id)) && self.stores(name, id) {
+            return Holding::Contradicted;
+        }
+        let replica = lock(&cluster.local.repairable).get(name).cloned();
+        if let Some(replica) = replica.filter(|replica| replica.id().get() == id) {
+            return match timeout_at(cluster.reply_deadline(deadline), replica.inspect()).await {
+                Ok(Ok(state)) => Holding::Running(state),
+                Ok(Err(_)) => Holding::Nothing,
+                Err(_) => Holding::Pending,
+            };
+        }
+        let never_opens = matches!(*cluster.progress.phase.borrow(), Phase::Failed(_))
+            || cluster.peers().own_condition().troubles.get(&id) == Some(&Trouble::Failed)
+            || *name != cluster.meta_name && !self.factory.runs(name);
+        if self.stores(name, id) && !never_opens {
+            Holding::Pending
+        } else {
+            Holding::Nothing
+        }
+    }
+
+    /// Returns whether this node may have data of a group.
+    fn stores(&self, name: &GroupName, id: u64) -> bool {
+        if *name == self.cluster.meta_name {
+            return self.cluster.transport().cluster_uid() != 0;
+        }
+        self.inventory.stores(id)
+    }
+}
+
+impl Cluster {
+    /// Asks another `node` to describe its replica of a group.
+    pub(in crate::cluster) async fn holding_of(
+        &self,
+        node: NodeId,
+        name: &GroupName,
+        id: u64,
+    ) -> Result<Holding, Unanswered> {
+        let deadline = self.ask_deadline();
+        let asked = self
+            .ask(node.get(), method::HOLDING, &(name, id), deadline)
+            .await;
+        let link = self.transport().peer(node).status().state;
+        let is_outdated = is_before(self.transport(), node.get(), HOLDINGS_SINCE);
+        match (asked, link) {
+            (_, LinkState::Up) if is_outdated => Err(Unanswered::Outdated),
+            (Ok(holding), _) => Ok(holding),
+            _ if self.refusal_of(node.get()) == Some(THIS_NODE_IS_STALE) => Err(Unanswered::Silent),
+            (_, LinkState::Down(_) | LinkState::Parked(_)) => Err(Unanswered::Absent),
+            _ => Err(Unanswered::Silent),
+        }
+    }
+
+    /// Returns the other nodes that this node admits.
+    pub(in crate::cluster) fn other_members(&self) -> BTreeSet<NodeId> {
+        let members = self.transport().roster().members().into_iter();
+        members.filter(|node| node.get() != self.me()).collect()
+    }
+}

@@ -1,0 +1,167 @@
+//! Decides what a restored replica may do once an operator has finished the restore, and its group
+//! has no leader to catch up with.
+//!
+//! The replica may have acknowledged entries that it no longer has, so Raft's vote alone would let
+//! it elect a leader that lacks them. It therefore compares its log with that of every connected
+//! voter, and supports only the most recent one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::history::{History, Recency};
+use crate::data::restore::RestoreOutcome;
+
+/// The state of another node's replica, as far as this node can tell.
+#[derive(Clone, Debug)]
+pub(crate) enum Finding<L> {
+    /// The node is not connected.
+    Absent,
+    /// The node has no running replica that votes, and is not about to start one.
+    NoVoter,
+    /// The node is running, but refuses this node or has not described its replica.
+    Silent,
+    /// The node's protocol version cannot describe a replica.
+    Outdated,
+    Voter(Replica<L>),
+}
+
+/// The log and the membership of one replica.
+#[derive(Clone, Debug)]
+pub(crate) struct Replica<L> {
+    pub(crate) history: History<L>,
+    pub(crate) voters: BTreeSet<u64>,
+    pub(crate) may_campaign: bool,
+}
+
+/// The part that a restored replica may take in elections before it has caught up.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Permission<L> {
+    /// The entry that a candidate's log must have reached.
+    pub(crate) newest: Option<L>,
+    pub(crate) may_campaign: bool,
+}
+
+/// Returns the outcome for the replica `own` on the node `me`. Without a permission, the replica
+/// neither votes nor starts elections.
+pub(crate) fn decide<L: Ord + Clone>(
+    me: u64,
+    own: &Replica<L>,
+    findings: &BTreeMap<u64, Finding<L>>,
+) -> (RestoreOutcome, Option<Permission<L>>) {
+    let mut source = me;
+    let mut newest = own;
+    for (&node, finding) in findings {
+        match finding {
+            Finding::Silent => return (RestoreOutcome::AwaitsResponse { node }, None),
+            Finding::Voter(replica) => match replica.history.compare(&newest.history) {
+                Recency::Newer => {
+                    source = node;
+                    newest = replica;
+                }
+                Recency::Diverged => {
+                    let nodes = [source, node];
+                    return (RestoreOutcome::Diverged { nodes }, None);
+                }
+                Recency::Older | Recency::Same => {}
+            },
+            Finding::Absent | Finding::NoVoter | Finding::Outdated => {}
+        }
+    }
+
+    let others = || newest.voters.iter().copied().filter(|&node| node != me);
+    let outdated = others().find(|node| matches!(findings.get(node), Some(Finding::Outdated)));
+    let permission = Permission {
+        newest: newest.history.last.as_ref().map(|entry| entry.id.clone()),
+        may_campaign: source == me && outdated.is_none(),
+    };
+    let outcome = if let Some(node) = outdated {
+        RestoreOutcome::Outdated { node }
+    } else if source != me && !newest.may_campaign {
+        RestoreOutcome::AwaitsRestored { node: source }
+    } else {
+        let missing = others()
+            .filter(|node| !matches!(findings.get(node), Some(Finding::Voter(_))))
+            .collect();
+        RestoreOutcome::Continues { source, missing }
+    };
+    (outcome, Some(permission))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::history::tests::{Id, committed};
+
+    const OWN: Id = (2, 10);
+    const NEWER: Id = (2, 110);
+
+    fn replica(last: Id, may_campaign: bool) -> Replica<Id> {
+        Replica {
+            history: committed(last),
+            voters: [1, 2, 3].into(),
+            may_campaign,
+        }
+    }
+
+    fn voter(last: Id) -> Finding<Id> {
+        Finding::Voter(replica(last, true))
+    }
+
+    /// Decides for node 2, given the findings about nodes 1 and 3.
+    fn decided(first: Finding<Id>, third: Finding<Id>) -> (RestoreOutcome, Option<Permission<Id>>) {
+        decide(2, &replica(OWN, false), &[(1, first), (3, third)].into())
+    }
+
+    fn permitted(newest: Id, may_campaign: bool) -> Option<Permission<Id>> {
+        Some(Permission {
+            newest: Some(newest),
+            may_campaign,
+        })
+    }
+
+    #[test]
+    fn replica_supports_only_the_most_recent_connected_voter() {
+        let from_first = RestoreOutcome::Continues {
+            source: 1,
+            missing: BTreeSet::new(),
+        };
+        assert_eq!(
+            decided(voter(NEWER), voter((2, 50))),
+            (from_first, permitted(NEWER, false))
+        );
+        let restored = Finding::Voter(replica(NEWER, false));
+        assert_eq!(
+            decided(voter(OWN), restored),
+            (
+                RestoreOutcome::AwaitsRestored { node: 3 },
+                permitted(NEWER, false)
+            )
+        );
+    }
+
+    #[test]
+    fn replica_campaigns_without_the_voters_that_are_missing() {
+        for first in [Finding::Absent, Finding::NoVoter] {
+            let from_own = RestoreOutcome::Continues {
+                source: 2,
+                missing: [1].into(),
+            };
+            assert_eq!(decided(first, voter(OWN)), (from_own, permitted(OWN, true)));
+        }
+    }
+
+    #[test]
+    fn replica_does_not_campaign_while_a_running_voter_may_have_more() {
+        assert_eq!(
+            decided(Finding::Silent, voter(OWN)),
+            (RestoreOutcome::AwaitsResponse { node: 1 }, None)
+        );
+        assert_eq!(
+            decided(voter((1, 110)), voter(OWN)),
+            (RestoreOutcome::Diverged { nodes: [2, 1] }, None)
+        );
+        assert_eq!(
+            decided(Finding::Outdated, voter(OWN)),
+            (RestoreOutcome::Outdated { node: 1 }, permitted(OWN, false))
+        );
+    }
+}

@@ -1,0 +1,178 @@
+//! Two of three nodes start on older copies of their data, and an operator finishes their restores.
+
+use quicraft_manager::health::Reason;
+use quicraft_manager::recovery::{FinishRestoreError, RestoreOutcome};
+use quicraft_transport::RestoreState;
+
+use super::*;
+
+const TIMINGS: [Timing; 2] = [Timing::Fixed, Timing::Adaptive];
+
+/// The number of writes that only node 1 still has after the restore.
+const LOST_WRITES: usize = 5;
+
+/// Returns a cluster in which node 1 refuses nodes 2 and 3, which lack its latest writes.
+async fn restored_majority(timing: Timing) -> ManagedCluster {
+    let spec = ManagedSpec::new(1..=3, 1).with_manager(|config| config.timing = timing);
+    let mut cluster = ManagedCluster::formed(spec).await;
+    cluster.try_write(1, "old").await.unwrap();
+    let mut backups = Vec::new();
+    for node in [2, 3] {
+        backups.push((node, cluster.back_up(node).await));
+        cluster.all_formed().await;
+        until!(is_linked(&cluster, 1, node));
+    }
+    for _ in 0..LOST_WRITES {
+        cluster.try_write(1, "acknowledged").await.unwrap();
+    }
+    until!(count(&cluster, 1, "acknowledged") == LOST_WRITES);
+    cluster.crash_all(&[2, 3]);
+    for (node, backup) in &backups {
+        cluster.host(*node).restore(backup);
+        cluster.begin(*node).await;
+        until!(*cluster.node(*node).transport.restore_state().borrow() == RestoreState::Behind);
+    }
+    cluster
+}
+
+fn is_linked(cluster: &ManagedCluster, node: u64, peer: u64) -> bool {
+    cluster.node(node).link(peer).boot == Some(cluster.node(peer).transport.boot())
+}
+
+fn count(cluster: &ManagedCluster, node: u64, body: &str) -> usize {
+    let applied = cluster.applied(node);
+    applied.iter().filter(|applied| *applied == body).count()
+}
+
+/// Lets the restored nodes in on each of `nodes`, as an operator does.
+async fn forget(cluster: &ManagedCluster, nodes: &[u64]) {
+    for &node in nodes {
+        let transport = &cluster.node(node).transport;
+        for peer in [2, 3].into_iter().filter(|&peer| peer != node) {
+            transport.forget_peer(node_id(peer));
+            transport.unpark(node_id(peer));
+        }
+    }
+    for &node in nodes {
+        for &peer in nodes.iter().filter(|&&peer| peer != node) {
+            until!(is_linked(cluster, node, peer));
+        }
+    }
+}
+
+/// Finishes the restore of `node`, and returns the outcome in `orders/0`.
+async fn finish(cluster: &ManagedCluster, node: u64) -> RestoreOutcome {
+    let report = cluster.manager(node).finish_restore(soon()).await;
+    report.unwrap().groups[&orders(0)].clone()
+}
+
+async fn assert_nothing_is_lost(cluster: &ManagedCluster) {
+    until!(cluster.try_write(2, "later").await.is_ok());
+    for node in 1..=3 {
+        until!(count(cluster, node, "later") > 0);
+        assert_eq!(count(cluster, node, "acknowledged"), LOST_WRITES);
+    }
+}
+
+fn is_contradicted(cluster: &ManagedCluster, node: u64) -> bool {
+    let reasons = cluster.manager(node).health().reasons;
+    reasons.iter().any(
+        |reason| matches!(reason, Reason::Contradicted { groups } if groups.contains(&orders(0))),
+    )
+}
+
+/// Protocol rule M20: both restored nodes defer to the voter that has every write.
+#[tokio::test(start_paused = true)]
+async fn restored_majority_elects_the_connected_voter_with_the_most_recent_log() {
+    for timing in TIMINGS {
+        let cluster = restored_majority(timing).await;
+        forget(&cluster, &[1, 2, 3]).await;
+        let (second, _) = join!(finish(&cluster, 2), finish(&cluster, 3));
+        assert_matches!(second, RestoreOutcome::Continues { source: 1, missing } if missing.is_empty());
+        assert_nothing_is_lost(&cluster).await;
+        cluster.all_formed().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_after_finishing_does_not_let_the_restored_majority_outvote_a_voter() {
+    for timing in TIMINGS {
+        let mut cluster = restored_majority(timing).await;
+        forget(&cluster, &[1, 2, 3]).await;
+        // Node 1 is connected, but cannot win an election yet.
+        cluster
+            .replica(1)
+            .group
+            .raft()
+            .runtime_config()
+            .elect(false);
+        for node in [2, 3] {
+            cluster.node(node).transport.finish_restore();
+        }
+        sleep(SECOND).await;
+        cluster.crash_all(&[2, 3]);
+        cluster.begin_all(&[2, 3]).await;
+        sleep(10 * SECOND).await;
+        let elects = timing == Timing::Fixed;
+        cluster
+            .replica(1)
+            .group
+            .raft()
+            .runtime_config()
+            .elect(elects);
+        assert_nothing_is_lost(&cluster).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_is_not_finished_on_a_node_that_is_healthy_or_still_refused() {
+    let cluster = restored_majority(Timing::Adaptive).await;
+    let healthy = cluster.manager(1).finish_restore(soon()).await;
+    assert_matches!(healthy, Err(FinishRestoreError::NotRestored { node: 1 }));
+    forget(&cluster, &[2, 3]).await;
+    let refused = cluster.manager(2).finish_restore(soon()).await;
+    assert_matches!(refused, Err(FinishRestoreError::Refused { peers, .. }) if peers == [1].into());
+
+    // The transport's method cannot refuse, so the replicas wait for the node that refuses them.
+    for node in [2, 3] {
+        cluster.node(node).transport.finish_restore();
+    }
+    cluster.try_write(2, "too early").await.unwrap_err();
+    forget(&cluster, &[1, 2, 3]).await;
+    assert_nothing_is_lost(&cluster).await;
+}
+
+/// Protocol rule M21: the group has continued without the only holder of some writes.
+#[tokio::test(start_paused = true)]
+async fn returning_holder_of_abandoned_writes_stops_and_keeps_them() {
+    for timing in TIMINGS {
+        // The new history is shorter or longer than the abandoned one.
+        for later_writes in [1, 3 * LOST_WRITES] {
+            let mut cluster = restored_majority(timing).await;
+            cluster.crash(1);
+            forget(&cluster, &[2, 3]).await;
+            for node in [2, 3] {
+                until!(cluster.manager(node).finish_restore(soon()).await.is_ok());
+            }
+            until!(cluster.try_write(2, "later").await.is_ok());
+            for _ in 1..later_writes {
+                cluster.try_write(2, "later").await.unwrap();
+            }
+
+            cluster.begin(1).await;
+            forget(&cluster, &[1]).await;
+            until!(is_contradicted(&cluster, 1));
+            assert_matches!(cluster.read(1).await, Err(RequestError::Failed { .. }));
+            assert!(cluster.replica(1).group.check_serving().is_err());
+            assert!(cluster.manager(1).health().is_live());
+            cluster.try_write(2, "without node 1").await.unwrap();
+
+            cluster.isolate(1);
+            sleep(SECOND).await;
+            cluster.restart(1).await;
+            until!(is_contradicted(&cluster, 1));
+            assert_eq!(count(&cluster, 1, "acknowledged"), LOST_WRITES);
+            assert_eq!(count(&cluster, 1, "later"), 0);
+        }
+    }
+}
