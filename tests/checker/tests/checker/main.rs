@@ -5,4 +5,5 @@
 
 mod brute_force;
 mod cluster;
+mod durability;
 mod history;

@@ -45,6 +45,14 @@ pub(crate) struct Proposals {
 }
 
 impl Proposals {
+    /// Returns the operations of `group` that have been acknowledged.
+    pub(crate) fn acknowledged(&self, group: u64) -> impl Iterator<Item = u64> {
+        let proposals = self.all.iter();
+        proposals
+            .filter(move |proposal| proposal.group == group && proposal.is_acknowledged())
+            .map(|proposal| proposal.operation)
+    }
+
     /// Describes each proposal to `group` whose outcome contradicts the group's final `content`,
     /// or that `is_required` selects although it is missing from `content`.
     pub(crate) fn contradictions(

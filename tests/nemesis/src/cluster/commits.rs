@@ -18,6 +18,7 @@ pub struct Commits {
     next: BTreeMap<(u128, GroupId), u64>,
     /// The nodes whose entries a repair has given up.
     lost: BTreeSet<u64>,
+    is_suspended: bool,
 }
 
 impl Commits {
@@ -30,11 +31,17 @@ impl Commits {
         };
     }
 
+    /// Checks nothing until the next call of [`Self::start_over`], because the nodes may be running
+    /// different histories.
+    pub const fn suspend(&mut self) {
+        self.is_suspended = true;
+    }
+
     /// Describes the entries that `node` has applied since the last call, and that differ from those
     /// of another node.
     pub(super) fn check(&mut self, node: &Node) -> Vec<String> {
         let mut problems = Vec::new();
-        if node.is_alone || self.lost.contains(&node.id) {
+        if self.is_suspended || node.is_alone || self.lost.contains(&node.id) {
             return problems;
         }
         for group in node.manager.group_status() {

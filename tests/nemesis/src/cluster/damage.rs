@@ -1,5 +1,7 @@
 //! Damages, backs up and restores the data of a node, and reports why a node refuses to run.
 
+use std::collections::BTreeSet;
+
 use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
 use quicraft_manager::ClusterError;
@@ -7,6 +9,7 @@ use quicraft_tests::directory::new_directory;
 use serde::{Deserialize, Serialize};
 
 use super::lifecycle::Cluster;
+use super::state::NodeCopy;
 use crate::disk::{FileDamage, Tail};
 
 /// A loss of stored data that a crash cannot cause.
@@ -39,6 +42,27 @@ impl Cluster {
     /// Returns the number of the last incarnation in a node's backup, if it has one.
     pub fn backed_up_run(&self, id: u64) -> Option<u64> {
         Some(self.states.get(&id)?.full_backup.as_ref()?.incarnation)
+    }
+
+    /// Adds a copy of a stopped node's data to its [copies](Self::copies).
+    pub fn keep_copy(&mut self, id: u64, members: BTreeSet<u64>) {
+        if let Some(state) = self.states.get_mut(&id) {
+            let data = self.base.host(id).back_up();
+            state.copies.push(NodeCopy { members, data });
+        }
+    }
+
+    /// Returns the copies that have been kept of a node, oldest first.
+    pub fn copies(&self, id: u64) -> &[NodeCopy] {
+        self.states.get(&id).map_or(&[], |state| &state.copies)
+    }
+
+    /// Replaces the data of a stopped node with one of its [copies](Self::copies).
+    pub fn restore_copy(&mut self, id: u64, number: usize) {
+        if let Some(state) = self.states.get_mut(&id) {
+            self.base.host(id).restore(&state.copies[number].data);
+            state.disk += 1;
+        }
     }
 
     /// Kills a node that runs on an empty directory, and gives it its own data back.

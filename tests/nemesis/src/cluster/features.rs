@@ -91,7 +91,7 @@ impl Features {
         let has_repair = features.has_factor && !has_old_protocol && percent(25);
         // The rules of a repair differ in version 7.
         if !has_old_protocol && percent(if has_repair { 33 } else { 12 }) {
-            features.first_protocol = Some(7);
+            features.first_protocol = Some(if seed % 3 == 1 { 8 } else { 7 });
         }
         if !has_repair {
             return features;
@@ -103,6 +103,28 @@ impl Features {
             has_wrong_clocks: false,
             loses_states: false,
             changes_shards: false,
+            ..features
+        }
+    }
+
+    /// Chooses the features for a run with a careless operator.
+    pub fn of_careless_run(seed: u64) -> Self {
+        let features = Self::of(seed);
+        // These runs have every tenth seed.
+        let variant = seed / 10 % 5;
+        Self {
+            has_factor: variant >= 2,
+            has_repair: variant == 4,
+            // Format 2 has no repairs.
+            first_protocol: features.first_protocol.map(|version| version.max(7)),
+            // Any node may end up with the only copy of a shard, so each needs a correct clock, intact
+            // states and the same shards.
+            has_wrong_clocks: false,
+            loses_states: false,
+            changes_shards: false,
+            has_disaster: false,
+            // Every probe must succeed in a healthy cluster.
+            has_few_sessions: false,
             ..features
         }
     }
@@ -151,6 +173,7 @@ impl fmt::Display for Features {
             (self.has_skew, "skew"),
             (self.first_protocol == Some(6), "protocol 6"),
             (self.first_protocol == Some(7), "protocol 7"),
+            (self.first_protocol == Some(8), "protocol 8"),
             (self.has_disaster && !self.has_repair, "disaster"),
             (self.has_repair, "repair"),
             (self.loses_states, "lost states"),

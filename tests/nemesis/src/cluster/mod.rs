@@ -41,6 +41,6 @@ pub use self::plan::{
 };
 pub use self::proposer::Proposer;
 pub use self::recovery::{Contents, OnlineBackup, Source};
-pub use self::state::{Directory, Next, Protocol};
+pub use self::state::{Directory, Next, NodeCopy, Protocol};
 pub use self::wall::WallClocks;
 pub use crate::disk::Tail;

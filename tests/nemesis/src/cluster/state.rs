@@ -1,5 +1,6 @@
 //! The configuration and history of a node, which survive its restarts.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use quicraft_tests::cluster::Backup;
@@ -64,6 +65,14 @@ pub enum Next {
     ListsAllNodes,
 }
 
+/// A copy of all the data of a node.
+#[derive(Debug)]
+pub struct NodeCopy {
+    /// The members of the cluster when the copy was taken.
+    pub members: BTreeSet<u64>,
+    pub(super) data: Backup<App>,
+}
+
 /// The configuration and history of a node.
 #[derive(Debug, Default)]
 pub(super) struct NodeState {
@@ -71,6 +80,8 @@ pub(super) struct NodeState {
     pub(super) backup: Option<TempDir>,
     /// The operator's copy of all the node's data.
     pub(super) full_backup: Option<Backup<App>>,
+    /// The copies that a careless operator has kept, oldest first.
+    pub(super) copies: Vec<NodeCopy>,
     /// The node's data while it is not mounted.
     pub(super) volume: Option<Backup<App>>,
     /// How often the node's data has been wiped or replaced.

@@ -1,7 +1,7 @@
 //! The state machine's data: the registers and a digest of all applied entries. Both releases use
 //! the same format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -116,6 +116,11 @@ impl Content {
     /// Returns how often an operation has been executed.
     pub fn executions(&self, operation: u64) -> u32 {
         self.executions.get(&operation).copied().unwrap_or(0)
+    }
+
+    /// Returns the operations that have been executed.
+    pub fn operations(&self) -> BTreeSet<u64> {
+        self.executions.keys().copied().collect()
     }
 
     /// Applies a command, and mixes `salt` into the digest that the checker compares.

@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -120,28 +119,36 @@ pub struct Ledger {
     #[serde(skip)]
     observed: Option<(u64, SystemTime)>,
     /// A value that only a simulated bug changes, from outside the state machine.
-    #[serde(with = "shared_number")]
-    pub flaw: Arc<AtomicU64>,
+    pub flaw: Flaw,
 }
 
 impl Ledger {
+    /// The [flaw](Self::flaw) that changes the digest, as a bug in `apply` does.
+    pub const DIFFERENT: u64 = 1;
     /// The [flaw](Self::flaw) that makes the digest of a state on disk fail, as a damaged page does.
     pub const UNREADABLE: u64 = 2;
 }
 
-mod shared_number {
-    use serde::{Deserializer, Serializer};
+/// A number that can be changed through a shared reference. It is 0 in an undamaged state.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Flaw(AtomicU64);
 
-    use super::*;
-
-    pub(super) fn serialize<S: Serializer>(value: &AtomicU64, into: S) -> Result<S::Ok, S::Error> {
-        value.serialize(into)
+impl Flaw {
+    /// Returns the number.
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Arc<AtomicU64>, D::Error> {
-        AtomicU64::deserialize(from).map(Arc::new)
+    /// Changes the number in this state, but not in earlier copies of it.
+    pub fn set(&self, flaw: u64) {
+        self.0.store(flaw, Ordering::Relaxed);
+    }
+}
+
+impl Clone for Flaw {
+    fn clone(&self) -> Self {
+        Self(self.get().into())
     }
 }
 

@@ -11,7 +11,7 @@ mod on_disk;
 mod oracle;
 mod shard;
 
-pub use self::data::{Action, Command, Ledger, Outcome, Query, Response};
+pub use self::data::{Action, Command, Flaw, Ledger, Outcome, Query, Response};
 pub use self::in_memory::InMemory;
 pub use self::on_disk::{OnDisk, OnDiskSettings};
 pub use self::oracle::Oracle;

@@ -5,7 +5,6 @@ use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use quicraft::{Bookmark, Context, Digest, DurableStateMachine, Queryable, StreamingStateMachine};
@@ -76,7 +75,7 @@ impl StreamingStateMachine for OnDisk {
 
     /// The stream ends in its own checksum, as many file formats do.
     fn digest(&self) -> io::Result<Option<Digest>> {
-        if self.ledger.flaw.load(Ordering::Relaxed) == Ledger::UNREADABLE {
+        if self.ledger.flaw.get() == Ledger::UNREADABLE {
             return Err(io::Error::other("a page is damaged"));
         }
         if !self.settings.streams_digests {

@@ -1,8 +1,8 @@
 //! Checks each event in a state machine against what no node can know: the true time, and what the
 //! other replicas have done.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -31,6 +31,12 @@ thread_local! {
 /// A shard, the time of its first event, and the time of its latest restore.
 type Era = (GroupName, Option<SystemTime>, Option<SystemTime>);
 
+/// The number of an event, and the fencing token of the event before it.
+type Position = (u64, Option<u64>);
+
+/// The seed and the fencing token of an event.
+type Event = (u64, u64);
+
 /// The knowledge that all replicas of a run share.
 #[derive(Debug)]
 pub struct Oracle {
@@ -40,8 +46,10 @@ pub struct Oracle {
     /// Whether the cluster starts with entries in format 2, which keep fewer promises.
     pub(super) has_old_format: bool,
     problems: Arc<Mutex<Vec<String>>>,
-    /// The seed of each event, as the first replica has applied it.
-    seeds: RefCell<BTreeMap<Era, BTreeMap<u64, u64>>>,
+    /// Each event, as the first replica has applied it. There are several only where a
+    /// history was allowed to fork.
+    seeds: RefCell<BTreeMap<Era, BTreeMap<Position, BTreeSet<Event>>>>,
+    allows_forks: Cell<bool>,
     /// The highest fencing token that each shard has ever given out.
     tokens: RefCell<BTreeMap<GroupName, u64>>,
 }
@@ -60,6 +68,7 @@ impl Oracle {
             has_old_format,
             problems,
             seeds: RefCell::default(),
+            allows_forks: Cell::new(false),
             tokens: RefCell::default(),
         })));
     }
@@ -73,6 +82,11 @@ impl Oracle {
     pub(crate) fn has_resumed(&self, shard: &GroupName) -> bool {
         let seeds = self.seeds.borrow();
         seeds.keys().any(|it| it.0 == *shard && it.2.is_some())
+    }
+
+    /// Sets whether a shard may continue from an earlier event, as after a restore of its majority.
+    pub(crate) fn allow_forks(&self, is_allowed: bool) {
+        self.allows_forks.set(is_allowed);
     }
 
     pub(super) fn check(&self, holds: bool, problem: &str, context: &Context) {
@@ -116,7 +130,7 @@ impl History {
             self.strictest = None;
         }
         self.check_pace(&oracle, context, sent);
-        self.compare(&oracle, context);
+        self.compare(&oracle, context, earlier.map(|(_, token)| token));
     }
 
     /// Checks that the time has passed at most 1 % faster than real time, since any earlier command.
@@ -143,20 +157,24 @@ impl History {
     }
 
     /// Checks that every replica has the same events, and that a new event has the highest token.
-    fn compare(&mut self, oracle: &Oracle, context: &Context) {
+    fn compare(&mut self, oracle: &Oracle, context: &Context, previous_token: Option<u64>) {
         self.events += 1;
         self.first.get_or_insert(context.time());
         let (shard, seed) = (context.shard(), context.seed());
         let mut seeds = oracle.seeds.borrow_mut();
         let era = (shard.clone(), self.first, self.restored_at);
-        match seeds.entry(era).or_default().insert(self.events, seed) {
-            Some(other) => oracle.check(other == seed, "replicas have different events", context),
-            None => {
-                let mut tokens = oracle.tokens.borrow_mut();
-                let earlier = tokens.insert(shard.clone(), context.fencing_token());
-                let has_risen = earlier < Some(context.fencing_token());
-                oracle.check(has_risen, "a fencing token has fallen", context);
-            }
+        let position = (self.events, previous_token);
+        let known = seeds.entry(era).or_default().entry(position).or_default();
+        if !known.insert((seed, context.fencing_token())) {
+            return;
         }
+        let mut tokens = oracle.tokens.borrow_mut();
+        let highest = tokens.entry(shard.clone()).or_default();
+        if !oracle.allows_forks.get() {
+            oracle.check(known.len() == 1, "replicas have different events", context);
+            let has_risen = *highest < context.fencing_token();
+            oracle.check(has_risen, "a fencing token has fallen", context);
+        }
+        *highest = context.fencing_token().max(*highest);
     }
 }

@@ -39,7 +39,7 @@ impl Settings {
         let spec = self.spec(seed);
         // The `quicraft` crate always uses adaptive timing. So do three in five runs of most kinds.
         let is_adaptive = match spec.kind {
-            Kind::Node => true,
+            Kind::Node | Kind::Careless => true,
             Kind::Presets => false,
             _ => (seed / 2 + round(seed)) % 5 < 3,
         };
@@ -86,7 +86,8 @@ impl Case {
         if let Some(version) = spec.features.first_protocol {
             plan.protocol = Protocol::UpTo(version);
         }
-        (plan.uses_api, plan.features) = (spec.kind == Kind::Node, spec.features);
+        plan.uses_api = spec.kind.uses_api();
+        plan.features = spec.features;
         plan.switches_protocol = spec.kind.switches_protocol(seed);
         plan.preset = self.preset;
         plan.has_zones = spec.has_zones(seed);

@@ -16,9 +16,9 @@ const USAGE: &str =
 
   --seeds    the seeds to run, such as 17, 1-50 or 1-50,99
   --fresh    also run this many random seeds
-  --kind     the focus of every run: node, whole, moves, restarts, upgrades, protocols, rollbacks,
-             takeovers, losses, restores, presets, commands or disasters; by default the seed
-             decides
+  --kind     the focus of every run: node, careless, whole, moves, restarts, upgrades, protocols,
+             rollbacks, takeovers, losses, restores, presets, commands or disasters; by default
+             the seed decides
   --only     skip the seeds that select another kind of run
   --jobs     the number of seeds to run concurrently
   --state    a file that records the seeds that passed; they are skipped next time

@@ -7,6 +7,7 @@
 //! - [`Fault`], [`Step`], [`Schedule`]: the faults, generated from the seed.
 //! - [`Impairment`]: a temporary degradation of a network path.
 //! - [`Outage`]: the lasting failure of a minority, during which the majority must serve.
+//! - [`Mistake`]: a careless operator's action, and its circumstances.
 //! - [`Simulation`]: plays a schedule and produces a [`Report`].
 //! - [`grow_and_lose_a_zone`]: one scripted run of a large cluster.
 
@@ -18,6 +19,7 @@ mod isolation;
 mod judge;
 mod large;
 mod liveness;
+mod mistake;
 mod observe;
 mod play;
 mod replicas;
@@ -29,6 +31,7 @@ mod view;
 
 pub use self::impairment::Impairment;
 pub use self::large::grow_and_lose_a_zone;
+pub use self::mistake::{Absence, Mistake, Repair, Restore, RiskyAction, StateDamage};
 pub use self::play::Simulation;
 pub use self::report::Report;
 pub use self::schedule::{Disaster, Fault, LastingFault, Outage, Place, Remedy, Schedule, Step};

@@ -187,7 +187,7 @@ impl Observer {
     }
 
     /// Adds the status of all nodes and links to the trace, to help diagnose the first violation.
-    fn explain(&self, cluster: &Cluster) {
+    pub(super) fn explain(&self, cluster: &Cluster) {
         for node in cluster.nodes() {
             let id = node.id;
             for link in node.transport.status() {

@@ -9,8 +9,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::injector::{Injector, Promise};
+use super::injector::{Durability, Incident, Injector, Promise, Violated};
 use super::judge::{check_history, check_proposals, check_survivors};
+use super::mistake::Mistake;
 use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
 use super::schedule::{Disaster, Remedy, Schedule, Step};
@@ -97,6 +98,7 @@ impl Simulation {
         let (mut injector, mut report) = (Injector::new(cluster), Report::default());
         let mut steps = VecDeque::from(self.schedule.steps());
         let mut played = Duration::ZERO;
+        let mut durability = Durability::new(&self.plan.groups);
         let outage = loop {
             let (injector, observer) = (&mut injector, &mut observer);
             let faults = self.faults(&mut steps, &mut played, injector, observer, &trace);
@@ -104,6 +106,16 @@ impl Simulation {
                 Some(Step::Disaster(disaster)) => {
                     let clients = (&mut clients, &mut timers);
                     if !survive(disaster, injector, clients, observer, &mut report).await {
+                        break Err(());
+                    }
+                }
+                Some(Step::Mistake(mistake)) => {
+                    let clients = (&mut clients, &mut timers);
+                    let checks = (&mut *observer, &mut durability, &mut report);
+                    if Box::pin(make_mistake(mistake, injector, clients, checks, &trace))
+                        .await
+                        .is_err()
+                    {
                         break Err(());
                     }
                 }
@@ -141,7 +153,7 @@ impl Simulation {
             switch_release(&mut injector, &mut observer, true).await;
         }
         // A table of few sessions makes some writes fail even in a healthy cluster.
-        let serves_reliably = self.plan.uses_api && !features.has_few_sessions;
+        let serves_reliably = self.spec.kind == Kind::Node && !features.has_few_sessions;
         if serves_reliably {
             observer.healed = None;
             answers::check(&mut injector, &clients, &mut observer).await;
@@ -237,8 +249,8 @@ impl Simulation {
         self.plan.groups.len().saturating_mul(seconds) * 1_000 / (8 * 60)
     }
 
-    /// Applies each step at its offset, until the fault phase ends or a disaster or an outage is
-    /// due, whose step is returned. `played` is the part of the phase that has passed.
+    /// Applies each step at its offset, until the fault phase ends or a disaster, a mistake or an
+    /// outage is due, whose step is returned. `played` is the part of the phase that has passed.
     async fn faults(
         &self,
         steps: &mut VecDeque<(Duration, Step)>,
@@ -270,7 +282,7 @@ impl Simulation {
             {
                 steps.pop_front();
                 trace.record(format_args!("{step:?}"));
-                if let Step::Disaster(_) | Step::Outage(_) = step {
+                if let Step::Disaster(_) | Step::Mistake(_) | Step::Outage(_) = step {
                     *played = at;
                     return Some(step);
                 }
@@ -427,6 +439,44 @@ async fn survive(
             false
         }
     }
+}
+
+/// Heals the cluster, and lets the operator make a mistake. The clients pause from the moment at which
+/// writes may be lost until the cluster is healthy again.
+async fn make_mistake(
+    mistake: Mistake,
+    injector: &mut Injector,
+    (clients, timers): (&mut Clients, &mut Option<TimerClients>),
+    (observer, durability, report): (&mut Observer, &mut Durability, &mut Report),
+    trace: &Trace,
+) -> Result<(), Violated> {
+    // Only replicas that run the same release are compared.
+    if mistake.damage.is_some() && injector.cluster.plan().features.has_releases {
+        injector.finish_upgrade();
+    }
+    injector.finish_protocol_upgrade();
+    let deadline = heal(injector, observer, trace).await + MEMBERSHIP_TIMEOUT;
+    while let Some(trouble) = injector.trouble() {
+        if Instant::now() >= deadline {
+            observer.violate(format_args!("the cluster does not heal: {trouble}"));
+            observer.check(&injector.cluster);
+            return Err(Violated);
+        }
+        watch(injector, observer, Instant::now() + 5 * CHECK_INTERVAL).await;
+    }
+    let mut incident = Incident::new(mistake, injector, observer, durability, trace);
+    incident.strike().await?;
+    let (history, proposals) = clients.finish().await;
+    let timer_problems = timers.take().map(TimerClients::abort);
+    let outcome = incident.play(&proposals).await;
+    check_history(&history, report, observer);
+    for problem in timer_problems.iter().flatten() {
+        observer.violate(problem);
+    }
+    observer.healed = None;
+    clients.resume(&injector.cluster, &outcome?);
+    *timers = timer_problems.map(|_| TimerClients::start(&injector.cluster, durability.mistakes));
+    Ok(())
 }
 
 /// Waits until all nodes have switched to the release and the protocol that they all run by now.

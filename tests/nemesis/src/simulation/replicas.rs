@@ -1,6 +1,5 @@
 //! The final checks of the shards in a `Node` run.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quicraft_manager::{ChangeOptions, GroupName, GroupSelection};
@@ -69,10 +68,8 @@ async fn find_flaw(cluster: &Cluster, group: &GroupName) -> Result<(), String> {
         node.id,
         node.shard(group).ok_or("the shard is not declared")?,
     );
-    let flaw = [1, Ledger::UNREADABLE][usize::from(cluster.plan().seed % 7 < 4)];
-    let flawed = shard
-        .read(move |it| it.flaw.store(flaw, Ordering::Relaxed))
-        .await;
+    let flaw = [Ledger::DIFFERENT, Ledger::UNREADABLE][usize::from(cluster.plan().seed % 7 < 4)];
+    let flawed = shard.read(move |it| it.flaw.set(flaw)).await;
     flawed.map_err(|error| format!("node {id} cannot read {group}: {error}"))?;
     let groups = GroupSelection::Some([group.clone()].into());
     let compared = node

@@ -9,6 +9,7 @@ use quicraft_manager::GroupRole;
 use serde::{Deserialize, Serialize};
 
 use super::impairment::Impairment;
+use super::mistake::Mistake;
 use crate::cluster::{Damage, Preset, Protocol, Tail};
 use crate::kv::Version;
 
@@ -144,6 +145,8 @@ pub enum Step {
     SetPreset(u64, Preset),
     /// Shuts a node down gracefully and copies its data.
     BackUp(u64),
+    /// Restarts a running node gracefully, and keeps a copy of its data for the rest of the run.
+    CopyNode(u64),
     /// Damages the data of a running node, unless another node is still damaged.
     Damage(u64, Damage),
     /// Creates the scratch group, with this node and the next two members as its voters.
@@ -160,6 +163,8 @@ pub enum Step {
     BackUpOnline(u64),
     /// Destroys the cluster or its majority, and builds a new cluster.
     Disaster(Disaster),
+    /// Heals the cluster, lets a careless operator make a mistake, and heals the cluster again.
+    Mistake(Mistake),
     /// Ends the fault phase. Heals only a majority of the voters, and checks that it serves.
     Outage(Outage),
 }
@@ -183,6 +188,7 @@ impl Step {
         | Self::Drain(node)
         | Self::BackUpOnline(node)
         | Self::BackUp(node)
+        | Self::CopyNode(node)
         | Self::Damage(node, _) = &mut self
         {
             *node = current(*node);

@@ -19,6 +19,8 @@ use crate::kv::Encoding;
 pub enum Kind {
     /// Nodes run through the `quicraft` crate, with a random subset of its [`Features`].
     Node,
+    /// Like `Node`, but a careless operator makes [mistakes](super::Mistake).
+    Careless,
     /// All kinds of fault.
     Whole,
     /// Nodes leave groups and rejoin them.
@@ -59,6 +61,7 @@ impl Kind {
     /// Returns the kind of run for `seed`.
     pub const fn of(seed: u64) -> Self {
         match slot(seed) {
+            _ if seed.is_multiple_of(10) => Self::Careless,
             _ if seed.is_multiple_of(2) => Self::Node,
             1 | 7 | 11 => Self::Moves,
             2 | 12 => Self::Losses,
@@ -74,6 +77,11 @@ impl Kind {
             19 => Self::Rollbacks,
             _ => Self::Whole,
         }
+    }
+
+    /// Returns whether the nodes run through the `quicraft` crate.
+    pub const fn uses_api(self) -> bool {
+        matches!(self, Self::Node | Self::Careless)
     }
 
     /// Returns the command encodings that clients may use.
@@ -133,8 +141,9 @@ impl Kind {
 }
 
 /// The command-line name of each kind.
-const NAMES: [(&str, Kind); 13] = [
+const NAMES: [(&str, Kind); 14] = [
     ("node", Kind::Node),
+    ("careless", Kind::Careless),
     ("whole", Kind::Whole),
     ("moves", Kind::Moves),
     ("restarts", Kind::Restarts),
@@ -179,7 +188,7 @@ pub struct SimulationSpec {
     pub groups: u32,
     /// The duration of the fault phase, in virtual seconds.
     pub seconds: u64,
-    /// The features of a `Node` run. None is switched on in the other kinds.
+    /// The features of a `Node` or `Careless` run. None is switched on in the other kinds.
     pub features: Features,
 }
 
@@ -188,6 +197,7 @@ impl SimulationSpec {
     pub fn of(kind: Kind, seed: u64) -> Self {
         let features = match kind {
             Kind::Node => Features::of(seed),
+            Kind::Careless => Features::of_careless_run(seed),
             _ => Features::default(),
         };
         let (nodes, groups, seconds) = match kind {
@@ -196,6 +206,10 @@ impl SimulationSpec {
             Kind::Node if features.has_repair => (5, 6, 25),
             Kind::Node if features.has_factor => (4 + round(seed) % 2, 3, 25),
             Kind::Node => (3, 2, 25),
+            Kind::Careless if features.has_repair => (5, 2, 12),
+            Kind::Careless if features.has_factor => (4, 2, 12),
+            Kind::Careless if round(seed) % 4 == 3 => (5, 2, 12),
+            Kind::Careless => (3, 2, 12),
             // A fourth node can leave groups while another node is damaged.
             _ if kind.damages_disks() && round(seed) % 4 == 3 => (4, 4, 30),
             // With three nodes, a single voter can decide the quorum.
@@ -218,7 +232,7 @@ impl SimulationSpec {
     /// Returns whether the nodes of the run for `seed` have zones.
     pub const fn has_zones(&self, seed: u64) -> bool {
         let is_possible = match self.kind {
-            Kind::Node => return self.features.has_zones,
+            Kind::Node | Kind::Careless => return self.features.has_zones,
             Kind::Whole | Kind::Moves => true,
             // A fourth node would become a standby, and a group could shrink to two voters.
             Kind::Losses | Kind::Restores => self.nodes == 3,

@@ -12,13 +12,13 @@ use quicraft_nemesis::simulation::{
     Disaster, Fault, Kind, LastingFault, Outage, Remedy, Report, Schedule, SimulationSpec, Step,
 };
 
-fn launcher() -> Launcher {
+pub(crate) fn launcher() -> Launcher {
     Launcher::new(env!("CARGO_BIN_EXE_quicraft-nemesis"))
 }
 
 /// Describes a run of three nodes with one group. Each step happens at its second, and the faults end
 /// one second after the last step.
-fn case(kind: Kind, preset: Preset, steps: &[(u64, Step)]) -> Case {
+pub(crate) fn case(kind: Kind, preset: Preset, steps: &[(u64, Step)]) -> Case {
     let last = steps.iter().map(|&(at, _)| at).max().unwrap_or(0);
     let steps = steps.iter();
     let steps = steps.map(|&(at, step)| (Duration::from_secs(at), step));

@@ -104,6 +104,20 @@ const fn faults(kind: Kind) -> (&'static [Weighted], &'static [Weighted]) {
             &[(3, G::stop_and_start), (3, G::impairment)],
         ),
         Kind::Node => (&[], ON_NODE),
+        Kind::Careless => (
+            &[(3, G::copy_node)],
+            &[
+                (4, G::stop_and_start),
+                (2, G::crash_in_snapshot),
+                (2, G::power_cut),
+                (3, G::partition),
+                (2, G::impairment),
+                (4, G::leaders),
+                (2, G::rebuild_replica),
+                (2, G::slow_copies),
+                (1, G::online_backup),
+            ],
+        ),
         Kind::Commands => (
             &[(12, G::upgrade_for_good), (3, G::add_node_late)],
             &[(3, G::leaders), (3, G::stop_and_start), (3, G::partition)],
@@ -143,14 +157,17 @@ const ON_NODE: &[Weighted] = &[
 ];
 
 /// Returns the faults that `features` need, and the further ones that they allow.
-fn faults_of(features: Features) -> [Vec<Weighted>; 2] {
+fn faults_of(kind: Kind, features: Features) -> [Vec<Weighted>; 2] {
+    // A careless operator moves replicas and nodes only as part of a mistake.
+    let moves_replicas = kind != Kind::Careless;
+    let rebalances = features.has_factor && moves_replicas;
     // The operator rebuilds a lost cluster from the first member list.
-    let changes_members = !features.has_disaster;
+    let changes_members = !features.has_disaster && moves_replicas;
     let required: [(bool, Weighted); 10] = [
         (features.has_releases, (7, G::switch_release)),
         (features.changes_shards, (3, G::change_shards)),
         (features.first_protocol.is_some(), (5, G::upgrade_protocol)),
-        (features.has_factor, (3, G::change_factor)),
+        (rebalances, (3, G::change_factor)),
         (features.has_factor && changes_members, (3, G::members)),
         (features.has_wrong_clocks, (4, G::wrong_clock)),
         (features.has_wrong_clocks, (1, G::clocks_go_back)),
@@ -159,9 +176,12 @@ fn faults_of(features: Features) -> [Vec<Weighted>; 2] {
         (features.loses_states, (2, G::lose_states)),
     ];
     let optional: [(bool, Weighted); 3] = [
-        (features.has_factor, (1, G::pause_rebalancing)),
+        (rebalances, (1, G::pause_rebalancing)),
         (changes_members, (2, G::members)),
-        (!features.loses_states, (2, G::leave_and_return)),
+        (
+            !features.loses_states && moves_replicas,
+            (2, G::leave_and_return),
+        ),
     ];
     let enabled = |it: &(bool, Weighted)| it.0.then_some(it.1);
     [&required[..], &optional].map(|faults| faults.iter().filter_map(enabled).collect())
@@ -180,7 +200,7 @@ const DAMAGED: &[Weighted] = &[
 pub(super) fn choose(spec: &SimulationSpec, rng: &mut StdRng) -> Vec<Weighted> {
     let (required, optional) = faults(spec.kind);
     let [needed, allowed] = match spec.kind {
-        Kind::Node => faults_of(spec.features),
+        Kind::Node | Kind::Careless => faults_of(spec.kind, spec.features),
         _ => Default::default(),
     };
     let (required, optional) = (

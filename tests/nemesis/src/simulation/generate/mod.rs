@@ -6,6 +6,7 @@
 //! - `nodes`: faults in nodes, their disks and their certificates.
 //! - `damage`: losses of stored data, at the moments when they are most dangerous.
 //! - `disasters`: online backups, and the loss of a cluster or its majority.
+//! - `mistakes`: the actions of a careless operator.
 //! - `outages`: the lasting failure of a minority, with which every run ends.
 //! - `groups`: operator requests.
 //! - `leases`: sequences of faults across several nodes that attack leases and read confirmations.
@@ -15,6 +16,7 @@ mod damage;
 mod disasters;
 mod groups;
 mod leases;
+mod mistakes;
 mod mix;
 mod network;
 mod nodes;
@@ -88,6 +90,12 @@ impl Schedule {
             _ if generator.is_taken_over => generator.take_over_all(),
             Kind::Losses | Kind::Restores => {}
             Kind::Node => generator.opening(round(seed), spec.lasts()),
+            Kind::Careless => {
+                if spec.features.has_releases {
+                    generator.hold_release();
+                }
+                generator.mistakes(spec.lasts());
+            }
             Kind::Disasters => generator.disaster(spec.lasts()),
             _ => generator.growth(),
         }
@@ -114,9 +122,10 @@ impl Schedule {
                 .rng
                 .random_range(Duration::ZERO..=spec.kind.rest_max());
         }
-        match misses_replacement {
-            true => generator.outage_after_missed_replacement(spec.lasts()),
-            false => generator.outage(spec.lasts()),
+        if misses_replacement {
+            generator.outage_after_missed_replacement(spec.lasts());
+        } else if spec.kind != Kind::Careless {
+            generator.outage(spec.lasts());
         }
         generator.close_fault();
         Self {
@@ -215,8 +224,8 @@ mod tests {
     use super::*;
     use crate::cluster::{Damage, Preset, Tail};
     use crate::kv::Version;
-    use crate::simulation::Impairment;
     use crate::simulation::schedule::{Disaster, Place, Remedy};
+    use crate::simulation::{Impairment, Mistake, RiskyAction};
 
     #[test]
     fn seed_determines_the_schedule() {
@@ -227,7 +236,7 @@ mod tests {
 
     #[test]
     fn most_seeds_run_through_the_quicraft_crate() {
-        assert!((1..=40).filter(|&it| Kind::of(it) == Kind::Node).count() > 20);
+        assert!((1..=40).filter(|&seed| Kind::of(seed).uses_api()).count() > 20);
     }
 
     const PLACE: Place = Place {
@@ -281,6 +290,12 @@ mod tests {
             Step::AnnounceAddress(1),
             Step::SetPreset(1, Preset::Fast),
             Step::BackUp(1),
+            Step::CopyNode(1),
+            Step::Mistake(Mistake {
+                action: RiskyAction::Wait,
+                absence: None,
+                damage: None,
+            }),
             Step::Damage(1, Damage::Wiped),
             Step::CreateGroup(1),
             Step::DeleteGroup(1),

@@ -1,6 +1,7 @@
 //! Applies steps to a cluster, and clears any remaining faults at the end.
 
 mod calls;
+mod careless;
 mod disaster;
 mod leaders;
 mod lost_shards;
@@ -28,6 +29,7 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
 
+pub(super) use self::careless::{Durability, Incident, Violated};
 pub(super) use self::disaster::Promise;
 pub(super) use self::outage::Majority;
 use self::releases::Releases;
@@ -224,6 +226,12 @@ impl Injector {
                 self.cluster.back_up(node);
             }
             Step::BackUp(_) => {}
+            Step::CopyNode(node) if self.cluster.running(node).is_some() => {
+                self.cluster.stop(node, STOP).await;
+                self.cluster.keep_copy(node, self.members.clone());
+                self.start(node);
+            }
+            Step::CopyNode(_) => {}
             Step::Damage(node, damage) => self.damage(node, damage),
             Step::CreateGroup(founder) => self.create_group(founder),
             Step::DeleteGroup(by) => self.delete_group(by),
@@ -248,7 +256,7 @@ impl Injector {
             }
             Step::RestoreDns => self.cluster.names.heal(),
             Step::BackUpOnline(node) => self.cluster.back_up_online(node),
-            Step::Disaster(_) | Step::Outage(_) => {
+            Step::Disaster(_) | Step::Mistake(_) | Step::Outage(_) => {
                 unreachable!("these steps also need the clients and the checker")
             }
             Step::ReadOnly | Step::ReadWrite => self

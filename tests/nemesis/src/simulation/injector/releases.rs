@@ -127,6 +127,13 @@ impl Injector {
         self.releases.is_held = Arc::default();
     }
 
+    /// Forgets the switch of a node that has been restored from a copy. The copy may also be from
+    /// before a hold.
+    pub(super) fn forget_switch_of(&mut self, node: u64) {
+        self.releases.switched.remove(&node);
+        self.releases.is_held = Arc::default();
+    }
+
     /// Checks the active release of every node, and upgrades the nodes that the switch has locked
     /// out. Returns the violations.
     pub(in crate::simulation) fn watch_releases(&mut self) -> Vec<String> {

@@ -328,7 +328,7 @@ fn is_behind(node: &Node) -> bool {
 }
 
 /// Returns whether `node` has a link to the running incarnation of `peer`.
-fn is_linked(node: &Node, peer: &Node) -> bool {
+pub(super) fn is_linked(node: &Node, peer: &Node) -> bool {
     let mut links = node.transport.status().into_iter();
     links.any(|link| link.links > 0 && link.boot == Some(peer.transport.boot()))
 }
