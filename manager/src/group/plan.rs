@@ -11,7 +11,7 @@
 //! needs a majority of the remaining voters. If too many of them could not store entries, neither
 //! the change nor its rollback could ever commit.
 //!
-//! Every change passes through this module, whoever has asked for it and whatever that caller knew. It is
+//! Every change passes through this module, regardless of its caller and of what that caller knew. It is
 //! therefore also the place where a step waits if it would give up the best replica, copy a worse one,
 //! or make the group depend on a drained node.
 

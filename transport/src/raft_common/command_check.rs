@@ -11,7 +11,7 @@ use crate::TransportHandle;
 use crate::frame::PROTOCOL_VERSION;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
 
-/// How commands are encoded for a peer, and how large they may be.
+/// The encoder and the size limit for the commands that are sent to a peer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct CommandLimit {
     encoder: ValueEncoder,

@@ -29,7 +29,7 @@ pub(crate) struct Revocations {
     recovered: Vec<Located>,
 }
 
-/// What an operator asks to revoke.
+/// The key or node that a command revokes.
 pub(crate) enum Subject {
     /// All keys of the node with this ID.
     Node(u64),

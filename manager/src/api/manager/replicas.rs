@@ -144,7 +144,7 @@ impl RaftManager {
             results.retain_mut(|GroupResult { group, result }| match result {
                 _ if meta.as_ref() != Some(group) => true,
                 Ok(comparison) => {
-                    // Versions up to 0.1.5 have no digest of this group, which is no fault of theirs.
+                    // Versions up to 0.1.5 provide no digest of this group.
                     comparison.omit_members_without_digests();
                     !is_all || !comparison.is_match()
                 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Nodes are named by the IDs of the bootstrap nodes, which also stand for their replacements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mistake {
-    /// What the operator does.
+    /// The operator's action.
     pub action: RiskyAction,
     /// The node that is missing in the meantime, if any.
     pub absence: Option<Absence>,

@@ -34,7 +34,7 @@ fn read<T: DeserializeOwned>(mut reader: Reader<'_>) -> Result<T, CodecError> {
     T::deserialize(&mut reader).map_err(|source| CodecError::Decode(Box::new(source)))
 }
 
-/// How the input represents a list of `u8`.
+/// The representation of a list of `u8` in the input.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lists {
     Packed,

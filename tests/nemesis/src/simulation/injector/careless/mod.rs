@@ -33,7 +33,7 @@ use crate::trace::Trace;
 /// covers an election and the leader's first append.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// What is known about the writes of a run, across all of its mistakes.
+/// The facts about the writes of a run, across all of its mistakes.
 #[derive(Debug)]
 pub(in crate::simulation) struct Durability {
     began: Instant,

@@ -151,7 +151,11 @@ impl Incident<'_> {
     /// Finishes the restores that have not ended by themselves. If that reveals two histories, gives
     /// up the node that was absent, or else a restored one.
     async fn finish_remaining_restores(&mut self, progress: &mut Progress) -> Result<(), Violated> {
-        let restored = self.injector.cluster.nodes().filter(|node| is_restored(node));
+        let restored = self
+            .injector
+            .cluster
+            .nodes()
+            .filter(|node| is_restored(node));
         let restored = restored.map(|node| node.id).collect();
         let diverged = self.finish_restores(&restored).await?;
         if diverged.is_empty() {
@@ -308,7 +312,7 @@ impl Incident<'_> {
     }
 }
 
-/// What a node reports about one of its replicas.
+/// A problem that a node reports about one of its replicas.
 #[derive(Debug)]
 enum Problem {
     Failed(String),
