@@ -12,6 +12,7 @@ use quicraft_transport::GroupId;
 
 use super::rank::Rank;
 use super::schedule::needed_again;
+use super::stops::newly_needed;
 use super::voters::{Inputs, remaining_voters, will_resize};
 use crate::GroupName;
 use crate::data::meta::{MetaState, NodeStanding};
@@ -46,6 +47,12 @@ fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, fears_unknown: b
     voters.iter().map(|&it| state.zone(it)).all(|zone| {
         verdict.survives(&|it| state.zone(it).map_or(fears_unknown, |it| Some(it) == zone))
     })
+}
+
+/// Returns whether a change from `voters` to `next` makes a group depend on a drained node.
+fn needs_drained_node(state: &MetaState, voters: &BTreeSet<u64>, next: &BTreeSet<u64>) -> bool {
+    let [before, after] = [voters, next].map(|set| Table::default().judge(0, set.iter().copied()));
+    newly_needed(&before, &after, &|node| state.operations.drains(node)).is_some()
 }
 
 /// Chooses the way to make `change`.
@@ -90,8 +97,12 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
         })
     };
     let alone = voters ^ &BTreeSet::from([node]);
-    let exchanged = &alone ^ &BTreeSet::from_iter(partner);
+    let mut exchanged = &alone ^ &BTreeSet::from_iter(partner);
     let complete = &(&exchanged | &incoming) - &outgoing.filter(is_spare).collect();
+    // A drained node whose removal was deferred must leave no later than the other voters.
+    if needs_drained_node(state, voters, &exchanged) {
+        exchanged.clone_from(&complete);
+    }
 
     // A new node reports its zone only after it has joined, so assume the worst for this change.
     let is_protected =

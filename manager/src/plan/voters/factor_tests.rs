@@ -229,6 +229,23 @@ fn no_move_makes_a_group_depend_on_a_drained_node() {
 }
 
 #[test]
+fn drained_node_whose_removal_was_deferred_leaves_with_the_next_voter() {
+    let (meta, _) = one_shard(3, 1);
+    set_zones(&meta, |node| node);
+    drain(&meta, 2);
+    let kept = final_voters(&meta, &Table::default())[0];
+    let change = VoteChange {
+        group: &GroupName::parse("orders/0").unwrap(),
+        node: 4 - kept,
+        voters: &[1, 2, 3].into(),
+        learners: &[],
+        is_forced: false,
+    };
+    let way = choose(&meta.state(), &Table::default(), change);
+    assert_eq!(way, Way::Jointly([kept].into()));
+}
+
+#[test]
 fn drained_node_is_the_last_to_receive_a_replica() {
     let (meta, _) = one_shard(5, 4);
     drain(&meta, 4);
