@@ -1,6 +1,7 @@
 //! Follows the operator procedures in SECURITY.md exactly as written.
 
 use quicraft_certs::{Authority, CredentialSettings, CredentialStore, IssuedNode, Serial};
+use quicraft_tests::directory::copied;
 use quicraft_transport::limits::ANCESTORS_MAX;
 use quicraft_transport::{Incarnation, LinkStatus};
 use tempfile::TempDir;
@@ -11,15 +12,15 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The node that has the problem. Node 1 is its peer.
 const NODE: u64 = 2;
 
-/// Starts a process as [`NODE`], with node 1 in its roster and its epoch advanced by `starts`
-/// starts.
+/// Starts a process as [`NODE`] in `directory`, with node 1 in its roster and its epoch advanced by
+/// `starts` starts.
 fn process(
     cluster: &SimCluster,
     credentials: &Arc<CredentialStore>,
+    directory: &TempDir,
     starts: u64,
     at: std::net::SocketAddr,
-) -> (Transport, TempDir) {
-    let directory = TempDir::new().unwrap();
+) -> Transport {
     let incarnation = (0..starts).fold(Incarnation::unordered(), |before, _| {
         // The previous incarnation holds the directory lock.
         drop(before);
@@ -28,14 +29,13 @@ fn process(
     let roster = Roster::closed();
     let one = RosterEntry::new(node_id(1), vec![cluster.address(1).into()]);
     roster.insert(one).unwrap();
-    let transport = Transport::builder(Arc::clone(credentials))
+    Transport::builder(Arc::clone(credentials))
         .incarnation(incarnation)
         .config(cluster.spec.transport.clone())
         .roster(roster)
         .abstract_socket(cluster.switch.socket(at), cluster.switch.runtime())
         .start()
-        .unwrap();
-    (transport, directory)
+        .unwrap()
 }
 
 async fn refused(node: &SimNode, code: CloseCode) {
@@ -68,7 +68,8 @@ async fn a_node_from_a_backup_is_refused_until_its_peers_forget_its_epochs() {
     cluster.crash(NODE).await;
 
     let at = cluster.address(NODE);
-    let (restored, directory) = process(&cluster, &cluster.credentials(NODE), 1, at);
+    let directory = TempDir::new().unwrap();
+    let restored = process(&cluster, &cluster.credentials(NODE), &directory, 1, at);
     // Make the directory unwritable, so that the node cannot store that it is behind.
     let moved = directory.path().with_extension("moved");
     std::fs::rename(directory.path(), &moved).expect("the directory is moved");
@@ -107,8 +108,10 @@ async fn revoking_a_stolen_key_lets_the_real_node_return() {
     let mut cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
     cluster.crash(NODE).await;
     let stolen = cluster.credentials(NODE);
-    // Its epoch is so high that it need not list the real node's incarnation as an ancestor.
-    let (thief, _directory) = process(&cluster, &stolen, ANCESTORS_MAX as u64 + 2, address(66));
+    // The attacker has also copied the node's directory, because an empty one would be refused.
+    let directory = copied(&cluster.host(NODE).directory);
+    let starts = ANCESTORS_MAX as u64 + 2;
+    let thief = process(&cluster, &stolen, &directory, starts, address(66));
     let one = cluster.node(1);
     linked(one, &thief).await;
     cluster.restart(NODE).await;
