@@ -91,7 +91,7 @@ impl Features {
         let has_repair = features.has_factor && !has_old_protocol && percent(25);
         // The rules of a repair differ in version 7.
         if !has_old_protocol && percent(if has_repair { 33 } else { 12 }) {
-            features.first_protocol = Some(if seed % 3 == 1 { 8 } else { 7 });
+            features.first_protocol = Some(if seed.is_multiple_of(3) { 7 } else { 8 });
         }
         if !has_repair {
             return features;

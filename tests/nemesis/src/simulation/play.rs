@@ -450,8 +450,9 @@ async fn make_mistake(
     (observer, durability, report): (&mut Observer, &mut Durability, &mut Report),
     trace: &Trace,
 ) -> Result<(), Violated> {
-    // Only replicas that run the same release are compared.
-    if mistake.damage.is_some() && injector.cluster.plan().features.has_releases {
+    // Only replicas that run the same release are compared, and only they switch their protocol.
+    let features = injector.cluster.plan().features;
+    if features.has_releases && (mistake.damage.is_some() || features.first_protocol.is_some()) {
         injector.finish_upgrade();
     }
     injector.finish_protocol_upgrade();
@@ -462,6 +463,7 @@ async fn make_mistake(
             observer.check(&injector.cluster);
             return Err(Violated);
         }
+        injector.finish_protocol_switch();
         watch(injector, observer, Instant::now() + 5 * CHECK_INTERVAL).await;
     }
     let mut incident = Incident::new(mistake, injector, observer, durability, trace);

@@ -107,6 +107,16 @@ impl Injector {
         has_switched && has_shards
     }
 
+    /// Ends a hold if it keeps a member from switching to the current protocol version.
+    pub(in crate::simulation) fn finish_protocol_switch(&mut self) {
+        let is_behind = |node: &Node| node.manager.active_protocol() < Some(PROTOCOL_VERSION);
+        if self.cluster.plan().features.first_protocol.is_some()
+            && self.running_members().any(is_behind)
+        {
+            self.finish_switch(false);
+        }
+    }
+
     /// Describes a switch of the protocol version that has locked a node out.
     pub(in crate::simulation) fn watch_protocol(&self) -> Option<String> {
         let nodes = self.cluster.nodes();

@@ -75,6 +75,7 @@ impl Incident<'_> {
                 )));
             }
             self.readmit_refused_nodes();
+            self.injector.finish_protocol_switch();
             if began.elapsed() > GRACE {
                 self.finish_remaining_restores(&mut progress).await?;
             }
