@@ -147,7 +147,17 @@ fn remedy_for_a_refused_member_keeps_its_data() {
 #[test]
 fn peers_that_refuse_this_node_as_outdated_do_not_count_as_lost() {
     let refuses = |_, node: &mut Value| node["refusal"] = json!("THIS_NODE_IS_STALE");
-    let finding = diagnose(5, &[3, 4, 5], refuses).findings.remove(0);
+    let finding = diagnose(5, &[5], refuses).findings.remove(0);
+    assert_eq!(finding.cause, "Node 5 has missed the restore of node 1.");
+
+    let diagnosis = diagnose(5, &[3, 4, 5], |id, node| {
+        with_symptom(&[1], "restored")(id, node);
+        refuses(id, node);
+    });
+    let mut findings = diagnosis.findings.into_iter();
+    let finding = findings
+        .find(|finding| finding.cause.contains("refuse"))
+        .unwrap();
     assert_eq!(
         (&*finding.cause, &*finding.remedy),
         (

@@ -14,7 +14,7 @@
 //! incarnations that the real peers never had. Each side then finds the other outdated. Such a
 //! *fork* does not show which side is the copy, so neither node is told that it was restored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 
 use quicraft_identity::NodeId;
@@ -43,6 +43,9 @@ pub(crate) struct Lineage {
     /// Whether this node still has to catch up after a restore. This is set when a peer refuses the
     /// node for running on an older copy of its data directory.
     pub(crate) behind: bool,
+    /// The peers that had no link when this node's restore was finished, and have had none since. They
+    /// may still refuse the node because of that restore, which is then no news.
+    pub(crate) unaware: BTreeSet<NodeId>,
     /// The most recently admitted incarnation of each peer. The map has one entry for each node
     /// that was ever admitted.
     peers: BTreeMap<NodeId, Admitted>,
@@ -270,6 +273,25 @@ impl Lineage {
         iter::once(own).chain(peers).collect()
     }
 
+    /// Serializes the `unaware` peers, one per line. They have a file of their own, because earlier
+    /// releases would discard a history with further fields.
+    pub(crate) fn unaware_text(&self) -> String {
+        let lines: Vec<_> = self
+            .unaware
+            .iter()
+            .map(|node| node.get().to_string())
+            .collect();
+        lines.join("\n")
+    }
+
+    /// Adds the peers in the output of [`Lineage::unaware_text`].
+    pub(crate) fn read_unaware(&mut self, text: &str) {
+        let nodes = text
+            .lines()
+            .filter_map(|line| NodeId::new(line.parse().ok()?).ok());
+        self.unaware.extend(nodes);
+    }
+
     /// Parses the output of [`Lineage::text`]. Returns `None` if `text` is malformed.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let numbers = |line: &str| -> Option<Vec<u64>> {
@@ -292,6 +314,7 @@ impl Lineage {
             epoch,
             boots: boots.to_vec(),
             behind: behind != 0,
+            unaware: BTreeSet::new(),
             peers: peers.collect::<Option<_>>()?,
         })
     }

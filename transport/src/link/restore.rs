@@ -5,6 +5,8 @@
 //! can therefore lose the record of a link that is a few milliseconds old. The previous record is
 //! then an ancestor of the peer, so this never causes a refusal.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -13,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::admission::{AdmissionRefusal, Lineage};
 use crate::frame::{Introduction, LastMet};
-use crate::incarnation::{self, LINEAGE_FILE};
+use crate::incarnation::{self, LINEAGE_FILE, UNAWARE_FILE};
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 
@@ -46,8 +48,9 @@ pub(crate) struct Restore {
     /// node once it reports that. The flag is therefore set only after the attempt to write the
     /// restore state to disk, so that a crash does not make the node forget the restore.
     stored: AtomicBool,
-    /// Serializes writes. It is a separate lock so that handshakes never wait for the disk.
-    writes: Mutex<()>,
+    /// Serializes writes. It is a separate lock so that handshakes never wait for the disk. It holds
+    /// the text of the [`UNAWARE_FILE`], which rarely changes.
+    writes: Mutex<String>,
 }
 
 impl Restore {
@@ -59,14 +62,23 @@ impl Restore {
         Self {
             state: watch::Sender::new(state),
             stored: AtomicBool::new(lineage.behind),
+            writes: Mutex::new(lineage.unaware_text()),
             lineage: Mutex::new(lineage),
-            writes: Mutex::default(),
         }
     }
 
     /// Returns whether this node's handshakes should report that it was restored from a backup.
-    pub(crate) fn is_reported(&self) -> bool {
+    fn is_reported(&self) -> bool {
         self.stored.load(Ordering::Acquire)
+    }
+
+    /// Works like [`Self::is_reported`] for one peer, which may have missed an earlier restore.
+    pub(crate) fn is_reported_to(&self, peer: NodeId) -> bool {
+        self.is_reported() || self.is_unaware(peer)
+    }
+
+    fn is_unaware(&self, peer: NodeId) -> bool {
+        lock(&self.lineage).unaware.contains(&peer)
     }
 
     pub(crate) fn ancestors(&self) -> Vec<u64> {
@@ -123,7 +135,9 @@ impl LocalNode {
     /// peer is restored from a backup.
     pub(crate) fn remember_incarnation(self: &Arc<Self>, peer: &Introduction) {
         let uid = self.cluster_uid();
-        if !self.config.admit_lost_disks && lock(&self.restore.lineage).admit(uid, peer) {
+        let was_unaware = lock(&self.restore.lineage).unaware.remove(&peer.from);
+        let is_new = !self.config.admit_lost_disks && lock(&self.restore.lineage).admit(uid, peer);
+        if is_new || was_unaware {
             self.store_lineage();
         }
     }
@@ -145,6 +159,9 @@ impl LocalNode {
     /// directory.
     pub(crate) fn detect_restore(self: &Arc<Self>, peer: NodeId) {
         let restore = &self.restore;
+        if restore.is_unaware(peer) {
+            return;
+        }
         if restore.advance(RestoreState::Undetected, RestoreState::Behind) {
             tracing::warn!(
                 target: "quicraft::link",
@@ -164,6 +181,11 @@ impl LocalNode {
     pub(crate) fn finish_restore(self: &Arc<Self>) {
         let restore = &self.restore;
         if restore.advance(RestoreState::Behind, RestoreState::Finished) {
+            let is_linked =
+                |&node: &NodeId| self.known_peer(node).is_some_and(|peer| peer.is_linked());
+            let mut absent: BTreeSet<_> = self.roster.members().into_iter().collect();
+            absent.retain(|node| *node != self.node && !is_linked(node));
+            lock(&restore.lineage).unaware = absent;
             self.store_lineage();
         }
     }
@@ -181,14 +203,22 @@ impl LocalNode {
 
     fn write_lineage(&self) {
         // Format under the write lock, so that stale contents never overwrite newer ones.
-        let _turn = lock(&self.restore.writes);
-        let (text, state) = {
+        let mut stored_unaware = lock(&self.restore.writes);
+        let (lineage, state) = {
             let lineage = lock(&self.restore.lineage);
-            (lineage.text(), *self.restore.state.borrow())
+            (lineage.clone(), *self.restore.state.borrow())
+        };
+        let mut write = |directory: PathBuf| {
+            let unaware = lineage.unaware_text();
+            if unaware != *stored_unaware {
+                incarnation::replace(&directory.join(UNAWARE_FILE), &unaware)?;
+                *stored_unaware = unaware;
+            }
+            incarnation::replace(&directory.join(LINEAGE_FILE), &lineage.text())
         };
         let directory = lock(&self.incarnation).folder();
         if let Ok(Some(directory)) = directory
-            && let Err(error) = incarnation::replace(&directory.join(LINEAGE_FILE), &text)
+            && let Err(error) = write(directory)
         {
             // A full disk does not affect existing or ordinary links. But the node must not report a
             // restore that it would forget in a restart.

@@ -26,6 +26,8 @@ const RESTORED_REMEDY: &str = "once the peers have admitted the node, wait; if a
 
 pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
     let me = overview.node;
+    let mut own = overview.nodes.iter().filter(|node| node.node == me);
+    let is_restored = own.any(|node| node.has_symptom("restored"));
     let kinds = nodes_by(overview, |it| {
         let is_joining = it.standing.as_deref() == Some("joining");
         let is_silent = it.silent.is_some() && (!it.is_hidden || it.refusal.is_some());
@@ -42,6 +44,13 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
             _ if is_stale => Cause::new(
                 nodes_do(&ids, "has", "have") + " come back with an empty or older data directory",
                 "see `quicraft forget` if the data is a copy; if it is lost, ",
+            ),
+            Some(THIS_NODE_IS_STALE) if !is_restored => Cause::new(
+                nodes_do(&ids, "has", "have") + &format!(" missed the restore of node {me}"),
+                format!(
+                    "run `quicraft forget {me}` on {}; see docs/restore-node.md",
+                    nodes(&ids)
+                ),
             ),
             Some(THIS_NODE_IS_STALE) => Cause::new(
                 nodes_do(&ids, "refuses", "refuse") + &format!(" node {me}, whose data is outdated"),
@@ -71,7 +80,7 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
             details: details.collect(),
             may_be_lost: is_stale || refusal.is_none() && !is_joining && !is_restarting,
             is_silence: true,
-nodes: ids.clone(),
+            nodes: ids.clone(),
             ..cause.affecting(Effect::Unready, &ids)
         }
     });
@@ -191,7 +200,7 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
         ),
         "replicas_differ" => (
             format!("a comparison has found that {detail}"),
-            "find the cause, and then follow docs/replicas.md to rebuild the wrong replicas",
+            "find the cause, and then follow docs/replicas.md to rebuild or replace what is wrong",
             Effect::Differing,
         ),
         "snapshot_failed" => (
