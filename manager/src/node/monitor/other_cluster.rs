@@ -6,9 +6,10 @@
 //! other cluster never gets. It keeps running, and serves again once enough members have joined it.
 //!
 //! A member that has fallen silent may only be restarting, so it counts until it has had a link. A
-//! member that this node's cluster has removed never gets a link, so it counts only while it dials.
+//! node that this node's cluster has removed or never had gets no link, so it counts only while it dials.
 //! Nothing is stored, which lets an operator end the refusals by restarting the node.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quicraft_transport::close::CloseCode;
@@ -24,12 +25,23 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 /// Decides whether this node refuses requests, and returns the reason if it does.
 pub(crate) fn update(local: &LocalGroups, cluster: &Progress) -> Option<Reason> {
     let transport = &local.transport;
-    let foreign = configured_peers(transport, cluster).filter(|&peer| is_foreign(transport, peer));
+    let mut peers: BTreeSet<_> = configured_peers(transport, cluster).collect();
+    // The other cluster may have replaced some of the configured members.
+    let other_uid = *transport.expected_by().borrow();
+    if let Some(uid) = other_uid.filter(|_| !peers.is_empty()) {
+        peers.extend(transport.expected_by_nodes(uid));
+    }
+    let foreign = peers
+        .into_iter()
+        .filter(|&peer| is_foreign(transport, peer));
     let nodes: Vec<_> = foreign.map(NodeId::get).collect();
     let members = transport.roster().members().into_iter();
-    let linked = members.filter(|&peer| transport.peer(peer).is_linked());
+    let linked: Vec<_> = members
+        .filter(|&peer| transport.peer(peer).is_linked())
+        .map(NodeId::get)
+        .collect();
     let is_outnumbered =
-        !nodes.is_empty() && is_most(cluster, nodes.len(), linked.map(NodeId::get));
+        nodes.len() > 1 + linked.len() && is_most(cluster, nodes.len(), linked.into_iter());
     local.concerns.set_outnumbered(is_outnumbered);
     is_outnumbered.then_some(Reason::OtherCluster { nodes })
 }
