@@ -55,13 +55,16 @@ pub struct GroupRecovery {
     pub voters: BTreeSet<u64>,
     /// All copies of the group.
     pub copies: Vec<GroupCopy>,
-    /// The nodes whose copy is known to differ from that of a majority. Only a repair reports them.
+    /// The nodes whose copy is known to differ from that of a majority, or has a digest that fails.
     pub outvoted: BTreeSet<u64>,
+    /// The nodes whose copy differs from another replica, without a majority for either. Only a repair
+    /// reports them.
+    pub disputed: BTreeSet<u64>,
     /// The node whose replica has failed, and [must be deleted](crate::RaftManager::repair_deleting)
     /// before the group can continue. Only a repair reports one.
     pub failed: Option<u64>,
-    /// The copy with the most recent log, which is not always the longest log. A repair chooses an
-    /// outvoted copy only if there is no other.
+    /// The copy with the most recent log, which is not always the longest log. An outvoted copy is
+    /// chosen only if there is no other.
     pub chosen: Option<GroupCopy>,
     /// The acknowledged writes that may be missing from the chosen copy.
     pub loss: DataLoss,
@@ -77,6 +80,8 @@ pub enum DeletedCopy {
     Damaged,
     /// The operator has [discarded](crate::recovery::StoppedNode::discard) the group.
     Discarded,
+    /// The copy is [outvoted](GroupRecovery::outvoted), and a file has another one.
+    Outvoted,
 }
 
 /// One copy of a group's data.
@@ -206,14 +211,24 @@ fn write_bad_replicas(f: &mut fmt::Formatter<'_>, group: &GroupRecovery) -> fmt:
         )?;
     }
     for &node in &group.outvoted {
-        write!(f, "\nThe replica of {name} on node {node} is outvoted")?;
+        write!(
+            f,
+            "\nThe replica of {name} on node {node} is outvoted or damaged"
+        )?;
         f.write_str(match source == Some(node) {
             true => {
                 ", so the group would continue with A WRONG STATE. Pass a backup, which a \
-                 cluster on protocol version 8 prefers to this replica."
+                 cluster on protocol version 8 or later prefers to this replica."
             }
             false => ", so the group does not continue from it.",
         })?;
+    }
+    if let Some(node) = source.filter(|node| group.disputed.contains(node)) {
+        write!(
+            f,
+            "\nThe replica of {name} on node {node} differs from another replica, so the group MAY \
+             CONTINUE WITH A WRONG STATE."
+        )?;
     }
     Ok(())
 }
@@ -235,7 +250,9 @@ impl fmt::Display for RecoveryReport {
         }
         write_table(f, &self.groups)?;
         for group in &self.groups {
+            write_bad_replicas(f, group)?;
             let reason = match group.deleted {
+                Some(DeletedCopy::Outvoted) => "has a wrong state",
                 Some(DeletedCopy::Damaged) => "is damaged",
                 Some(DeletedCopy::Discarded) => "was discarded",
                 None => continue,

@@ -29,6 +29,12 @@ use crate::requests::forward::Origin;
 /// The file in the incarnation's directory that lists the IDs of the contradicted groups, one per line.
 pub(crate) const CONTRADICTED_FILE: &str = "contradicted";
 
+/// Returns the group IDs in the text of the [`CONTRADICTED_FILE`], if that file exists.
+pub(crate) fn parse_contradicted(text: Option<String>) -> BTreeSet<u64> {
+    let text = text.unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
 /// The groups whose replicas on this node have been contradicted.
 #[derive(Debug)]
 pub(crate) struct Contradictions {
@@ -44,9 +50,8 @@ impl Contradictions {
             tracing::warn!(target: "quicraft::raft", %error, "cannot read the contradicted groups");
             None
         });
-        let lines = text.iter().flat_map(|text| text.lines());
         Self {
-            groups: Mutex::new(lines.filter_map(|line| line.parse().ok()).collect()),
+            groups: Mutex::new(parse_contradicted(text)),
             writing: tokio::sync::Mutex::default(),
             transport,
         }

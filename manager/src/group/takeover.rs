@@ -202,7 +202,7 @@ where
         let NewestLogs { usable, outvoted } = &takeover.newest;
         let usable = usable.as_deref().map_or(Ok(None), last_in::<C>)?;
         let outvoted = outvoted.as_deref().map_or(Ok(None), last_in::<C>)?;
-        let is_wrong = outvoted.is_some() && raft.origin.is_outvoted();
+        let is_wrong = outvoted.is_some() && raft.participant.is_wrong();
         let backup = match takeover.backup {
             Some((head, reader)) => Some((decode::<RaftHead<C>>(&head.raft)?, head, reader)),
             None => None,
@@ -285,7 +285,7 @@ where
                 last_index: head.last.index(),
                 voters: raft.voter_sets(raft.now.borrow_watched().membership_config.membership()),
                 can_vote: raft.restrictions.campaigns(),
-                is_outvoted: raft.origin.is_outvoted(),
+                is_outvoted: raft.participant.is_wrong(),
             })
         }
         .boxed()

@@ -125,6 +125,28 @@ impl Rank {
     }
 }
 
+/// Returns a group whose right state might be deleted together with the running node `node`, and the
+/// evidence against the best of its other voters.
+pub(crate) fn relying_on<'a>(
+    state: &'a MetaState,
+    table: &Table,
+    node: u64,
+) -> Option<(&'a GroupName, Doubt)> {
+    let groups = state.groups.iter();
+    groups
+        .filter(|(_, record)| record.voters.contains(&node))
+        .find_map(|(name, record)| {
+            let rank = |voter| Rank::of(state, table, (name, GroupId::new(record.id)), voter);
+            let mut own = rank(node);
+            // Either side of a dispute may be right.
+            if own.doubt == Doubt::Disputed {
+                own.doubt = Doubt::None;
+            }
+            let others = record.voters.iter().filter(|&&voter| voter != node);
+            Some((name, own.outranks(others.map(|&voter| rank(voter)))?))
+        })
+}
+
 /// Returns whether either end reports that a link is down, or has been up for less than `age`.
 fn is_young(table: &Table, one: u64, other: u64, age: Duration) -> bool {
     [(one, other), (other, one)].into_iter().any(|(from, to)| {
@@ -233,6 +255,28 @@ mod tests {
         assert_eq!(damaged.outranks([damaged]), None);
         assert_eq!(down.outranks([damaged]), None);
         assert_eq!(sound.outranks([down]), None);
+    }
+
+    #[test]
+    fn group_relies_on_a_running_node_that_may_have_its_only_right_state() {
+        let state = crate::plan::voters::factor_tests::cluster(3, 3, 1).state();
+        let id = state.groups.values().next_back().unwrap().id;
+        let relies = |table: Table| relying_on(&state, &table, 3).map(|(_, doubt)| doubt);
+        let doubting = |nodes, doubt| Table::default().doubting(nodes, id, doubt);
+        assert_eq!(relies(doubting(&[1], Doubt::Damaged)), None);
+        assert_eq!(relies(doubting(&[1, 2, 3], Doubt::Damaged)), None);
+        assert_eq!(
+            relies(doubting(&[1, 2], Doubt::Damaged)),
+            Some(Doubt::Damaged)
+        );
+        assert_eq!(
+            relies(doubting(&[1, 2, 3], Doubt::Disputed)),
+            Some(Doubt::Disputed)
+        );
+        assert_eq!(
+            relies(Table::down(&[3]).doubting(&[1, 2], id, Doubt::Damaged)),
+            None
+        );
     }
 
     #[test]

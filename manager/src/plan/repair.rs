@@ -20,8 +20,8 @@ pub(crate) struct ReplicaState {
     pub(crate) voters: Vec<BTreeSet<u64>>,
     /// This is `false` while the replica has to catch up after a rejoin or a restore.
     pub(crate) can_vote: bool,
-    /// Whether the replica's state is known to differ from that of a majority. Protocol version 8
-    /// sends this separately.
+    /// Whether the replica's state is known to differ from that of a majority, or its digest fails.
+    /// Protocol version 8 sends this separately.
     #[serde(skip)]
     pub(crate) is_outvoted: bool,
 }
@@ -57,16 +57,24 @@ pub(crate) struct Candidate {
     /// A higher rank means a more recent log.
     pub(crate) rank: usize,
     pub(crate) is_outvoted: bool,
+    /// Whether the copy differs from another replica, and may be the wrong one.
+    pub(crate) is_disputed: bool,
     /// Whether the copy's node has a role in the group's record.
     pub(crate) is_recorded: bool,
 }
 
-/// Returns the most recent copy that is not outvoted, or else the most recent outvoted one. A replica
-/// is preferred to an equally recent backup, which would have to be loaded.
+/// Returns the most recent copy that is not outvoted, or else the most recent outvoted one. A disputed
+/// copy may be right, so no writes are given up to avoid it. A replica is preferred to an equally recent
+/// backup, which would have to be loaded.
 pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
-    let preference = |it: &&Candidate| {
-        let is_replica = it.copy.node.is_some();
-        (!it.is_outvoted, it.rank, is_replica, it.is_recorded)
+    let preference = |candidate: &&Candidate| {
+        (
+            !candidate.is_outvoted,
+            candidate.rank,
+            candidate.copy.node.is_some(),
+            !candidate.is_disputed,
+            candidate.is_recorded,
+        )
     };
     candidates.iter().max_by_key(preference).map(|it| it.copy)
 }
@@ -171,6 +179,7 @@ mod tests {
             },
             rank,
             is_outvoted,
+            is_disputed: node == Some(3),
             is_recorded: node == Some(1),
         };
         let (good, bad) = (
@@ -181,6 +190,8 @@ mod tests {
         for (candidates, expected) in [
             (vec![good(1, 0), good(2, 1)], Some(2)),
             (vec![good(1, 0), good(2, 0)], Some(1)),
+            (vec![good(2, 0), good(3, 0)], Some(2)),
+            (vec![good(2, 0), good(3, 1)], Some(3)),
             (vec![good(2, 0), backup(0)], Some(2)),
             (vec![good(1, 0), backup(1)], None),
             (vec![bad(1, 1), backup(0)], None),

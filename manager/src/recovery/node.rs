@@ -20,6 +20,7 @@ use crate::cluster::{Journal, left_groups, stored_groups, unfinished_restore};
 use crate::data::backup::{
     BackupHeader, BackupKind, BackupSummary, GroupHead, GroupSnapshot, Writer,
 };
+use crate::observation::compare::wrong_replicas;
 use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, Meta, MetaCommand};
 
 type Opening = BoxFuture<'static, Result<StoppedGroup, FactoryError>>;
@@ -41,8 +42,10 @@ pub struct StoppedNode {
     pub(super) check: Option<Box<GroupCheck>>,
     /// The groups whose data the operator has given up.
     pub(super) discarded: BTreeSet<GroupName>,
+    /// The IDs of the groups whose replica is outvoted, or has a digest that fails.
+    pub(super) outvoted: BTreeSet<u64>,
     /// The groups that are treated as having no data on this node, by ID. A group has an error if
-    /// its data is damaged, and none if it is discarded.
+    /// its data is damaged, and none if it is discarded or outvoted.
     pub(super) unusable: BTreeMap<u64, (GroupName, Option<StorageError>)>,
 }
 
@@ -98,6 +101,7 @@ impl StoppedNode {
         let loaded = loaded.map_err(RecoveryError::of(&group.name))?;
         Ok(Self {
             me,
+            outvoted: wrong_replicas(&directory)?,
             directory,
             meta,
             meta_name: group.name.clone(),
@@ -213,6 +217,7 @@ impl StoppedNode {
             began: None,
             groups,
             epoch: Some(self.directory.epoch()),
+            outvoted: self.outvoted.clone(),
         }
     }
 
@@ -261,6 +266,14 @@ impl StoppedNode {
             self.unusable.insert(id, (name.clone(), Some(damage)));
         }
         Ok(GroupHead::empty(name.clone(), GroupId::new(id)))
+    }
+
+    /// Closes a group whose replica is outvoted, so that another copy can replace it.
+    pub(super) fn give_up(&mut self, name: &GroupName, id: u64) {
+        self.groups.remove(&id);
+        self.unusable
+            .entry(id)
+            .or_insert_with(|| (name.clone(), None));
     }
 
     /// Returns the application's storage, which is needed to replace the group `name`.

@@ -13,6 +13,8 @@ use super::{
 use crate::cluster::{Journal, reset_inventory};
 use crate::data::backup::{BackupFile, BackupKind, GroupHead};
 use crate::data::data_loss::data_loss;
+use crate::group::{CONTRADICTED_FILE, parse_contradicted};
+use crate::observation::compare::forget_replicas;
 use crate::{ClusterSpec, GroupName, MetaCommand};
 
 /// The copies of each group. A copy has the position of its file, unless it is the node's own.
@@ -129,7 +131,8 @@ impl Recovery {
         let (mut groups, mut imports, mut kept) = (Vec::new(), BTreeMap::new(), Vec::new());
         for ((name, id), copies) in self.copies(&mut node).await? {
             let copies: Vec<_> = copies.iter().map(|(file, head)| (*file, head)).collect();
-            let newest = newest(&mut node, &name, id, &self.files, &copies).await?;
+            let found = self.found(&node, id, &copies);
+            let newest = newest(&mut node, &name, id, &found).await?;
             match newest.and_then(|at| copies.get(at)) {
                 Some(&(Some(file), _)) => drop(imports.insert(id, file)),
                 Some((None, _)) => kept.push((name.clone(), id)),
@@ -140,10 +143,15 @@ impl Recovery {
                 }
                 None => {}
             }
-            let mut group = self.describe(name, &copies, newest, &outdated);
-            group.deleted = node.unusable.get(&id).map(|(_, damage)| match damage {
+            let is_outvoted = node.outvoted.contains(&id);
+            if is_outvoted && imports.contains_key(&id) && node.storage.is_some() {
+                node.give_up(&name, id);
+            }
+            let mut group = self.describe(&node, (name, id), &copies, newest, &outdated);
+            group.deleted = node.unusable.get(&id).map(|(name, damage)| match damage {
                 Some(_) => DeletedCopy::Damaged,
-                None => DeletedCopy::Discarded,
+                None if node.discarded.contains(name) => DeletedCopy::Discarded,
+                None => DeletedCopy::Outvoted,
             });
             groups.push(group);
         }
@@ -219,6 +227,7 @@ impl Recovery {
         node: &mut StoppedNode,
         imports: &BTreeMap<u64, usize>,
     ) -> Result<(), RecoveryError> {
+        let contradicted = parse_contradicted(node.directory.kept(CONTRADICTED_FILE)?);
         for (at, file) in self.files.iter().enumerate() {
             if !imports.values().any(|&source| source == at) {
                 continue;
@@ -232,7 +241,7 @@ impl Recovery {
                 }
                 let (group, _) = node.group(name, id).await?;
                 let continued = group.replica.is_continued_by(&head, &mut reader).await;
-                if !continued.map_err(RecoveryError::of(name))? {
+                if !continued.map_err(RecoveryError::of(name))? || contradicted.contains(&id) {
                     let reason = format!(
                         "its history of group {name} lacks writes that node {} has applied; to keep \
                          those writes, leave the file out, and to keep the file's history, recover \
@@ -334,10 +343,40 @@ impl Recovery {
         others.chain([self.spec.me]).collect()
     }
 
+    /// Returns whether the copy of the group `id` in `file`, or else on `node`, is known to be wrong.
+    fn is_outvoted(&self, node: &StoppedNode, id: u64, file: Option<usize>) -> bool {
+        match file.and_then(|at| self.files.get(at)) {
+            Some(file) => file.summary.header.outvoted.contains(&id),
+            None => node.outvoted.contains(&id),
+        }
+    }
+
+    /// Returns the facts by which the `copies` of the group `id` are ranked.
+    fn found<'a>(
+        &self,
+        node: &StoppedNode,
+        id: u64,
+        copies: &[(Option<usize>, &'a GroupHead)],
+    ) -> Vec<Found<'a>> {
+        let found = copies.iter().map(|&(file, head)| {
+            // The node's own copy can be deleted only through the application's storage.
+            let is_replaceable = file.is_some() || node.storage.is_some();
+            Found {
+                head,
+                kind: file
+                    .and_then(|at| self.files.get(at))
+                    .map(|file| file.summary.header.kind),
+                is_outvoted: is_replaceable && self.is_outvoted(node, id, file),
+            }
+        });
+        found.collect()
+    }
+
     /// Describes the `copies` of a group. `outdated` has the positions of the outdated exports.
     fn describe(
         &self,
-        name: GroupName,
+        node: &StoppedNode,
+        (name, id): (GroupName, u64),
         copies: &[(Option<usize>, &GroupHead)],
         newest: Option<usize>,
         outdated: &BTreeSet<usize>,
@@ -347,19 +386,32 @@ impl Recovery {
             last_index: head.group.last_index.unwrap_or_default(),
         };
         let described = Vec::from_iter(copies.iter().map(describe));
-        let intact = copies.iter().filter(|(file, head)| {
-            head.is_intact_replica() && file.is_none_or(|at| !outdated.contains(&at))
-        });
-        let intact = Vec::from_iter(intact.map(describe));
+        let chosen = newest.and_then(|at| described.get(at)).copied();
+        let outvoted: BTreeSet<_> = copies
+            .iter()
+            .filter(|(file, _)| self.is_outvoted(node, id, *file))
+            .filter_map(|&(file, _)| self.holder(file))
+            .collect();
+        let is_passed_over = |copy: &GroupCopy| {
+            copy.node.is_some_and(|node| outvoted.contains(&node)) && Some(*copy) != chosen
+        };
+        let intact: Vec<_> = copies
+            .iter()
+            .filter(|(file, head)| {
+                head.is_intact_replica() && file.is_none_or(|at| !outdated.contains(&at))
+            })
+            .map(describe)
+            .filter(|copy| !is_passed_over(copy))
+            .collect();
         let voters = newest.and_then(|at| copies.get(at));
         let voters = voters.map_or(&[][..], |(_, head)| &head.voters);
-        let chosen = newest.and_then(|at| described.get(at)).copied();
         GroupRecovery {
             name,
             voters: voters.iter().flatten().copied().collect(),
             loss: data_loss(voters, &intact, chosen),
             copies: described,
-            outvoted: BTreeSet::new(),
+            outvoted,
+            disputed: BTreeSet::new(),
             failed: None,
             chosen,
             deleted: None,
@@ -367,29 +419,19 @@ impl Recovery {
     }
 }
 
-/// Returns the position of the most recent of a group's `copies`.
+/// Returns the position of the best of a group's `copies`.
 async fn newest(
     node: &mut StoppedNode,
     name: &GroupName,
     id: u64,
-    files: &[BackupFile],
-    copies: &[(Option<usize>, &GroupHead)],
+    copies: &[Found<'_>],
 ) -> Result<Option<usize>, RecoveryError> {
-    let heads: Vec<_> = copies
-        .iter()
-        .map(|&(file, head)| Found {
-            head,
-            kind: file
-                .and_then(|at| files.get(at))
-                .map(|file| file.summary.header.kind),
-        })
-        .collect();
     let position = if node.unusable.contains_key(&id) {
-        scratch(node, name, id).await?.0.newest(&heads)
-    } else if heads.is_empty() {
+        scratch(node, name, id).await?.0.newest(copies)
+    } else if copies.is_empty() {
         Ok(None)
     } else {
-        node.group(name, id).await?.0.replica.newest(&heads)
+        node.group(name, id).await?.0.replica.newest(copies)
     };
     position.map_err(RecoveryError::of(name))
 }
@@ -507,6 +549,7 @@ impl RecoveryPlan {
         done(RecoveryAction::Begin, None);
         self.node.directory.change_cluster(self.journal.uid)?;
         done(RecoveryAction::ChangeClusterId, None);
+        let replaced = self.node.unusable.keys().copied().collect();
         for (id, (name, _)) in std::mem::take(&mut self.node.unusable) {
             let deleted = self
                 .node
@@ -517,6 +560,7 @@ impl RecoveryPlan {
         }
         self.import(&mut done).await?;
         self.take_over(&mut done).await?;
+        forget_replicas(&self.node.directory, &replaced)?;
         reset_inventory(&self.node.directory, self.node.opened())?;
         self.journal.finished = Some(self.node.directory.epoch());
         self.journal.write(&self.node.directory)?;

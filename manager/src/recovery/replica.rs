@@ -3,6 +3,7 @@
 //! Only openraft's storage traits are used, in an order in which openraft itself could call them.
 //! The storage is therefore valid after a crash at any point.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
@@ -108,7 +109,7 @@ pub(super) trait Replica: Send {
     /// before any other method.
     fn load(&mut self, me: u64) -> Work<'_, GroupHead>;
 
-    /// Returns the position of the most recent log in `copies`. The first one wins a tie.
+    /// See [`newest`].
     fn newest(&self, copies: &[Found<'_>]) -> Outcome<Option<usize>>;
 
     /// Writes the latest snapshot and the entries that follow it. `loaded` is the result of
@@ -150,9 +151,12 @@ pub(super) struct Found<'a> {
     pub(super) head: &'a GroupHead,
     /// The kind of the file that has the copy, or `None` for the node's own copy.
     pub(super) kind: Option<BackupKind>,
+    /// Whether the copy is used only if there is no other.
+    pub(super) is_outvoted: bool,
 }
 
-/// Returns the position of the most recent log in `copies`. The first one wins a tie.
+/// Returns the position of the most recent of `copies` that is not outvoted, or else of the most recent
+/// outvoted one. The first one wins a tie.
 pub(super) fn newest<C: RaftTypeConfig>(copies: &[Found<'_>]) -> Outcome<Option<usize>> {
     let mut sources = Vec::new();
     for copy in copies {
@@ -162,9 +166,9 @@ pub(super) fn newest<C: RaftTypeConfig>(copies: &[Found<'_>]) -> Outcome<Option<
             Some(BackupKind::Export) | None => Source::Replica(history),
         });
     }
-    let ranks = history::rank(&sources);
-    let highest = ranks.iter().max();
-    Ok(ranks.iter().position(|rank| Some(rank) == highest))
+    let ranked = copies.iter().zip(history::rank(&sources)).enumerate();
+    let best = ranked.min_by_key(|&(_, (copy, rank))| (copy.is_outvoted, Reverse(rank)));
+    Ok(best.map(|(position, _)| position))
 }
 
 struct Typed<C: RaftTypeConfig, L, SM, S> {

@@ -8,12 +8,13 @@ use std::task::Poll;
 use std::time::SystemTime;
 
 use quicraft::manager::operations::Intent;
-use quicraft::manager::recovery::DataLoss;
+use quicraft::manager::recovery::{DataLoss, RecoveryReport};
 use quicraft::testing::TestCluster;
 use quicraft::{
     Context, ErrorKind, Node, NodeBuilder, Queryable, Shard, StateMachine, StreamingStateMachine,
 };
-use serde::{Deserialize, Serialize};
+use serde::ser::Error as _;
+use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::{Notify, RwLock};
 
 use crate::{PATIENCE, assert_error, eventually};
@@ -275,7 +276,17 @@ async fn repair_fails_if_its_backup_is_gone_and_can_be_repeated() {
 
 /// A sum that a test can falsify on one node, through a read.
 #[derive(Default, Serialize, Deserialize)]
-struct Account(AtomicU64);
+struct Account(#[serde(serialize_with = "serialize_if_readable")] AtomicU64);
+
+/// The balance at which the digest of an account fails.
+const UNREADABLE: u64 = u64::MAX;
+
+fn serialize_if_readable<S: Serializer>(balance: &AtomicU64, into: S) -> Result<S::Ok, S::Error> {
+    match balance.load(Ordering::Relaxed) {
+        UNREADABLE => Err(S::Error::custom("the balance is unreadable")),
+        balance => balance.serialize(into),
+    }
+}
 
 impl StateMachine for Account {
     type Command = u64;
@@ -383,6 +394,76 @@ async fn older_replica_replaces_an_outvoted_survivor() {
     );
     caller.repair(lost, None).await.unwrap();
     assert_right(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repair_avoids_a_survivor_whose_digest_fails_without_a_majority() {
+    let configure = |node: NodeBuilder| {
+        let node = node.configure_manager(|config| config.compare_interval = None);
+        let node = node.shards::<Account>("account", 1).queries::<Account>();
+        node.replicas("account", 4)
+    };
+    let mut cluster = TestCluster::start(5, configure).await.unwrap();
+    let [first, second, intact, damaged] = account(cluster.node(1)).replicas()[..] else {
+        panic!("the shard has four replicas");
+    };
+    let shard = account(cluster.node(damaged));
+    shard.propose(100).await.unwrap();
+    cluster.kill(first).await.unwrap();
+    let falsified = shard.read(|account| account.0.store(UNREADABLE, Ordering::Relaxed));
+    falsified.await.unwrap();
+    drop(shard);
+    let compared = cluster.node(intact).compare_replicas().await.remove(0);
+    let comparison = compared.result.unwrap();
+    assert!(comparison.failed() == [damaged].into() && comparison.outvoted().is_empty());
+    cluster.kill(second).await.unwrap();
+
+    let plan = cluster
+        .node(intact)
+        .plan_repair(&[first, second], None)
+        .await
+        .unwrap();
+    assert_eq!(plan.groups[0].chosen.unwrap().node, Some(intact), "{plan}");
+    assert_eq!(plan.groups[0].outvoted, [damaged].into());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_prefers_any_export_to_an_outvoted_replica() {
+    for is_on_outvoted in [true, false] {
+        let (mut cluster, replicas, _) = with_outvoted_replica(3).await;
+        let [wrong, right, _] = replicas[..] else {
+            panic!("the shard has three replicas");
+        };
+        // The outvoted replica gets the more recent log.
+        cluster.stop(right).await.unwrap();
+        account(cluster.node(wrong)).propose(1).await.unwrap();
+        for node in (1..=5).filter(|&node| node != right) {
+            cluster.kill(node).await.unwrap();
+        }
+        let (recovered, exported) = if is_on_outvoted {
+            (wrong, right)
+        } else {
+            (right, wrong)
+        };
+        let export = cluster.directory(exported).with_extension("export");
+        cluster.builder(exported).export(&export).await.unwrap();
+        let confirm = |report: &RecoveryReport| {
+            let text = report.to_string();
+            text.contains(&format!(
+                "node {wrong} is outvoted or damaged, so the group does not"
+            ))
+        };
+        cluster
+            .builder(recovered)
+            .recover(&[export], confirm)
+            .await
+            .unwrap();
+        cluster.restart(recovered).await.unwrap();
+        let sum = account(cluster.node(recovered))
+            .read(|account| account.query(&()))
+            .await;
+        assert_eq!(sum.unwrap(), 100);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -333,6 +333,12 @@ async fn node_without_a_replica_learns_of_a_dispute_that_has_outlasted_restarts(
 
     node.set_replicas("users", 1).await.unwrap();
     assert!(node.rebalancing().unwrap().is_done());
+    let refused = node.remove_node(replicas[1]).await.unwrap_err();
+    assert_error(
+        &refused,
+        ErrorKind::Rejected,
+        "differs from another replica",
+    );
     let rebuilt = node
         .rebuild_replica_from(&name(), replicas[0], replicas[1])
         .await;

@@ -164,7 +164,8 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
 pub(crate) fn describe_rebalancing(progress: &Rebalancing) -> String {
     let (moving, planned) = (progress.moves.len(), progress.planned);
     let mut text = match progress.is_done() {
-        true => "No replica has to move.".to_owned(),
+        true if progress.held.is_empty() => "No replica has to move.".to_owned(),
+        true => "No replica can move now.".to_owned(),
         false => format!("Replica moves: {moving} in progress, {planned} planned."),
     };
     text += if progress.is_paused {
@@ -175,11 +176,14 @@ pub(crate) fn describe_rebalancing(progress: &Rebalancing) -> String {
     if let Some(node) = progress.awaits_zone {
         text += &format!(" Replicas are not evened out until node {node} has a zone.");
     }
-    if let Some(group) = progress.held.first() {
+    if let Some((group, others)) = progress.held.split_first() {
+        let others = match others.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
         text += &format!(
-            " The replicas of {} groups, including {group}, stay where they are, because they differ \
-             or have failed; see docs/replicas.md.",
-            progress.held.len()
+            " The replicas of {group}{others} stay where they are, because they differ or have failed; \
+             see docs/replicas.md."
         );
     }
     text
@@ -220,10 +224,11 @@ pub(crate) async fn wait_for_balance(session: &Session) -> Result<(), Failure> {
     loop {
         let progress = session.overview().await?.rebalancing;
         let text = describe_rebalancing(&progress);
-        if progress.is_done() {
+        if progress.is_done() && progress.held.is_empty() {
             return session.print(&progress, &text);
         }
-        if (progress.is_paused && progress.moves.is_empty()) || Instant::now() >= deadline {
+        let needs_operator = progress.is_done() || progress.is_paused && progress.moves.is_empty();
+        if needs_operator || Instant::now() >= deadline {
             return Err(Failure::Problem(format!(
                 "The cluster is not balanced. {text}"
             )));

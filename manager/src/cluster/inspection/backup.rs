@@ -3,6 +3,7 @@
 //! Building one snapshot at a time keeps the extra load on the disks low. A group that this node
 //! does not host is read from one of the group's members.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -48,6 +49,7 @@ pub(crate) fn write_backup<'a>(
             began: Some(began),
             groups: state.groups.len(),
             epoch: None,
+            outvoted: BTreeSet::new(),
         };
         let mut groups: Vec<_> = state.groups.iter().collect();
         groups.sort_by_key(|(name, _)| Some(*name) != state.meta.as_ref());

@@ -5,7 +5,7 @@
 //! compared with the source before it votes, and is made again if another leader may have sent it.
 //! The replicas are also compared first, so that nothing is deleted in favour of a damaged source.
 
-use quicraft_transport::NodeId;
+use quicraft_transport::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, ChangeOptions, supervise};
@@ -134,10 +134,19 @@ async fn accept(
         .map_err(|it| refused(it.to_string()))?;
     // If this fails or takes too long, the comparison after the copy is still required.
     let compared = compare::request(&client, halfway_to(deadline)).await.ok();
-    if named.is_none() && is_contradicted(cluster, &client, node).await {
+    if named.is_none() && is_contradicted(cluster, group, client.id(), node).await {
         return Err(refused(
             "the replica has committed entries that its leader lacks, and may hold the only copy of \
              some writes; save them as docs/restore-node.md describes, and then name the source"
+                .into(),
+        ));
+    }
+    if let Some(meta) = state.groups.get(&cluster.meta_name)
+        && is_contradicted(cluster, &cluster.meta_name, GroupId::new(meta.id), node).await
+    {
+        return Err(refused(
+            "the node's replica of the meta group has stopped too; save its writes as \
+             docs/restore-node.md describes, and then replace the node"
                 .into(),
         ));
     }
@@ -173,13 +182,13 @@ async fn accept(
 }
 
 /// Returns whether the replica on `node` holds a [history](crate::plan::history) that its group has left.
-async fn is_contradicted(cluster: &Cluster, group: &GroupClient, node: u64) -> bool {
+async fn is_contradicted(cluster: &Cluster, group: &GroupName, id: GroupId, node: u64) -> bool {
     match NodeId::new(node) {
         Ok(peer) if node != cluster.me() => {
-            let holding = cluster.holding_of(peer, group.name(), group.id().get());
+            let holding = cluster.holding_of(peer, group, id.get());
             holding.await == Ok(Holding::Contradicted)
         }
-        _ => cluster.local.contradictions.contains(group.id()),
+        _ => cluster.local.contradictions.contains(id),
     }
 }
 

@@ -55,6 +55,10 @@ pub struct BackupHeader {
     /// export by a release before 0.1.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
+    /// The IDs of the groups whose replica in an export is outvoted, or has a digest that fails. Releases
+    /// before 0.1.6 do not record them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub outvoted: BTreeSet<u64>,
 }
 
 /// One group in a backup.

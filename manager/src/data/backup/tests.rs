@@ -23,6 +23,7 @@ fn header() -> BackupHeader {
         began: Some(1_000),
         groups: 2,
         epoch: None,
+        outvoted: [].into(),
     }
 }
 

@@ -19,6 +19,13 @@ pub(crate) enum Doubt {
     Failed,
 }
 
+impl Doubt {
+    /// Returns whether the replica is known to be bad, so that a group continues from any other copy.
+    pub(crate) fn is_wrong(self) -> bool {
+        self >= Self::Damaged
+    }
+}
+
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quicraft_transport::task::spawn_blocking_on;
-use quicraft_transport::{GroupId, TransportHandle};
+use quicraft_transport::{GroupId, IncarnationError, StoppedIncarnation, TransportHandle};
 use tokio::time::Instant;
 
 use super::Doubt;
@@ -113,6 +113,10 @@ impl Mismatch {
             Some((node, Doubt::None | Doubt::Disputed)) => {
                 format!("the replica on node {node} {}", Doubt::Disputed)
             }
+            None if self.nodes_with(Doubt::Damaged) == nodes => {
+                let nodes: Vec<_> = nodes.iter().collect();
+                format!("the digest fails on nodes {nodes:?}")
+            }
             _ => describe(&nodes, false),
         }
     }
@@ -128,6 +132,33 @@ fn parse_line(line: &str) -> Option<(GroupId, Doubt)> {
 fn format_line((id, doubt): (&GroupId, &Doubt)) -> Option<String> {
     let (_, suffix) = SUFFIXES.iter().find(|(listed, _)| listed == doubt)?;
     Some(format!("{}{suffix}\n", id.get()))
+}
+
+/// Returns the IDs of the groups whose replicas on a stopped node are outvoted or have a digest that
+/// fails.
+pub(crate) fn wrong_replicas(
+    directory: &StoppedIncarnation,
+) -> Result<BTreeSet<u64>, IncarnationError> {
+    let text = directory.kept(FILE)?.unwrap_or_default();
+    let replicas = text.lines().filter_map(parse_line);
+    let wrong = replicas.filter(|&(_, doubt)| doubt.is_wrong());
+    Ok(wrong.map(|(id, _)| id.get()).collect())
+}
+
+/// Forgets the evidence against the replicas of a stopped node that have been `replaced`.
+pub(crate) fn forget_replicas(
+    directory: &StoppedIncarnation,
+    replaced: &BTreeSet<u64>,
+) -> Result<(), IncarnationError> {
+    let Some(text) = directory.kept(FILE)? else {
+        return Ok(());
+    };
+    let replicas = text.lines().filter_map(parse_line);
+    let kept = replicas.filter(|(id, _)| !replaced.contains(&id.get()));
+    let text: String = kept
+        .filter_map(|(id, doubt)| format_line((&id, &doubt)))
+        .collect();
+    directory.keep(FILE, &text)
 }
 
 impl Findings {
@@ -163,8 +194,8 @@ impl Findings {
         self.cluster().meta.as_ref() == Some(name)
     }
 
-    /// Registers a replica that provides digests. Returns whether it was outvoted when it last ran.
-    pub(crate) fn open(&self, id: GroupId, name: &GroupName) -> bool {
+    /// Registers a replica that provides digests. Returns the evidence against it from its last run.
+    pub(crate) fn open(&self, id: GroupId, name: &GroupName) -> Doubt {
         let mut state = lock(&self.state);
         let replica = Replica {
             name: name.clone(),
@@ -175,7 +206,7 @@ impl Findings {
         let own = state.own.get(&id).copied();
         let doubts = own.into_iter().map(|doubt| (self.me(), doubt));
         state.replace(id, Mismatch::of(name, doubts.collect()));
-        own == Some(Doubt::Outvoted)
+        own.unwrap_or_default()
     }
 
     /// Forgets a replica whose data has been deleted.

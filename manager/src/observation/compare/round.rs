@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::{BoxFuture, join_all};
 use quicraft_storage::Digests;
@@ -51,6 +52,8 @@ pub(crate) struct Participant {
     pub(crate) findings: Arc<Findings>,
     /// Held while this node runs a comparison as the leader.
     leading: Mutex<()>,
+    /// Whether this replica has taken part in a comparison since it was opened.
+    has_taken_part: AtomicBool,
     /// The index of the latest comparison that has been concluded.
     concluded: Mutex<u64>,
 }
@@ -66,10 +69,13 @@ impl Participant {
             digests,
             findings: Arc::clone(findings),
             leading: Mutex::new(()),
+            has_taken_part: AtomicBool::new(false),
             concluded: Mutex::new(0),
         };
-        if this.digests.is_some() {
-            this.set_outvoted(this.findings.open(this.origin.id, &this.origin.name));
+        if let Some(digests) = &this.digests {
+            let doubt = this.findings.open(this.origin.id, &this.origin.name);
+            this.origin.set_outvoted(doubt == Doubt::Outvoted);
+            digests.set_suspect(doubt.is_wrong());
         }
         this
     }
@@ -207,8 +213,12 @@ impl Participant {
     /// Takes one step of a comparison on this replica.
     async fn serve(&self, step: &Step, deadline: Instant) -> Response {
         let digests = self.digests.as_ref().ok_or(NO_DIGEST)?;
+        if self.origin.is_contradicted() {
+            return Err("it has stopped, because its leader has contradicted it".to_owned());
+        }
         match step {
             Step::Prepare { after } => {
+                self.has_taken_part.store(true, Ordering::Relaxed);
                 // This comparison spoils an earlier one, so it must not miss a digest that is failing.
                 let patience = self.origin.config.ask_timeout * 3 / 4;
                 drop(timeout(patience, digests.taken()).await);
@@ -216,6 +226,8 @@ impl Participant {
                 digests.request(*after).then_some(None).ok_or_else(is_busy)
             }
             Step::Collect => self.collect(digests, deadline).await.map(Some),
+            // The result concerns an earlier replica, which may have been rebuilt since.
+            Step::Conclude(_) if !self.has_taken_part.load(Ordering::Relaxed) => Ok(None),
             Step::Conclude(comparison) => {
                 let mut concluded = self.concluded.lock().await;
                 // A result that has been delayed must not replace a newer one.
@@ -235,7 +247,8 @@ impl Participant {
                 let _concluded = self.concluded.lock().await;
                 self.findings.trust(self.origin.id, node);
                 if node == self.origin.me() {
-                    self.set_outvoted(false);
+                    self.origin.set_outvoted(false);
+                    digests.set_suspect(false);
                 }
                 self.findings.store().await;
                 Ok(None)
@@ -261,11 +274,12 @@ impl Participant {
         Ok((taken.index, ReplicaDigest { release, value }))
     }
 
-    fn set_outvoted(&self, is_outvoted: bool) {
-        self.origin.set_outvoted(is_outvoted);
-        if let Some(digests) = &self.digests {
-            digests.set_suspect(is_outvoted);
-        }
+    /// Returns whether this replica is outvoted, or its digest fails.
+    pub(crate) fn is_wrong(&self) -> bool {
+        let doubts = self.findings.doubts_in(self.origin.id);
+        doubts
+            .get(&self.origin.me())
+            .is_some_and(|doubt| doubt.is_wrong())
     }
 }
 

@@ -17,7 +17,9 @@ impl Model<'_> {
         let from = departing.min_by_key(|&voter| Reverse(self.rank(group, voter).as_holder()));
         let change = if staying < group.count {
             let cost = |&to: &usize| (self.penalty(group, (from, Some(to))), self.cost(group, to));
-            (from, Some(self.receivers(group).min_by_key(cost)?))
+            let receivers = self.receivers(group);
+            let possible = receivers.filter(|&to| self.is_possible(group, (from, Some(to))));
+            (from, Some(possible.min_by_key(cost)?))
         } else if group.kind == Kind::Factor {
             (Some(from?), None)
         } else {

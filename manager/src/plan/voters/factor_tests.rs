@@ -246,6 +246,16 @@ fn drained_node_whose_removal_was_deferred_leaves_with_the_next_voter() {
 }
 
 #[test]
+fn drained_node_in_a_zone_of_its_own_holds_up_no_missing_replica() {
+    let (meta, _) = one_shard(4, 1);
+    set_zones(&meta, |node| node / 4);
+    drain(&meta, 4);
+    final_voters(&meta, &Table::default());
+    set_factor(&meta, "orders", 3);
+    assert_eq!(final_voters(&meta, &Table::default()).len(), 3);
+}
+
+#[test]
 fn drained_node_is_the_last_to_receive_a_replica() {
     let (meta, _) = one_shard(5, 4);
     drain(&meta, 4);

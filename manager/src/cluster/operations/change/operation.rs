@@ -15,7 +15,7 @@ use crate::data::error::ClusterError;
 use crate::data::meta::{MetaCommand, MetaRefusal, MetaState};
 use crate::data::operations::{Intent, OperationCommand, Outcome, Stage};
 use crate::observation::compare::Doubt;
-use crate::plan::rank::Rank;
+use crate::plan::rank::{Rank, relying_on};
 
 /// Decides whether an operation may begin in the given state.
 type Check = for<'a> fn(
@@ -43,6 +43,7 @@ impl Change<'_> {
         if !matches!(intent, Intent::Drain { .. }) {
             self.check_own_state(&state)?;
         }
+        self.check_replicas(&state, intent)?;
         let commands = intent.commands(Stage::Begun, &state)?;
         while self.operation.is_none() {
             check(self, &state, intent).await?;
@@ -83,6 +84,25 @@ impl Change<'_> {
                 )))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Refuses to begin a removal that might delete the only right state of a group. Its steps would wait,
+    /// but only until the node happened to restart.
+    fn check_replicas(&self, state: &MetaState, intent: &Intent) -> Result<(), MetaRefusal> {
+        let (&Intent::Remove { node } | &Intent::Replace { old: node, .. }) = intent else {
+            return Ok(());
+        };
+        let mut running = state.operations.running.iter();
+        if running.any(|operation| operation.intent == *intent) {
+            return Ok(());
+        }
+        match relying_on(state, &self.cluster.peers().table(), node) {
+            Some((group, doubt)) => Err(MetaRefusal::Invalid(format!(
+                "cannot {intent}, because the best other replica of {group} {doubt}; rebuild the wrong \
+                 replicas first (docs/replicas.md), or stop node {node} to give up its replica"
+            ))),
+            None => Ok(()),
         }
     }
 

@@ -17,6 +17,7 @@ use crate::data::data_loss::{GroupCopy, GroupRecovery, data_loss};
 use crate::data::health::nodes;
 use crate::data::meta::{GroupRecord, MetaState, NodeStanding};
 use crate::group::NewestLogs;
+use crate::observation::compare::Doubt;
 use crate::observation::peers::{Table, Trouble};
 use crate::plan::repair::{Candidate, ReplicaState, Survivor, Verdict, choose_source, judge};
 
@@ -126,7 +127,7 @@ impl Survey<'_> {
                 Verdict::Lost(failed) => {
                     // An older source would not overwrite the more recent log of an outvoted replica.
                     let avoids_outvoted = self.state.has_final_repairs();
-                    let candidates = replicas.candidates(record, backup, avoids_outvoted);
+                    let candidates = replicas.candidates(record, &table, backup, avoids_outvoted);
                     let mut lost = replicas.describe(name, &candidates);
                     match self.give_up(&replicas, &mut lost.report, &failed) {
                         Ok(()) => findings.lost.push(lost),
@@ -338,6 +339,7 @@ impl<'a> Replicas<'a> {
     fn candidates(
         &self,
         record: &GroupRecord,
+        table: &Table,
         backup: Option<&GroupHead>,
         avoids_outvoted: bool,
     ) -> Vec<Candidate> {
@@ -351,6 +353,7 @@ impl<'a> Replicas<'a> {
                 copy: GroupCopy { node, last_index },
                 rank,
                 is_outvoted: is_outvoted && avoids_outvoted,
+                is_disputed: node.is_some_and(|node| table.doubt(node, self.id) == Doubt::Disputed),
                 is_recorded: node.is_some_and(|it| record.role(it).is_some()),
             })
         };
@@ -391,6 +394,11 @@ impl<'a> Replicas<'a> {
                 loss: data_loss(voters, &intact, chosen),
                 copies: candidates.iter().map(|it| it.copy).collect(),
                 outvoted: outvoted.map(|it| it.0).collect(),
+                disputed: candidates
+                    .iter()
+                    .filter(|candidate| candidate.is_disputed)
+                    .filter_map(|candidate| candidate.copy.node)
+                    .collect(),
                 failed: None,
                 chosen,
                 deleted: None,
