@@ -169,8 +169,8 @@ fn describe(revoked: &Revoked, open: &OpenAuthority, report: &mut Report) {
         let valid = serials(valid.filter(|entry| entry.is_valid(now)));
         report.line(if valid.is_empty() {
             format!(
-                "node {node} has no valid certificate left; if it should keep running, give it a \
-                 new key with `quicraft-certs node issue --overwrite`"
+                "node {node} has no valid certificate left in the record; if it should keep running, \
+                 give it a new key with `quicraft-certs node issue --overwrite`"
             )
         } else {
             format!(
