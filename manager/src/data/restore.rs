@@ -35,6 +35,12 @@ pub enum RestoreOutcome {
         /// The node that has the most recent log.
         node: u64,
     },
+    /// The node with the most recent log has gone since the call. Another call gives up the writes that
+    /// only that node holds.
+    AwaitsSource {
+        /// The node that has the most recent log, or `None` if that is the group's former leader.
+        node: Option<u64>,
+    },
     /// A running node may have a more recent log, but has not described it.
     AwaitsResponse {
         /// The node that has not responded.
@@ -53,6 +59,13 @@ pub enum RestoreOutcome {
     },
     /// The replica had not decided when the deadline passed.
     Undecided,
+}
+
+impl RestoreOutcome {
+    /// Returns whether the group may stay without a leader until the operator acts.
+    pub(crate) const fn is_blocked(&self) -> bool {
+        !matches!(self, Self::Led | Self::Continues { .. })
+    }
 }
 
 impl fmt::Display for RestoreOutcome {
@@ -74,6 +87,16 @@ impl fmt::Display for RestoreOutcome {
                 "waiting for node {node}, which has the most recent log but was restored too; run \
                  `quicraft finish-restore` on that node"
             ),
+            Self::AwaitsSource { node } => {
+                match node {
+                    Some(node) => write!(f, "waiting for node {node}")?,
+                    None => f.write_str("waiting for the former leader")?,
+                }
+                f.write_str(
+                    ", which has the most recent log; start it, or run `quicraft finish-restore` \
+                     again to give up the writes that only it holds",
+                )
+            }
             Self::AwaitsResponse { node } => write!(
                 f,
                 "waiting for node {node} to describe its log; if this lasts, see its status, or \

@@ -1,5 +1,6 @@
 //! Chooses the term in which a group continues without its majority. [`history`] explains why that
-//! term is far above the group's last one.
+//! term is far above the group's last one. A restored replica also uses this module to give up a
+//! leadership that no other voter could take over.
 
 use std::iter::successors;
 
@@ -56,16 +57,35 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let Some(term) = self.fork_terms(C::Term::default()).next() else {
             return Ok(false);
         };
-        let state = self.server_now.borrow_watched().state;
         let other = self.voter_ids().find(|id| id != self.node_id());
-        // openraft gives up a leadership or a campaign only for the vote of another node.
-        if matches!(state, ServerState::Leader | ServerState::Candidate)
-            && let Some(other) = other
+        if let Some(other) = other.filter(|_| self.competes())
             && !self.grant_vote(term, other).await?
         {
             return Ok(false);
         }
         self.grant_vote(term.next(), self.node_id().clone()).await
+    }
+
+    /// Tries to end the replica's leadership or campaign, and returns whether it had one. `other` is any
+    /// other node. A replica that is still bootstrapping its group carries on.
+    pub(crate) async fn abdicate(&self, other: u64) -> bool {
+        let has_history = self.now.borrow_watched().local_committed.is_some();
+        if !has_history || !self.competes() {
+            return false;
+        }
+        let term = self.now.borrow_watched().current_term.next();
+        if let Ok(other) = self.id_of(other) {
+            // The caller finds out with its next call whether this has failed.
+            drop(self.grant_vote(term, other).await);
+        }
+        true
+    }
+
+    /// Returns whether the replica leads or campaigns. openraft gives up either only for the vote of
+    /// another node.
+    fn competes(&self) -> bool {
+        let state = self.server_now.borrow_watched().state;
+        matches!(state, ServerState::Leader | ServerState::Candidate)
     }
 
     /// Stores a vote for `candidate` in `term`, regardless of the current leader's lease.

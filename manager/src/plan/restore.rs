@@ -40,12 +40,21 @@ pub(crate) struct Permission<L> {
     pub(crate) may_campaign: bool,
 }
 
-/// Returns the outcome for the replica `own` on the node `me`. Without a permission, the replica
-/// neither votes nor starts elections.
+/// The end of the most recent log that a replica has found since the operator's latest request.
+#[derive(Clone, Debug)]
+pub(crate) struct Sighting<L> {
+    pub(crate) last: L,
+    /// The node that has the log. A leader reports its log without naming itself.
+    pub(crate) node: Option<u64>,
+}
+
+/// Returns the outcome for the replica `own` on the node `me`, and updates the most recent log that it
+/// has `seen`. Without a permission, the replica neither votes nor starts elections.
 pub(crate) fn decide<L: Ord + Clone>(
     me: u64,
     own: &Replica<L>,
     findings: &BTreeMap<u64, Finding<L>>,
+    seen: &mut Option<Sighting<L>>,
 ) -> (RestoreOutcome, Option<Permission<L>>) {
     let mut source = me;
     let mut newest = own;
@@ -67,10 +76,30 @@ pub(crate) fn decide<L: Ord + Clone>(
         }
     }
 
+    let last = newest.history.last.as_ref().map(|entry| entry.id.clone());
+    // The operator has been told that this log survives, so a short outage must not lose it.
+    if let Some(seen) = seen
+        .as_ref()
+        .filter(|seen| Some(&seen.last) > last.as_ref())
+    {
+        let permission = Permission {
+            newest: Some(seen.last.clone()),
+            may_campaign: false,
+        };
+        return (
+            RestoreOutcome::AwaitsSource { node: seen.node },
+            Some(permission),
+        );
+    }
+    *seen = last.clone().map(|last| Sighting {
+        last,
+        node: Some(source),
+    });
+
     let others = || newest.voters.iter().copied().filter(|&node| node != me);
     let outdated = others().find(|node| matches!(findings.get(node), Some(Finding::Outdated)));
     let permission = Permission {
-        newest: newest.history.last.as_ref().map(|entry| entry.id.clone()),
+        newest: last,
         may_campaign: source == me && outdated.is_none(),
     };
     let outcome = if let Some(node) = outdated {
@@ -108,7 +137,12 @@ mod tests {
 
     /// Decides for node 2, given the findings about nodes 1 and 3.
     fn decided(first: Finding<Id>, third: Finding<Id>) -> (RestoreOutcome, Option<Permission<Id>>) {
-        decide(2, &replica(OWN, false), &[(1, first), (3, third)].into())
+        decide(
+            2,
+            &replica(OWN, false),
+            &[(1, first), (3, third)].into(),
+            &mut None,
+        )
     }
 
     fn permitted(newest: Id, may_campaign: bool) -> Option<Permission<Id>> {
@@ -133,6 +167,20 @@ mod tests {
             decided(voter(OWN), restored),
             (
                 RestoreOutcome::AwaitsRestored { node: 3 },
+                permitted(NEWER, false)
+            )
+        );
+    }
+
+    #[test]
+    fn replica_waits_for_the_most_recent_voter_that_it_has_seen() {
+        let own = replica(OWN, false);
+        let mut seen = None;
+        decide(2, &own, &[(1, voter(NEWER))].into(), &mut seen);
+        assert_eq!(
+            decide(2, &own, &[(1, Finding::Absent)].into(), &mut seen),
+            (
+                RestoreOutcome::AwaitsSource { node: Some(1) },
                 permitted(NEWER, false)
             )
         );

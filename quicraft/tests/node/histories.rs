@@ -96,6 +96,20 @@ async fn copy_directory(cluster: &mut TestCluster, node: u64) -> PathBuf {
     copy
 }
 
+/// Kills some nodes, starts them on their `copies`, and waits until they have been refused.
+async fn restore(cluster: &mut TestCluster, copies: Vec<(u64, PathBuf)>) {
+    for (node, _) in &copies {
+        cluster.kill(*node).await.unwrap();
+    }
+    for (node, copy) in copies {
+        fs::remove_dir_all(cluster.directory(node)).unwrap();
+        fs::rename(copy, cluster.directory(node)).unwrap();
+        cluster.restart(node).await.unwrap();
+        let state = cluster.node(node).transport().restore_state();
+        eventually(|| *state.borrow() == RestoreState::Behind).await;
+    }
+}
+
 fn forget(node: &Node, peers: &[u64]) {
     for &peer in peers {
         let peer = NodeId::new(peer).unwrap();
@@ -117,16 +131,7 @@ async fn forked_without_node_1() -> TestCluster {
     }
     add(cluster.node(1), 10).await;
     cluster.compare_replicas().await.unwrap();
-    for node in [2, 3] {
-        cluster.kill(node).await.unwrap();
-    }
-    for (node, copy) in copies {
-        fs::remove_dir_all(cluster.directory(node)).unwrap();
-        fs::rename(copy, cluster.directory(node)).unwrap();
-        cluster.restart(node).await.unwrap();
-        let state = cluster.node(node).transport().restore_state();
-        eventually(|| *state.borrow() == RestoreState::Behind).await;
-    }
+    restore(&mut cluster, copies).await;
     cluster.stop(1).await.unwrap();
     forget(cluster.node(2), &[3]);
     forget(cluster.node(3), &[2]);
@@ -159,7 +164,9 @@ async fn contradicted_replica_is_rebuilt_only_from_a_named_source_and_can_be_rec
         ErrorKind::Rejected,
         "the only copy of some writes",
     );
-    assert_eq!(add(cluster.node(3), 1).await, 3);
+    assert_eq!(add(cluster.node(3), 40).await, 42);
+    let backup = cluster.directory(2).with_extension("backup");
+    cluster.node(2).backup(&backup).await.unwrap();
 
     for node in 1..=3 {
         cluster.kill(node).await.unwrap();
@@ -176,7 +183,51 @@ async fn contradicted_replica_is_rebuilt_only_from_a_named_source_and_can_be_rec
         ErrorKind::Rejected,
         "lacks writes that node 1 has applied",
     );
+    // The snapshot in this backup is from beyond the replica's log.
+    let mixed = cluster.builder(1).recover(&[backup], |_| true).await;
+    assert_error(
+        &mixed.unwrap_err(),
+        ErrorKind::Rejected,
+        "lacks writes that node 1 has applied",
+    );
     cluster.builder(1).recover(&[], |_| true).await.unwrap();
     cluster.restart(1).await.unwrap();
     assert_eq!(add(cluster.node(1), 1).await, 12);
+}
+
+/// In their copies, both restored nodes have left the shard, so they rejoin it without a leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_restore_lets_a_node_vote_in_a_shard_that_its_copy_has_left() {
+    let configure = |node: NodeBuilder| node.shards::<Tally>("tally", 1).replicas("tally", 3);
+    let mut cluster = TestCluster::start(3, configure).await.unwrap();
+    cluster.node(1).set_replicas("tally", 1).await.unwrap();
+    cluster.wait_until_balanced().await.unwrap();
+    let intact = shard(cluster.node(1)).replicas()[0];
+    let restored: Vec<_> = (1..=3).filter(|&node| node != intact).collect();
+    let mut copies = Vec::new();
+    for &node in &restored {
+        copies.push((node, copy_directory(&mut cluster, node).await));
+    }
+    cluster.node(1).set_replicas("tally", 3).await.unwrap();
+    cluster.wait_until_balanced().await.unwrap();
+    add(cluster.node(intact), 10).await;
+
+    restore(&mut cluster, copies).await;
+    for node in 1..=3 {
+        let peers: Vec<_> = restored
+            .iter()
+            .copied()
+            .filter(|&peer| peer != node)
+            .collect();
+        forget(cluster.node(node), &peers);
+    }
+    for &node in &restored {
+        let manager = cluster.node(node).manager();
+        manager
+            .finish_restore(Instant::now() + PATIENCE)
+            .await
+            .unwrap();
+    }
+    assert_eq!(add(cluster.node(intact), 1).await, 11);
+    cluster.shutdown().await.unwrap();
 }

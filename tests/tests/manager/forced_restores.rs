@@ -11,17 +11,16 @@ const TIMINGS: [Timing; 2] = [Timing::Fixed, Timing::Adaptive];
 /// The number of writes that only node 1 still has after the restore.
 const LOST_WRITES: usize = 5;
 
-/// Returns a cluster in which node 1 refuses nodes 2 and 3, which lack its latest writes.
-async fn restored_majority(timing: Timing) -> ManagedCluster {
+/// Returns a cluster whose nodes 2 and 3 are down, and have data that lacks the latest writes of node 1.
+async fn with_outdated_copies(timing: Timing) -> ManagedCluster {
     let spec = ManagedSpec::new(1..=3, 1).with_manager(|config| config.timing = timing);
     let mut cluster = ManagedCluster::formed(spec).await;
     cluster.try_write(1, "old").await.unwrap();
-    let mut backups = Vec::new();
-    for node in [2, 3] {
-        backups.push((node, cluster.back_up(node).await));
-        cluster.all_formed().await;
-        until!(is_linked(&cluster, 1, node));
-    }
+    cluster.crash_all(&[2, 3]);
+    let backups = [2, 3].map(|node| (node, cluster.host(node).back_up()));
+    cluster.begin_all(&[2, 3]).await;
+    cluster.all_formed().await;
+    until!(is_linked(&cluster, 1, 2) && is_linked(&cluster, 1, 3));
     for _ in 0..LOST_WRITES {
         cluster.try_write(1, "acknowledged").await.unwrap();
     }
@@ -29,10 +28,22 @@ async fn restored_majority(timing: Timing) -> ManagedCluster {
     cluster.crash_all(&[2, 3]);
     for (node, backup) in &backups {
         cluster.host(*node).restore(backup);
-        cluster.begin(*node).await;
-        until!(*cluster.node(*node).transport.restore_state().borrow() == RestoreState::Behind);
     }
     cluster
+}
+
+/// Returns a cluster in which node 1 refuses nodes 2 and 3, which lack its latest writes.
+async fn restored_majority(timing: Timing) -> ManagedCluster {
+    let mut cluster = with_outdated_copies(timing).await;
+    for node in [2, 3] {
+        cluster.begin(node).await;
+        until!(restore_state(&cluster, node) == RestoreState::Behind);
+    }
+    cluster
+}
+
+fn restore_state(cluster: &ManagedCluster, node: u64) -> RestoreState {
+    *cluster.node(node).transport.restore_state().borrow()
 }
 
 fn is_linked(cluster: &ManagedCluster, node: u64, peer: u64) -> bool {
@@ -125,6 +136,39 @@ async fn restart_after_finishing_does_not_let_the_restored_majority_outvote_a_vo
 }
 
 #[tokio::test(start_paused = true)]
+async fn voter_with_the_most_recent_log_is_given_up_only_by_another_request() {
+    for is_repeated in [false, true] {
+        let mut cluster = restored_majority(Timing::Fixed).await;
+        forget(&cluster, &[1, 2, 3]).await;
+        cluster
+            .replica(1)
+            .group
+            .raft()
+            .runtime_config()
+            .elect(false);
+        join!(finish(&cluster, 2), finish(&cluster, 3));
+        cluster.crash(1);
+        sleep(20 * SECOND).await;
+        cluster.try_write(2, "too early").await.unwrap_err();
+        assert!(
+            cluster
+                .manager(2)
+                .health()
+                .reasons
+                .contains(&Reason::Restored)
+        );
+        if is_repeated {
+            let (second, _) = join!(finish(&cluster, 2), finish(&cluster, 3));
+            assert_matches!(second, RestoreOutcome::Continues { missing, .. } if missing == [1].into());
+            until!(cluster.try_write(2, "later").await.is_ok());
+        } else {
+            cluster.begin(1).await;
+            assert_nothing_is_lost(&cluster).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn restore_is_not_finished_on_a_node_that_is_healthy_or_still_refused() {
     let cluster = restored_majority(Timing::Adaptive).await;
     let healthy = cluster.manager(1).finish_restore(soon()).await;
@@ -140,6 +184,55 @@ async fn restore_is_not_finished_on_a_node_that_is_healthy_or_still_refused() {
     cluster.try_write(2, "too early").await.unwrap_err();
     forget(&cluster, &[1, 2, 3]).await;
     assert_nothing_is_lost(&cluster).await;
+}
+
+/// Protocol rule M20: the restored nodes have elected a leader before node 1 could refuse them.
+#[tokio::test(start_paused = true)]
+async fn leader_of_an_undetected_restore_steps_down_once_it_is_refused() {
+    for timing in TIMINGS {
+        let mut cluster = with_outdated_copies(timing).await;
+        cluster.crash(1);
+        // The copies are from the same moment, so they admit each other.
+        cluster.begin_all(&[2, 3]).await;
+        until!(cluster.node(2).leader(&orders(0)).is_some());
+        until!(cluster.read(2).await.is_ok());
+
+        cluster.begin(1).await;
+        for node in [2, 3] {
+            until!(restore_state(&cluster, node) == RestoreState::Behind);
+        }
+        forget(&cluster, &[1, 2, 3]).await;
+        cluster.try_write(2, "too early").await.unwrap_err();
+        assert!(cluster.read(2).await.is_err() && !is_contradicted(&cluster, 1));
+        assert_eq!(restore_state(&cluster, 2), RestoreState::Behind);
+    }
+}
+
+/// Protocol rule A10: the refusals of node 1 concern a restore that is over.
+#[tokio::test(start_paused = true)]
+async fn node_that_has_missed_a_restore_does_not_stop_the_majority() {
+    let mut cluster = restored_majority(Timing::Adaptive).await;
+    cluster.crash(1);
+    forget(&cluster, &[2, 3]).await;
+    for node in [2, 3] {
+        until!(cluster.manager(node).finish_restore(soon()).await.is_ok());
+    }
+    until!(cluster.try_write(2, "later").await.is_ok());
+    for node in [2, 3] {
+        cluster.restart(node).await;
+        until!(cluster.node(node).leader(&orders(0)).is_some());
+        until!(cluster.try_write(node, "later").await.is_ok());
+    }
+
+    cluster.begin(1).await;
+    for node in [2, 3] {
+        let refusal = || cluster.node(node).link(1).last_refusal;
+        until!(refusal().is_some_and(|refusal| refusal.by_peer));
+        assert_eq!(restore_state(&cluster, node), RestoreState::Undetected);
+    }
+    cluster.try_write(2, "without node 1").await.unwrap();
+    forget(&cluster, &[1]).await;
+    until!(is_contradicted(&cluster, 1));
 }
 
 /// Protocol rule M21: the group has continued without the only holder of some writes.

@@ -16,7 +16,7 @@ impl RaftManager {
     /// first. The decision lasts until the node has caught up, even if it restarts.
     ///
     /// Returns once every group has decided how it proceeds, or at `deadline`. The call can be repeated
-    /// to see the current outcomes.
+    /// to see the current outcomes. It then gives up the voters that have disconnected since.
     ///
     /// # Errors
     ///

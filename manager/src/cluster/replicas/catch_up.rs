@@ -9,11 +9,10 @@ use openraft::RaftTypeConfig;
 use openraft::raft::linearizable_read::ReadLogId;
 use openraft::storage::RaftStateMachine;
 use quicraft_transport::{GroupId, NodeId};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::cluster::records::inventory::{Inventory, Record};
-use crate::data::restore::RestoreOutcome;
 use crate::group::{Group, InCluster, Left, RestorePhase, Returned};
 use crate::{GroupName, RemoteGroup};
 
@@ -143,26 +142,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         }
     }
 
-    /// Catches up with a leader, and helps to elect one for as long as there is none.
-    async fn elect_leader(&self, returned: &Returned<C>) {
-        self.update_elections();
-        let mut has_forked = false;
-        while !returned.has_caught_up() {
-            if let Ok(point) = self.ask_floor().await {
-                returned.told(&point);
-                self.report_outcome(RestoreOutcome::Led);
-                // The leader may fail before it has sent the entries.
-                let reached = timeout_at(self.cluster.ask_deadline(), self.reach_floor(returned));
-                if reached.await == Ok(false) {
-                    return;
-                }
-            } else {
-                self.support_newest_log(returned, &mut has_forked).await;
-                self.cluster.pause().await;
-            }
-        }
-    }
-
     /// Lets this node start elections in the group if, and only if, its restrictions allow that.
     pub(super) fn update_elections(&self) {
         let raft = &self.group.inner.raft;
@@ -218,7 +197,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
 
     /// Asks the group's leader for this node's floor, which is the log entry that the node must
     /// reach to act as an ordinary member again.
-    async fn ask_floor(&self) -> Result<ReadLogId<C>, String> {
+    pub(super) async fn ask_floor(&self) -> Result<ReadLogId<C>, String> {
         let cluster = &self.cluster;
         let (name, id) = (self.group.name(), self.group.id());
         // The applied state may not list the current voters, so any node may be the leader.
@@ -229,13 +208,30 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             nodes.into_iter().map(NodeId::get).collect()
         };
         let remote = RemoteGroup::<C>::new(cluster.directory.client(name.clone(), id, everyone));
+        self.give_up_leadership().await?;
         let point = remote.read_point(cluster.ask_deadline()).await;
+        // An election may have been in flight.
+        self.give_up_leadership().await?;
         point.map_err(|error| error.to_string())
+    }
+
+    /// Ends a leadership that this node has won before its restore was detected, and fails if there
+    /// was one. It may have been elected by other restored nodes, or by a membership that has changed since.
+    async fn give_up_leadership(&self) -> Result<(), String> {
+        let raft = &self.group.inner.raft;
+        let restore = raft.restrictions.restore.as_ref();
+        if restore.is_some_and(Returned::is_unknown)
+            && let Some(other) = self.cluster.other_members().pop_first()
+            && raft.abdicate(other.get()).await
+        {
+            return Err("it was leading the group from its outdated copy".to_owned());
+        }
+        Ok(())
     }
 
     /// Waits until this node's log is durable up to the floor, the entry that the node must reach
     /// to act as an ordinary member again. Returns `false` if the group stops first.
-    async fn reach_floor(&self, returned: &Returned<C>) -> bool {
+    pub(super) async fn reach_floor(&self, returned: &Returned<C>) -> bool {
         let mut log = self.group.raft().watch_log_progress();
         while !returned.campaigns() {
             let reached = log.wait_until(|flushed| {

@@ -2,11 +2,13 @@
 //! module gathers the facts for [`decide`], and carries out its decision.
 
 use std::collections::BTreeMap;
+use std::mem;
 
 use futures_util::future::join_all;
 use openraft::RaftTypeConfig;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::LogIdOf;
+use tokio::time::timeout_at;
 
 use super::catch_up::CatchUp;
 use super::holdings::{Holding, Unanswered};
@@ -14,12 +16,53 @@ use crate::data::backup::{RaftHead, decode};
 use crate::data::restore::RestoreOutcome;
 use crate::group::Returned;
 use crate::plan::repair::ReplicaState;
-use crate::plan::restore::{Finding, Replica, decide};
+use crate::plan::restore::{Finding, Replica, Sighting, decide};
+
+/// The facts that a replica keeps from one decision to the next.
+struct Election<L> {
+    /// Whether the replica has entered the term of the fork.
+    has_forked: bool,
+    seen: Option<Sighting<L>>,
+    /// The number of the operator's requests that `seen` belongs to.
+    requests: u64,
+}
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
+    /// Catches up with a leader, and helps to elect one for as long as there is none.
+    pub(super) async fn elect_leader(&self, returned: &Returned<C>) {
+        self.update_elections();
+        let mut election = Election {
+            has_forked: false,
+            seen: None,
+            requests: self.cluster.progress.restore.requests(),
+        };
+        while !returned.has_caught_up() {
+            let Ok(point) = self.ask_floor().await else {
+                self.support_newest_log(returned, &mut election).await;
+                self.cluster.pause().await;
+                continue;
+            };
+            returned.told(&point);
+            self.report_outcome(RestoreOutcome::Led);
+            election.seen = Some(Sighting {
+                last: point.log_id().clone(),
+                node: None,
+            });
+            // The leader may fail before it has sent the entries.
+            let reached = timeout_at(self.cluster.ask_deadline(), self.reach_floor(returned));
+            if reached.await == Ok(false) {
+                return;
+            }
+        }
+    }
+
     /// Compares the local log with those of the connected voters, and lets the replica support the
-    /// most recent one. `has_forked` records that the replica has entered the term of the fork.
-    pub(super) async fn support_newest_log(&self, returned: &Returned<C>, has_forked: &mut bool) {
+    /// most recent one.
+    async fn support_newest_log(
+        &self,
+        returned: &Returned<C>,
+        election: &mut Election<LogIdOf<C>>,
+    ) {
         let cluster = &self.cluster;
         let raft = &self.group.inner.raft;
         let asked = cluster.other_members().into_iter().map(|node| async move {
@@ -40,15 +83,19 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             .into_iter()
             .map(|(node, holding)| (node.get(), finding::<C>(node.get(), holding)))
             .collect();
-        let (outcome, permission) = decide(cluster.me(), &own, &findings);
+        let requests = cluster.progress.restore.requests();
+        if mem::replace(&mut election.requests, requests) != requests {
+            election.seen = None;
+        }
+        let (outcome, permission) = decide(cluster.me(), &own, &findings, &mut election.seen);
 
         // A group without any log has no history to leave, and must stay empty for its bootstrap.
         let forks = permission
             .as_ref()
             .is_some_and(|permission| permission.newest.is_some());
-        if forks && !*has_forked {
-            *has_forked = raft.enter_fork_term().await.unwrap_or(false);
-            if !*has_forked {
+        if forks && !election.has_forked {
+            election.has_forked = raft.enter_fork_term().await.unwrap_or(false);
+            if !election.has_forked {
                 return;
             }
         }
@@ -58,7 +105,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     }
 
     /// Publishes the `outcome` for the operator, and logs it if it is new.
-    pub(super) fn report_outcome(&self, outcome: RestoreOutcome) {
+    fn report_outcome(&self, outcome: RestoreOutcome) {
         let cluster = &self.cluster;
         let group = self.group.name();
         let id = self.group.id().get();
@@ -97,7 +144,10 @@ fn finding<C: RaftTypeConfig>(
 ) -> Finding<LogIdOf<C>> {
     match holding {
         Ok(Holding::Running(state)) => match replica::<C>(&state) {
-            Some(replica) if replica.voters.contains(&node) => Finding::Voter(replica),
+            // An empty replica does not know that it votes.
+            Some(replica) if replica.voters.contains(&node) || replica.history.last.is_none() => {
+                Finding::Voter(replica)
+            }
             Some(_) => Finding::NoVoter,
             None => Finding::Silent,
         },

@@ -106,6 +106,7 @@ pub(crate) async fn force(
         return Err(FinishRestoreError::Refused { node, peers });
     }
 
+    restore.record_request();
     cluster.transport().finish_restore();
     tracing::warn!(target: "quicraft::cluster", node, "an operator has finished the restore");
     let running = cluster.local.running().into_iter();

@@ -68,16 +68,22 @@ impl<C: RaftTypeConfig> Restrictions<C> {
 
     /// Makes the node an ordinary member, because a repair has declared its log to be the group's.
     pub(super) fn lift(&self) {
-        for returned in self
-            .each()
-            .filter(|returned| returned.standing() != Standing::Whole)
-        {
-            *lock(&returned.standing) = Standing::Whole;
+        for returned in self.rejoin.iter().chain(&self.restore) {
+            if returned.standing() != Standing::Whole {
+                *lock(&returned.standing) = Standing::Whole;
+            }
         }
     }
 
+    /// Returns the restrictions that apply now. An operator's permission covers all entries that the
+    /// node has lost, including those that it deleted when it left the group.
     fn each(&self) -> impl Iterator<Item = &Returned<C>> {
-        self.rejoin.iter().chain(&self.restore)
+        let is_permitted = || {
+            let standing = self.restore.as_ref().map(Returned::standing);
+            matches!(standing, Some(Standing::Permitted(_)))
+        };
+        let rejoin = self.rejoin.as_ref().filter(|_| !is_permitted());
+        rejoin.into_iter().chain(&self.restore)
     }
 }
 

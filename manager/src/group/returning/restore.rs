@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quicraft_transport::RestoreState;
 use tokio::sync::watch;
@@ -35,6 +36,8 @@ pub(crate) struct Restore {
     ended_in: watch::Sender<Option<RestoreState>>,
     /// The IDs of the groups in which this node has caught up with the leader.
     caught_up: Mutex<BTreeSet<u64>>,
+    /// The number of times that an operator has asked to finish the restore.
+    requests: AtomicU64,
     /// The latest decision of each group after the restore was forced, by group ID.
     pub(crate) outcomes: watch::Sender<BTreeMap<u64, RestoreOutcome>>,
 }
@@ -53,6 +56,7 @@ impl Restore {
             caught_up: Mutex::default(),
             resumed,
             ended_in: watch::Sender::default(),
+            requests: AtomicU64::new(0),
             outcomes: watch::Sender::default(),
         }
     }
@@ -75,6 +79,32 @@ impl Restore {
             return RestorePhase::Normal;
         }
         self.phase()
+    }
+
+    /// Returns whether the node waits for a leader, or for an operator, in at least one group.
+    pub(crate) fn is_waiting(&self) -> bool {
+        match self.phase() {
+            RestorePhase::Normal => false,
+            RestorePhase::Behind => true,
+            RestorePhase::Forced => self
+                .outcomes
+                .borrow()
+                .values()
+                .any(RestoreOutcome::is_blocked),
+        }
+    }
+
+    /// Records an operator's request, after which every waiting group decides anew.
+    pub(crate) fn record_request(&self) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.outcomes.send_modify(|outcomes| {
+            outcomes.retain(|_, outcome| !outcome.is_blocked());
+        });
+    }
+
+    /// Returns the number of calls of [`Self::record_request`].
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
     }
 
     /// Waits until `has_changed` returns `true`. It is called whenever a phase may have changed.
@@ -104,8 +134,10 @@ impl Restore {
     /// Records that the replica of the group `id` has caught up with its leader.
     pub(crate) fn record_caught_up(&self, id: u64) {
         lock(&self.caught_up).insert(id);
-        // Wake the callers that wait for an outcome.
-        self.outcomes.send_modify(|_| {});
+        // This also wakes the callers that wait for an outcome.
+        self.outcomes.send_modify(|outcomes| {
+            outcomes.retain(|&group, outcome| group != id || !outcome.is_blocked());
+        });
     }
 
     /// Returns whether the replica of the group `id` has caught up, or never had to.

@@ -302,7 +302,10 @@ impl Monitor {
         let progress = self.directory.cluster();
         let other_cluster = progress.and_then(|progress| other_cluster::update(local, &progress));
         let is_out = is_out || other_cluster.is_some();
-        let restored = self.directory.cluster().filter(|it| it.is_behind());
+        let restored = self
+            .directory
+            .cluster()
+            .filter(|progress| progress.restore.is_waiting());
         let restored = restored.map(|_| Reason::Restored);
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
