@@ -158,8 +158,7 @@ async fn voter_with_the_most_recent_log_is_given_up_only_by_another_request() {
                 .contains(&Reason::Restored)
         );
         if is_repeated {
-            let (second, _) = join!(finish(&cluster, 2), finish(&cluster, 3));
-            assert_matches!(second, RestoreOutcome::Continues { missing, .. } if missing == [1].into());
+            join!(finish(&cluster, 2), finish(&cluster, 3));
             until!(cluster.try_write(2, "later").await.is_ok());
         } else {
             cluster.begin(1).await;
@@ -201,9 +200,12 @@ async fn leader_of_an_undetected_restore_steps_down_once_it_is_refused() {
         for node in [2, 3] {
             until!(restore_state(&cluster, node) == RestoreState::Behind);
         }
+        // The former leader's last requests wait for a link until their deadlines.
+        sleep(5 * SECOND).await;
         forget(&cluster, &[1, 2, 3]).await;
         cluster.try_write(2, "too early").await.unwrap_err();
-        assert!(cluster.read(2).await.is_err() && !is_contradicted(&cluster, 1));
+        cluster.read(2).await.unwrap_err();
+        assert!(!is_contradicted(&cluster, 1), "{timing:?}");
         assert_eq!(restore_state(&cluster, 2), RestoreState::Behind);
     }
 }

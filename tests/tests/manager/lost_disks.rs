@@ -247,6 +247,21 @@ async fn node_whose_members_belong_to_another_cluster_refuses_requests_until_the
     cluster.replica(1).check_serving().unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn nodes_of_another_cluster_count_although_the_member_list_lacks_them() {
+    let mut cluster = ManagedCluster::of(4, 1).await;
+    cluster.crash_all(&[1, 3]);
+    cluster.partition(&[1], &[2, 4]);
+    cluster.spec.forced.push(1);
+    cluster.configure(1, [1, 2, 3]);
+    cluster.begin_empty(1).await;
+    until!(cluster.node(1).leader(&orders(0)) == Some(1));
+    cluster.heal();
+    until!(cluster.replica(1).check_serving().is_err());
+    let read = cluster.read(1).await;
+    assert_matches!(read, Err(RequestError::OtherCluster { .. }));
+}
+
 /// Starts a node that is configured to take over `orders/0`.
 async fn begin_taking_over(cluster: &mut ManagedCluster, id: u64) {
     cluster.start(id);
