@@ -12,7 +12,6 @@ use quicraft_transport::GroupId;
 
 use super::rank::Rank;
 use super::schedule::needed_again;
-use super::stops::newly_needed;
 use super::voters::{Inputs, remaining_voters, will_resize};
 use crate::GroupName;
 use crate::data::meta::{MetaState, NodeStanding};
@@ -47,12 +46,6 @@ fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, fears_unknown: b
     voters.iter().map(|&it| state.zone(it)).all(|zone| {
         verdict.survives(&|it| state.zone(it).map_or(fears_unknown, |it| Some(it) == zone))
     })
-}
-
-/// Returns whether a change from `voters` to `next` makes a group depend on a drained node.
-fn needs_drained_node(state: &MetaState, voters: &BTreeSet<u64>, next: &BTreeSet<u64>) -> bool {
-    let [before, after] = [voters, next].map(|set| Table::default().judge(0, set.iter().copied()));
-    newly_needed(&before, &after, &|node| state.operations.drains(node)).is_some()
 }
 
 /// Chooses the way to make `change`.
@@ -97,12 +90,8 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
         })
     };
     let alone = voters ^ &BTreeSet::from([node]);
-    let mut exchanged = &alone ^ &BTreeSet::from_iter(partner);
+    let exchanged = &alone ^ &BTreeSet::from_iter(partner);
     let complete = &(&exchanged | &incoming) - &outgoing.filter(is_spare).collect();
-    // A drained node whose removal was deferred must leave no later than the other voters.
-    if needs_drained_node(state, voters, &exchanged) {
-        exchanged.clone_from(&complete);
-    }
 
     // A new node reports its zone only after it has joined, so assume the worst for this change.
     let is_protected =
@@ -161,6 +150,10 @@ fn after_removals(
 fn may_defer(state: &MetaState, table: &Table, change: VoteChange<'_>) -> bool {
     let VoteChange { group, node, .. } = change;
     if change.is_forced || state.is_vacating(node) || !state.stays(node) {
+        return false;
+    }
+    // The group would come to depend on a drained node if another voter happened to leave first.
+    if state.operations.drains(node) && change.voters.contains(&node) {
         return false;
     }
     // The planner considers a node only once it has joined.

@@ -229,23 +229,6 @@ fn no_move_makes_a_group_depend_on_a_drained_node() {
 }
 
 #[test]
-fn drained_node_whose_removal_was_deferred_leaves_with_the_next_voter() {
-    let (meta, _) = one_shard(3, 1);
-    set_zones(&meta, |node| node);
-    drain(&meta, 2);
-    let kept = final_voters(&meta, &Table::default())[0];
-    let change = VoteChange {
-        group: &GroupName::parse("orders/0").unwrap(),
-        node: 4 - kept,
-        voters: &[1, 2, 3].into(),
-        learners: &[],
-        is_forced: false,
-    };
-    let way = choose(&meta.state(), &Table::default(), change);
-    assert_eq!(way, Way::Jointly([kept].into()));
-}
-
-#[test]
 fn drained_node_in_a_zone_of_its_own_holds_up_no_missing_replica() {
     let (meta, _) = one_shard(4, 1);
     set_zones(&meta, |node| node / 4);
@@ -253,6 +236,22 @@ fn drained_node_in_a_zone_of_its_own_holds_up_no_missing_replica() {
     final_voters(&meta, &Table::default());
     set_factor(&meta, "orders", 3);
     assert_eq!(final_voters(&meta, &Table::default()).len(), 3);
+}
+
+#[test]
+fn removal_of_a_drained_voter_is_not_deferred() {
+    let (meta, _) = one_shard(3, 1);
+    set_zones(&meta, |node| node);
+    drain(&meta, 2);
+    begin(&meta, &Table::default());
+    let change = VoteChange {
+        group: &GroupName::parse("orders/0").unwrap(),
+        node: 2,
+        voters: &[1, 2, 3].into(),
+        learners: &[],
+        is_forced: false,
+    };
+    assert_eq!(choose(&meta.state(), &Table::default(), change), Way::Alone);
 }
 
 #[test]
