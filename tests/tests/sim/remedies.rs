@@ -110,7 +110,7 @@ async fn revoking_a_stolen_key_lets_the_real_node_return() {
     let stolen = cluster.credentials(NODE);
     // The attacker has also copied the node's directory, because an empty one would be refused.
     let directory = copied(&cluster.host(NODE).directory);
-    let starts = ANCESTORS_MAX as u64 + 2;
+    let starts = ANCESTORS_MAX as u64;
     let thief = process(&cluster, &stolen, &directory, starts, address(66));
     let one = cluster.node(1);
     linked(one, &thief).await;
