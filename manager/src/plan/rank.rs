@@ -36,7 +36,10 @@ pub(crate) struct Rank {
     pub(crate) is_down: bool,
     /// Whether the replica's node is drained, and so may be stopped at any moment.
     pub(crate) is_drained: bool,
+    /// The replica's suitability as the leader.
     pub(crate) fitness: Fitness,
+    /// The node's suitability for keeping or receiving the replica.
+    pub(crate) fitness_to_hold: Fitness,
     /// The number of live nodes that the voter cannot reach.
     pub(crate) cuts: usize,
     /// The position of the voter's zone among the group's preferred zones. All other zones come
@@ -67,6 +70,7 @@ impl Rank {
             is_down: !table.is_up(node),
             is_drained: state.operations.drains(node),
             fitness: table.fitness(node, id.get()),
+            fitness_to_hold: table.fitness_to_hold(node, id.get()),
             cuts: cuts(table, node, SETTLED, Duration::ZERO),
             zone: zone.unwrap_or(preferred.len()),
         }
@@ -93,7 +97,12 @@ impl Rank {
 
     /// Returns the node's position as one that keeps or receives a replica.
     pub(crate) fn as_holder(self) -> impl Ord + Copy {
-        (self.doubt, self.is_down, self.fitness, self.is_drained)
+        (
+            self.doubt,
+            self.is_down,
+            self.fitness_to_hold,
+            self.is_drained,
+        )
     }
 
     /// Returns whether the replica's node responds, and there is no evidence against its state.
@@ -238,7 +247,11 @@ mod tests {
         assert!(leaders.is_sorted_by(|one, next| one.as_leader() < next.as_leader()));
         let sources = [slow, lagging, disputed, damaged, outvoted];
         assert!(sources.is_sorted_by(|one, next| one.as_source() < next.as_source()));
-        let holders = [slow, drained, lagging, disputed, damaged, outvoted];
+        let full = Rank {
+            fitness_to_hold: Fitness::Unable,
+            ..with(Doubt::None, Fitness::Unable)
+        };
+        let holders = [lagging, drained, full, disputed, damaged, outvoted];
         assert!(holders.is_sorted_by(|one, next| one.as_holder() < next.as_holder()));
     }
 

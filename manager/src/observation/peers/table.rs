@@ -216,17 +216,27 @@ impl Table {
     /// Returns the suitability of `node` as the leader of a group. This node's link to `node` does
     /// not count, because only the group's leader needs that link for a transfer.
     pub(crate) fn fitness(&self, node: u64, group: u64) -> Fitness {
-        let of_node = self.rows.get(&node).map_or(Fitness::Fit, |row| {
-            let is_impaired = row.link == Link::Slow || row.is_stopping;
-            match (row.disk, is_impaired) {
-                (Disk::Stalled, _) => Fitness::Unable,
-                (Disk::Low, _) | (_, true) => Fitness::Impaired,
-                (Disk::Working, false) => Fitness::Fit,
-            }
-        });
-        of_node.max(match self.trouble(node, group) {
-            None => Fitness::Fit,
+        let pace = match self.trouble(node, group) {
             Some(Trouble::Behind | Trouble::Stuck) => Fitness::Lagging,
+            _ if self.holds(node, |row| row.link != Link::Slow) => Fitness::Fit,
+            _ => Fitness::Impaired,
+        };
+        pace.max(self.fitness_to_hold(node, group))
+    }
+
+    /// Returns the suitability of `node` for keeping or receiving a replica of a group.
+    ///
+    /// A slow link or a backlog does not count. Either can pass within a second, and rebalancing would
+    /// then copy back the replicas that it has just deleted.
+    pub(crate) fn fitness_to_hold(&self, node: u64, group: u64) -> Fitness {
+        let of_node = match self.disk(node) {
+            Disk::Stalled => Fitness::Unable,
+            Disk::Low => Fitness::Impaired,
+            Disk::Working if self.is_stopping(node) => Fitness::Impaired,
+            Disk::Working => Fitness::Fit,
+        };
+        of_node.max(match self.trouble(node, group) {
+            None | Some(Trouble::Behind | Trouble::Stuck) => Fitness::Fit,
             Some(Trouble::Outvoted | Trouble::Full | Trouble::Failed) => Fitness::Unable,
         })
     }

@@ -10,7 +10,7 @@ use crate::data::operations::{Intent, Operation, Stage};
 use crate::data::replication::{MoveStep, ReplicaMove, ReplicationCommand};
 use crate::data::zones::{ZoneCommand, ZonePolicy};
 use crate::observation::compare::Doubt;
-use crate::observation::peers::{Disk, Link, Row, Table};
+use crate::observation::peers::{Disk, Link, Row, Table, Trouble};
 use crate::plan::joint::{VoteChange, Way, choose};
 use crate::{
     GroupName, GroupRole, GroupSelection, Meta, MetaCommand, MetaReply, MetaState, NewGroup,
@@ -287,6 +287,23 @@ fn new_factor_adds_and_removes_replicas_evenly() {
     assert_eq!((rebalance(&meta), loads(&meta)), (36, vec![12; 6]));
     set_factor(&meta, "orders", 2);
     assert_eq!((rebalance(&meta), loads(&meta)), (0, vec![4; 6]));
+}
+
+#[test]
+fn slow_or_lagging_node_causes_no_extra_copy() {
+    let slow = Table::default().with(&[1], |row| row.link = Link::Slow);
+    let mut lagging = Table::default();
+    for record in cluster(4, 4, 8).state().groups.values() {
+        lagging.add_trouble(1, record.id, Trouble::Behind);
+    }
+    for table in [slow, lagging] {
+        let meta = cluster(4, 4, 8);
+        set_factor(&meta, "orders", 4);
+        rebalance(&meta);
+        set_factor(&meta, "orders", 2);
+        assert_eq!(rebalance_with(&meta, &table), 0, "{table:?}");
+        assert_eq!(loads(&meta), [4; 4], "{table:?}");
+    }
 }
 
 #[test]
