@@ -199,8 +199,16 @@ where
                 continue;
             }
         }
-        if !outage.hold().await {
-            return Err(RaftCallError::StillAway(route, APPEND_HOLD_LIMIT).into());
+        if outage.is_reported() {
+            if !outage.hold().await {
+                return Err(RaftCallError::StillAway(route, APPEND_HOLD_LIMIT).into());
+            }
+            if pacing
+                .as_ref()
+                .is_some_and(|pacing| !pacing.log.is_leading())
+            {
+                return Err(RaftCallError::SessionEnded(route).into());
+            }
         }
         let limits = (context.limits)();
         if limits.encoder.form() != context.form {

@@ -14,7 +14,10 @@
 //!   changed responds with a match or a conflict.
 //! - The commit index in the request can never lower the follower's commit index.
 //! - openraft measures the renewed lease from the time before the request started to wait.
-//! - The request of a leader that has since stepped down has an old vote, like any delayed packet.
+//!
+//! The request is dropped if its leader has stepped down in the meantime. A leader that was restored from
+//! an old copy steps down when a peer refuses it. Its vote can still be the latest that this peer has
+//! seen, so the peer would follow it as soon as an operator readmits the node.
 //!
 //! The wait ends immediately if the `Raft` stops (see [`OwnLogs::stopped`](super::OwnLogs::stopped)).
 
@@ -101,15 +104,16 @@ impl Outage {
         }
     }
 
-    fn is_reported(&self) -> bool {
+    /// Returns whether the peer was last reported as unreachable, so that the next request must
+    /// [wait](Self::hold).
+    pub(super) fn is_reported(&self) -> bool {
         self.reported.load(Ordering::Acquire)
     }
 
-    /// Waits until the peer is reachable again, if it was last reported as unreachable. Returns
-    /// `false` if the peer is still unreachable after [`APPEND_HOLD_LIMIT`], and `true` otherwise.
-    /// This method is cancel safe.
+    /// Waits until the peer is reachable again. Returns `false` if the peer is still unreachable after
+    /// [`APPEND_HOLD_LIMIT`]. This method is cancel safe.
     pub(super) async fn hold(&self) -> bool {
-        !self.is_reported() || (self.back)(Instant::now() + APPEND_HOLD_LIMIT).await
+        (self.back)(Instant::now() + APPEND_HOLD_LIMIT).await
     }
 
     /// Returns the delays that openraft waits after an `Unreachable` error.
@@ -160,17 +164,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_is_held_only_after_a_report_and_at_most_for_the_limit() {
+    async fn request_is_held_at_most_for_the_limit() {
         let outage =
             Outage::new(|deadline| Box::pin(tokio::time::sleep_until(deadline).map(|()| false)));
         let start = Instant::now();
-        assert!(outage.hold().await);
-        assert_eq!(start.elapsed(), Duration::ZERO);
-        outage.set_reported(true);
         assert!(!outage.hold().await);
-        assert_eq!(start.elapsed(), APPEND_HOLD_LIMIT);
-        outage.set_reported(false);
-        assert!(outage.hold().await);
         assert_eq!(start.elapsed(), APPEND_HOLD_LIMIT);
     }
 }

@@ -58,6 +58,11 @@ impl<C: RaftTypeConfig> OwnLog<C> {
         self.metrics.borrow_watched().purged.index() >= Some(index)
     }
 
+    /// Returns whether the Raft leads its group. The result lags slightly behind an election.
+    pub(super) fn is_leading(&self) -> bool {
+        self.metrics.borrow_watched().replication.is_some()
+    }
+
     /// Returns whether the application passes its writes to openraft in batches.
     pub(super) const fn are_writes_batched(&self) -> bool {
         self.are_writes_batched

@@ -230,6 +230,23 @@ async fn stream_ends_once_it_is_behind_the_start_of_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn request_that_has_waited_for_a_link_is_sent_only_by_a_leader() {
+    for is_leading in [true, false] {
+        let (_sender, metrics) = TestConfig::watch_channel(RaftDataMetrics {
+            replication: is_leading.then(Default::default),
+            ..RaftDataMetrics::default()
+        });
+        let logs = Arc::new(OwnLogs::default());
+        let _listing = logs.list::<TestConfig>(GROUP, metrics, Stopped::never());
+        let mut played = Played::with_log(64, WIDE, logs.get(GROUP));
+        played.outage.set_reported(true);
+        played.ask(request(1, 2, 1)).await;
+        assert_eq!(played.poll().await.is_none(), is_leading);
+        assert_eq!(played.frames.try_recv().is_ok(), is_leading);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_the_last_of_simultaneous_acknowledgements_is_reported() {
     let mut played = Played::wide();
     for index in 0..5 {
