@@ -173,8 +173,13 @@ async fn restore_is_not_finished_on_a_node_that_is_healthy_or_still_refused() {
     let healthy = cluster.manager(1).finish_restore(soon()).await;
     assert_matches!(healthy, Err(FinishRestoreError::NotRestored { node: 1 }));
     forget(&cluster, &[2, 3]).await;
-    let refused = cluster.manager(2).finish_restore(soon()).await;
-    assert_matches!(refused, Err(FinishRestoreError::Refused { peers, .. }) if peers == [1].into());
+    for is_dialling in [false, true] {
+        if is_dialling {
+            cluster.node(2).transport.unpark(node_id(1));
+        }
+        let refused = cluster.manager(2).finish_restore(soon()).await;
+        assert_matches!(refused, Err(FinishRestoreError::Refused { peers, .. }) if peers == [1].into());
+    }
 
     // The transport's method cannot refuse, so the replicas wait for the node that refuses them.
     for node in [2, 3] {
@@ -200,8 +205,6 @@ async fn leader_of_an_undetected_restore_steps_down_once_it_is_refused() {
         for node in [2, 3] {
             until!(restore_state(&cluster, node) == RestoreState::Behind);
         }
-        // The former leader's last requests wait for a link until their deadlines.
-        sleep(5 * SECOND).await;
         forget(&cluster, &[1, 2, 3]).await;
         cluster.try_write(2, "too early").await.unwrap_err();
         cluster.read(2).await.unwrap_err();

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quicraft_transport::NodeId;
+use quicraft_transport::{LinkState, NodeId};
 use tokio::time::{Instant, timeout_at};
 
 use crate::GroupName;
@@ -93,14 +93,8 @@ pub(crate) async fn force(
         return Err(FinishRestoreError::NotRestored { node });
     }
     // A refusal is remembered for minutes, but the peer may have been stopped since.
-    let redialled = redial_refusing_peers(cluster)
-        .into_iter()
-        .map(|id| async move {
-            let peer = cluster.transport().peer(id);
-            peer.wait_connected(deadline.min(cluster.ask_deadline()))
-                .await
-        });
-    join_all(redialled).await;
+    redial_refusing_peers(cluster);
+    await_dials(cluster, deadline.min(cluster.ask_deadline())).await;
     let peers: BTreeSet<_> = refusing_peers(cluster).map(NodeId::get).collect();
     if !peers.is_empty() {
         return Err(FinishRestoreError::Refused { node, peers });
@@ -139,13 +133,23 @@ fn refusing_peers(cluster: &Cluster) -> impl Iterator<Item = NodeId> {
     members.filter(|peer| cluster.refusal_of(peer.get()) == Some(THIS_NODE_IS_STALE))
 }
 
-/// Dials the peers that have refused this node again, and returns them.
-fn redial_refusing_peers(cluster: &Cluster) -> Vec<NodeId> {
-    let peers: Vec<_> = refusing_peers(cluster).collect();
-    for &peer in &peers {
+/// Dials the peers that have refused this node again.
+fn redial_refusing_peers(cluster: &Cluster) {
+    for peer in refusing_peers(cluster) {
         cluster.transport().unpark(peer);
     }
-    peers
+}
+
+/// Gives the dials in progress until `deadline` to succeed. While a peer is being dialled, it is not known
+/// whether that peer still refuses this node.
+async fn await_dials(cluster: &Cluster, deadline: Instant) {
+    let dials = cluster
+        .other_members()
+        .into_iter()
+        .map(|node| cluster.transport().peer(node))
+        .filter(|peer| peer.status().state == LinkState::Dialling)
+        .map(|peer| async move { peer.wait_connected(deadline).await });
+    join_all(dials).await;
 }
 
 impl Cluster {
