@@ -1,13 +1,19 @@
 //! Cancels recorded operations as an operator would, and leaves all others to the cluster.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use quicraft_manager::NodeStanding;
 use quicraft_manager::operations::{Intent, Operation, Outcome};
-use tokio::time::Instant;
+use quicraft_manager::{NodeStanding, RaftManager};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Injector;
 use super::members::CHANGE_TIMEOUT;
+
+/// How long the operator waits for an operation to appear, in order to cancel it.
+const APPEARANCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two looks at the operations. Some can be cancelled for only a few milliseconds.
+const APPEARANCE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Returns the node that an operation adds, removes, drains or rebuilds. A replacement is a repair,
 /// which the operator never gives up.
@@ -18,6 +24,19 @@ fn subject(operation: &Operation) -> Option<u64> {
             Some(*node)
         }
         _ => None,
+    }
+}
+
+/// Waits until `manager` knows of an operation that concerns `node`, and returns its ID.
+async fn next_operation_of(manager: &RaftManager, node: u64) -> u64 {
+    loop {
+        if let Ok(state) = manager.cluster_state() {
+            let mut running = state.operations.running.iter();
+            if let Some(operation) = running.find(|operation| subject(operation) == Some(node)) {
+                return operation.id;
+            }
+        }
+        sleep(APPEARANCE_INTERVAL).await;
     }
 }
 
@@ -32,10 +51,21 @@ impl Injector {
         running.collect()
     }
 
-    /// Asks the next running member to cancel the operations that concern `node`.
+    /// Asks the next running member to cancel the operations that concern `node`. If none has begun yet,
+    /// cancels the first one that does.
     pub(super) fn cancel_operations_of(&mut self, node: u64) {
         self.given_up.insert(node);
-        self.cancel(node + 1, |it| subject(it) == Some(node));
+        let is_chosen = |operation: &Operation| subject(operation) == Some(node);
+        if self.running_operations().iter().any(is_chosen) {
+            self.cancel(node + 1, is_chosen);
+            return;
+        }
+        self.call(node + 1, move |manager| async move {
+            if let Ok(id) = timeout(APPEARANCE_TIMEOUT, next_operation_of(&manager, node)).await {
+                let deadline = Instant::now() + CHANGE_TIMEOUT;
+                drop(manager.cancel_operation(id, deadline).await);
+            }
+        });
     }
 
     /// Asks the manager of `by`, or of the next running member, to cancel the chosen operations.
