@@ -104,7 +104,7 @@ impl View {
         let others = voters.copied().filter(|&node| node != self.me);
         let close = others
             .clone()
-            .filter_map(|it| Some((it, self.rank(it), self.close(it).ok()?)));
+            .filter_map(|node| Some((node, self.rank(node), self.close(node).ok()?)));
         // Name a lagging voter in the error rather than an unresponsive one.
         let closest = || others.min_by_key(|it| self.lag.get(it).copied().unwrap_or(u64::MAX));
         let node = successor(close, 0).or_else(closest);

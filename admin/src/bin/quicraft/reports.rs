@@ -162,17 +162,20 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
 }
 
 pub(crate) fn describe_rebalancing(progress: &Rebalancing) -> String {
-    let (moving, planned) = (progress.moves.len(), progress.planned);
-    let mut text = match progress.is_done() {
-        true if progress.held.is_empty() => "No replica has to move.".to_owned(),
-        true => "No replica can move now.".to_owned(),
-        false => format!("Replica moves: {moving} in progress, {planned} planned."),
-    };
-    text += if progress.is_paused {
-        " Rebalancing is paused."
+    let mut text = if !progress.is_done() {
+        format!(
+            "Replica moves: {} in progress, {} planned.",
+            progress.moves.len(),
+            progress.planned
+        )
+    } else if progress.held.is_empty() {
+        "No replica has to move.".to_owned()
     } else {
-        ""
+        "No replica can move now.".to_owned()
     };
+    if progress.is_paused {
+        text += " Rebalancing is paused.";
+    }
     if let Some(node) = progress.awaits_zone {
         text += &format!(" Replicas are not evened out until node {node} has a zone.");
     }

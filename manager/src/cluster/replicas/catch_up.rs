@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::cluster::records::inventory::{Inventory, Record};
 use crate::group::{Group, InCluster, Left, RestorePhase, Returned};
-use crate::{GroupName, RemoteGroup};
+use crate::{GroupName, RemoteGroup, RequestError};
 
 /// Returns the facts from the cluster that this node needs to open a group, such as whether the
 /// node left that group earlier.
@@ -49,6 +49,15 @@ fn left_earlier(cluster: &Cluster, inventory: &Inventory, name: &GroupName, id: 
         (Left::Perhaps, Some(group)) if !group.founded => Left::Never,
         (left, _) => left,
     }
+}
+
+/// The reason why this node has not learned its floor.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FloorError {
+    #[error("it was leading the group from its outdated copy")]
+    WasLeading,
+    #[error(transparent)]
+    Request(#[from] RequestError),
 }
 
 /// Catches this node up in one group.
@@ -197,7 +206,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
 
     /// Asks the group's leader for this node's floor, which is the log entry that the node must
     /// reach to act as an ordinary member again.
-    pub(super) async fn ask_floor(&self) -> Result<ReadLogId<C>, String> {
+    pub(super) async fn ask_floor(&self) -> Result<ReadLogId<C>, FloorError> {
         let cluster = &self.cluster;
         let (name, id) = (self.group.name(), self.group.id());
         // The applied state may not list the current voters, so any node may be the leader.
@@ -212,19 +221,19 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         let point = remote.read_point(cluster.ask_deadline()).await;
         // An election may have been in flight.
         self.give_up_leadership().await?;
-        point.map_err(|error| error.to_string())
+        Ok(point?)
     }
 
     /// Ends a leadership that this node has won before its restore was detected, and fails if there
     /// was one. It may have been elected by other restored nodes, or by a membership that has changed since.
-    async fn give_up_leadership(&self) -> Result<(), String> {
+    async fn give_up_leadership(&self) -> Result<(), FloorError> {
         let raft = &self.group.inner.raft;
         let restore = raft.restrictions.restore.as_ref();
         if restore.is_some_and(Returned::is_unknown)
             && let Some(other) = self.cluster.other_members().pop_first()
             && raft.abdicate(other.get()).await
         {
-            return Err("it was leading the group from its outdated copy".to_owned());
+            return Err(FloorError::WasLeading);
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ impl Restore {
         }
     }
 
-    /// Records an operator's request, after which every waiting group decides anew.
+    /// Records an operator's request, after which every waiting group decides again.
     pub(crate) fn record_request(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.outcomes.send_modify(|outcomes| {

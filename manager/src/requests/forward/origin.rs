@@ -61,7 +61,9 @@ impl Concerns {
     /// Adds the problems to the `text` of an error in `group`. If one of them explains the error, it
     /// comes first, because the short form of an error shows only the first clause.
     fn explain(&self, group: &GroupName, text: String) -> String {
-        let cause = lock(&self.reasons).iter().find_map(|it| it.cause_in(group));
+        let cause = lock(&self.reasons)
+            .iter()
+            .find_map(|reason| reason.cause_in(group));
         let cause = cause.map(|it| it + "; ").unwrap_or_default();
         match self.text().as_str() {
             "" => text,

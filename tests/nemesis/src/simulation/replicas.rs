@@ -69,7 +69,7 @@ async fn find_flaw(cluster: &Cluster, group: &GroupName) -> Result<(), String> {
         node.shard(group).ok_or("the shard is not declared")?,
     );
     let flaw = [Ledger::DIFFERENT, Ledger::UNREADABLE][usize::from(cluster.plan().seed % 7 < 4)];
-    let flawed = shard.read(move |it| it.flaw.set(flaw)).await;
+    let flawed = shard.read(move |state| state.flaw.set(flaw)).await;
     flawed.map_err(|error| format!("node {id} cannot read {group}: {error}"))?;
     let groups = GroupSelection::Some([group.clone()].into());
     let compared = node
