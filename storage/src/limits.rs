@@ -48,6 +48,10 @@ pub const WATCHDOG_INTERVAL: Duration = Duration::from_millis(50);
 /// follower that needs the snapshot would keep the leader serializing its state.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(5);
 
+/// The interval at which the storage checks that every snapshot can still be opened: 5 s. A snapshot that
+/// cannot be opened is replaced with a new one.
+pub const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// How long a snapshot and the log after it are kept for an interrupted transfer to a follower: 10
 /// minutes. The follower keeps its part of the snapshot for as long.
 pub const DEFERRED_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(10 * 60);

@@ -56,12 +56,14 @@ impl Storage {
         })?;
         // The parent is held open, so that a deleted snapshot directory can be created again.
         let parent = Anchor::open(directory.as_ref()).map_err(failed("open"))?;
-        Self::new(
+        let storage = Self::new(
             log,
             parent.disk("snapshots"),
             Runner::BlockingPool(Arc::default()),
             Some(lock),
-        )
+        )?;
+        storage.snapshots.start_checks().map_err(failed("watch"))?;
+        Ok(storage)
     }
 
     /// Opens the snapshots on a simulated disk. All blocking work runs on the caller's task, after
@@ -243,6 +245,7 @@ impl Storage {
     ///
     /// If the future is dropped, the directory may not be unlocked yet. Call this method again.
     pub async fn close(&self) -> Result<(), StorageError> {
+        self.snapshots.prepare_restart().await;
         self.snapshots.close();
         Ok(self.log.close().await?)
     }

@@ -228,8 +228,8 @@ impl Schedule<'_> {
     }
 }
 
-/// Takes a snapshot of each of `replicas` that has changed since its last one. Their Rafts must
-/// have stopped.
+/// Takes a snapshot of each of `replicas` that has changed since its last one, or has lost that one. Their
+/// Rafts must have stopped.
 ///
 /// A node is often stopped in order to upgrade it. If the new release applies old commands in
 /// another way, replaying them would undo their acknowledged results on all nodes alike, which no
@@ -245,7 +245,7 @@ pub(crate) async fn take_final_snapshots(replicas: Vec<Arc<Replica>>) {
             .index();
         let mut machine = replica.machine.clone();
         let has_changed = machine.read(|state| state.has_changed_since(covered)).await;
-        if has_changed.unwrap_or(false) {
+        if has_changed.unwrap_or(false) || machine.has_lost_snapshot().await {
             // A failure is logged, and the log still has the commands.
             drop(machine.build_snapshot().await);
         }

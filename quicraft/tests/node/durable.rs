@@ -172,6 +172,21 @@ async fn state_continues_from_its_files_and_takes_a_snapshot_only_for_a_new_node
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn state_survives_the_deletion_of_the_storage_id() {
+    let mut cluster = start(1).await;
+    add(cluster.node(1), 5).await;
+    purge_logs(&cluster, shard, 0).await;
+    let id = cluster.directory(1).join("raft/snapshots/id");
+    fs::remove_file(&id).unwrap();
+    cluster.restart(1).await.unwrap();
+    assert_eq!(progress(cluster.node(1)).await, (5, 0, 0));
+
+    fs::remove_file(&id).unwrap();
+    crate::eventually(|| id.exists()).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn files_that_do_not_match_the_log_are_rebuilt() {
     let mut cluster = start(3).await;
     let (first, path) = (cluster.node(1).clone(), file(&cluster, 3));

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    Counters, PATIENCE, assert_error, cluster, count, counters, increment, shard, snapshot,
+    Counters, PATIENCE, assert_error, cluster, count, counters, eventually, increment, shard,
+    snapshot,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,6 +198,34 @@ async fn damaged_snapshot_is_rebuilt_for_a_new_node() {
     for node in cluster.nodes() {
         let shard = first(node).with_timeout(PATIENCE);
         assert_eq!(shard.read(|it| it.0["a"]).await.unwrap(), 1);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_snapshot_is_replaced_while_the_node_runs_and_when_it_stops() {
+    let mut cluster = cluster(1).await;
+    let first = |node: &Node| {
+        let shards = node.shards::<Counters>("counters").unwrap();
+        shards.get(0).unwrap().with_timeout(PATIENCE)
+    };
+    first(cluster.node(1))
+        .propose("a".to_owned())
+        .await
+        .unwrap();
+    snapshot_and_purge(cluster.node(1)).await;
+    let file = cluster.directory(1).join("raft/snapshots/2.snapshot");
+    for is_killed in [false, true] {
+        fs::remove_file(&file).unwrap();
+        if is_killed {
+            eventually(|| file.exists()).await;
+            cluster.kill(1).await.unwrap();
+        } else {
+            cluster.stop(1).await.unwrap();
+        }
+        cluster.restart(1).await.unwrap();
+        let shard = first(cluster.node(1));
+        assert_eq!(shard.read(|counters| counters.0["a"]).await.unwrap(), 1);
     }
     cluster.shutdown().await.unwrap();
 }

@@ -110,6 +110,14 @@ impl Anchored {
         let mode = Mode::from_raw_mode(0o666);
         with_reserve(|| Ok(fs::openat(&self.base, &path, flags, mode)?.into()))
     }
+
+    /// Creates the directory `inner` durably, unless it exists.
+    fn create_subdirectory(&self) -> io::Result<()> {
+        match fs::mkdirat(&self.base, &self.inner, Mode::from_raw_mode(0o777)) {
+            Ok(()) | Err(Errno::EXIST) => self.base.sync_all(),
+            Err(error) => Err(error.into()),
+        }
+    }
 }
 
 impl Disk for Anchored {
@@ -138,7 +146,15 @@ impl Disk for Anchored {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC;
-        Ok(Arc::new(self.open_with(name, flags)?))
+        let file = match self.open_with(name, flags) {
+            // A clean-up job may have deleted the subdirectory together with its files.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.create_subdirectory()?;
+                self.open_with(name, flags)?
+            }
+            opened => opened?,
+        };
+        Ok(Arc::new(file))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {

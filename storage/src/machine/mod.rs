@@ -4,6 +4,7 @@ mod build;
 mod digest;
 mod durable;
 mod lending;
+mod presence;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -124,6 +125,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         snapshots: Snapshots,
     ) -> Result<(Self, Option<u64>), StorageError> {
         let machine = Self::new(group, state, snapshots);
+        machine.0.snapshots.set_check(machine.file_check());
         let unreadable = StorageError::io("read", machine.0.snapshots.path());
         let Some((position, contents)) = machine.current().await.map_err(unreadable)? else {
             return Ok((machine, None));
@@ -481,10 +483,7 @@ where
             }
             Ok(None) if self.0.durability.is_some() => return Ok(self.without_file()),
             Ok(None) if lock(&self.0.snapshot_bytes).is_none() => return Ok(None),
-            Ok(None) => {
-                let message = format!("{} is missing", self.0.snapshots.path().display());
-                io::Error::new(io::ErrorKind::NotFound, message)
-            }
+            Ok(None) => self.0.snapshots.missing(),
             Err(error) => error,
         };
         // openraft would stop the group after an error, although the state in memory is intact.

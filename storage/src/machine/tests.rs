@@ -205,6 +205,41 @@ async fn unreadable_snapshot_is_rebuilt_from_memory() {
     }
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn lost_snapshot_is_written_again_although_nothing_reads_it() {
+    type Damage = fn(&Path) -> io::Result<()>;
+    let damages: [Damage; 3] = [
+        |file| std::fs::remove_file(file),
+        |file| std::fs::write(file, ""),
+        |file| std::fs::remove_dir_all(file.parent().unwrap()),
+    ];
+    for damage in damages {
+        let directory = stored().await;
+        let storage = open(directory.path());
+        let group = Group::open(&storage).await.unwrap();
+        assert!(!group.machine.has_lost_snapshot().await);
+        damage(&directory.path().join("snapshots/7.snapshot")).unwrap();
+        assert!(group.machine.has_lost_snapshot().await);
+
+        group.machine.file_check().0();
+        drop(group.machine.0.rebuild_turn.lock().await);
+        storage.close().await.unwrap();
+        let reopened = Group::open(&open(directory.path())).await.unwrap();
+        assert_eq!(reopened.text().await, "ab");
+    }
+}
+
+#[tokio::test]
+async fn snapshot_of_a_deleted_group_does_not_count_as_lost() {
+    let directory = stored().await;
+    let storage = open(directory.path());
+    let Group { log, machine } = Group::open(&storage).await.unwrap();
+    drop(log);
+    storage.delete_group(GROUP).await.unwrap();
+    assert!(!machine.has_lost_snapshot().await);
+}
+
 #[tokio::test]
 async fn state_is_measured_without_writing_a_snapshot() {
     let directory = stored().await;

@@ -1,17 +1,21 @@
 //! Creates, replaces and deletes the snapshot files in a directory.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex};
 
 use quicraft_transport::GroupId;
+use quicraft_transport::descriptors::is_exhausted;
 use quicraft_transport::folder_lock::FolderLock;
 use tokio::sync::OwnedMutexGuard;
 
 use super::file::{Contents, FileWriter, no_room};
 use super::memory::MemoryTurns;
+use super::presence;
 use crate::disk::Disk;
 use crate::lock::lock;
 use crate::progress::Meter;
@@ -46,9 +50,23 @@ pub(crate) struct SnapshotDirectory {
 #[derive(Debug)]
 struct Owners {
     groups: BTreeMap<GroupId, u64>,
+    /// The checks of the groups whose states are loaded from their snapshots.
+    checks: BTreeMap<GroupId, FileCheck>,
     next: u64,
     is_closed: bool,
     lock: Option<FolderLock>,
+    /// Keeps the thread running that calls the checks.
+    checking: Option<SyncSender<()>>,
+}
+
+/// A function that starts to replace a group's snapshot if the file is lost. It blocks.
+#[derive(Clone)]
+pub(crate) struct FileCheck(pub(crate) Arc<dyn Fn() + Send + Sync>);
+
+impl fmt::Debug for FileCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FileCheck")
+    }
 }
 
 impl SnapshotDirectory {
@@ -60,9 +78,11 @@ impl SnapshotDirectory {
     ) -> Self {
         let owners = Mutex::new(Owners {
             groups: BTreeMap::new(),
+            checks: BTreeMap::new(),
             next: 0,
             is_closed: false,
             lock,
+            checking: None,
         });
         Self {
             disk,
@@ -90,12 +110,88 @@ impl SnapshotDirectory {
         self.disk.sync()
     }
 
+    /// Calls [`Self::replace_lost_files`] periodically, until the directory is closed.
+    pub(crate) fn start_checks(self: &Arc<Self>) -> io::Result<()> {
+        lock(&self.owners).checking = Some(presence::start(Arc::downgrade(self))?);
+        Ok(())
+    }
+
+    /// Writes the files again that a restart needs, if they have been deleted or damaged. This function
+    /// blocks, but does not wait for the new snapshots.
+    pub(crate) fn replace_lost_files(&self) {
+        self.replace_lost_id();
+        let checks: Vec<_> = lock(&self.owners).checks.values().cloned().collect();
+        for check in checks {
+            check.0();
+        }
+    }
+
+    /// Stores the ID again if its file is lost. After a restart, every durable state would otherwise seem to
+    /// belong to another node. This function blocks.
+    fn replace_lost_id(&self) {
+        // The lock keeps two calls from writing the same temporary file.
+        let known = lock(&self.id);
+        let Some(id) = known.filter(|_| !lock(&self.owners).is_closed) else {
+            return;
+        };
+        match self.read_id() {
+            Ok(stored) if stored == id => return,
+            Err(error) if is_exhausted(&error) => return,
+            Ok(_) | Err(_) => {}
+        }
+        let path = self.disk.path(ID);
+        match self.store_id(id) {
+            Ok(()) => tracing::warn!(
+                target: "quicraft::storage", path = %path.display(),
+                "the file was missing or damaged, and has been written again"
+            ),
+            Err(error) => tracing::error!(
+                target: "quicraft::storage", path = %path.display(), %error,
+                "the file is missing or damaged, and cannot be written again; the node would have to \
+                 copy its durable states from other nodes after a restart"
+            ),
+        }
+    }
+
+    fn read_id(&self) -> io::Result<StorageId> {
+        let mut id = StorageId::default();
+        self.disk.open(ID)?.read(0, &mut id)?;
+        Ok(id)
+    }
+
+    fn store_id(&self, id: StorageId) -> io::Result<()> {
+        let temporary = format!("{ID}{TEMPORARY}");
+        let file = self.disk.create(&temporary)?;
+        file.write(0, &id)?;
+        file.sync()?;
+        self.change_if(
+            |owners| !owners.is_closed,
+            |disk| disk.rename(&temporary, ID),
+        )
+    }
+
+    /// Makes a durable change to the directory, if `is_allowed` returns `true`.
+    fn change_if(
+        &self,
+        is_allowed: impl FnOnce(&Owners) -> bool,
+        change: impl FnOnce(&dyn Disk) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let owners = lock(&self.owners);
+        if !is_allowed(&owners) {
+            return Err(io::Error::other("the group has been closed"));
+        }
+        change(&*self.disk)?;
+        drop(owners);
+        self.disk.sync()
+    }
+
     /// Returns the handle to a group's snapshot. Earlier handles can no longer change it.
     pub(crate) fn group(self: &Arc<Self>, group: GroupId) -> Snapshots {
         let mut owners = lock(&self.owners);
         owners.next += 1;
         let owner = owners.next;
         owners.groups.insert(group, owner);
+        owners.checks.remove(&group);
         self.watch.snapshot_errors().set(group, None);
         Snapshots {
             directory: Arc::clone(self),
@@ -117,10 +213,23 @@ impl SnapshotDirectory {
         }
     }
 
+    /// Runs [`Self::replace_lost_id`] one last time, on a thread that may block.
+    pub(crate) async fn prepare_restart(self: &Arc<Self>) {
+        let this = Arc::clone(self);
+        let replace = move || {
+            this.replace_lost_id();
+            Ok(())
+        };
+        // A failure has been logged.
+        drop(self.runner.run(replace).await);
+    }
+
     /// Prevents all further changes, and unlocks the directory.
     pub(crate) fn close(&self) {
         let mut owners = lock(&self.owners);
-        (owners.is_closed, owners.lock) = (true, None);
+        owners.is_closed = true;
+        owners.lock = None;
+        owners.checking = None;
     }
 }
 
@@ -201,6 +310,19 @@ impl Snapshots {
         !owners.is_closed && self.owner.is_some_and(is_current)
     }
 
+    /// Returns whether this handle may still change the group's snapshot.
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_owner(&lock(&self.directory.owners))
+    }
+
+    /// Makes the directory call `check` periodically, until the group is opened again or deleted.
+    pub(crate) fn set_check(&self, check: FileCheck) {
+        let mut owners = lock(&self.directory.owners);
+        if self.is_owner(&owners) {
+            owners.checks.insert(self.group, check);
+        }
+    }
+
     pub(crate) const fn is_scratch(&self) -> bool {
         self.owner.is_none()
     }
@@ -208,32 +330,37 @@ impl Snapshots {
     /// Opens the current snapshot, if there is one, and returns its data and its metadata.
     pub(crate) async fn current(&self) -> io::Result<Option<(Contents, Vec<u8>)>> {
         let this = self.clone();
-        let open = move || match this.directory.disk.open(&this.name()) {
-            Ok(file) => Contents::open(file, this.path(), this.group).map(Some),
+        self.runner().run(move || this.open_current()).await
+    }
+
+    /// Works like [`Self::current`], but blocks.
+    pub(crate) fn open_current(&self) -> io::Result<Option<(Contents, Vec<u8>)>> {
+        match self.directory.disk.open(&self.name()) {
+            Ok(file) => Contents::open(file, self.path(), self.group).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
-        };
-        self.runner().run(open).await
+        }
+    }
+
+    /// Returns the error for a snapshot that should exist, but does not.
+    pub(crate) fn missing(&self) -> io::Error {
+        let message = format!("{} is missing", self.path().display());
+        io::Error::new(io::ErrorKind::NotFound, message)
     }
 
     /// Returns the storage's ID, after creating it if necessary.
     pub(crate) async fn storage_id(&self) -> io::Result<StorageId> {
-        let this = self.clone();
+        let directory = Arc::clone(&self.directory);
         let load = move || {
-            let (disk, mut known) = (&this.directory.disk, lock(&this.directory.id));
-            let mut id: StorageId = known.unwrap_or_else(rand::random);
-            match known.is_none().then(|| disk.open(ID)) {
-                None => {}
-                Some(Ok(file)) => file.read(0, &mut id)?,
-                Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
-                    let temporary = format!("{ID}{TEMPORARY}");
-                    let file = disk.create(&temporary)?;
-                    file.write(0, &id)?;
-                    file.sync()?;
-                    this.change(|disk| disk.rename(&temporary, ID))?;
+            let mut known = lock(&directory.id);
+            let id = match known.map_or_else(|| directory.read_id(), Ok) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    let id = rand::random();
+                    directory.store_id(id)?;
+                    id
                 }
-                Some(Err(error)) => return Err(error),
-            }
+                stored => stored?,
+            };
             Ok(*known.insert(id))
         };
         self.runner().run(load).await
@@ -312,13 +439,8 @@ impl Snapshots {
 
     /// Makes a durable change to the directory, unless another handle has taken over the group.
     fn change(&self, change: impl FnOnce(&dyn Disk) -> io::Result<()>) -> io::Result<()> {
-        let (disk, owners) = (&*self.directory.disk, lock(&self.directory.owners));
-        if !self.is_owner(&owners) {
-            return Err(io::Error::other("the group has been closed"));
-        }
-        change(disk)?;
-        drop(owners);
-        disk.sync()
+        self.directory
+            .change_if(|owners| self.is_owner(owners), change)
     }
 }
 

@@ -16,15 +16,16 @@
 //! comes last because a follower learns it only after it has received the data.
 //!
 //! Only the data is sent to other nodes. Every block is verified when it is read, so damaged data
-//! is neither loaded nor sent. A running group replaces a damaged snapshot with a new one.
+//! is neither loaded nor sent. A running group replaces a damaged or deleted snapshot with a new one.
 
 mod directory;
 mod file;
 mod memory;
+mod presence;
 mod transfer;
 
 pub use directory::Snapshots;
-pub(crate) use directory::{Draft, SnapshotDirectory, StorageId, Suspicion};
+pub(crate) use directory::{Draft, FileCheck, SnapshotDirectory, StorageId, Suspicion};
 pub(crate) use file::{Contents, lacks_room};
 pub(crate) use transfer::OnUnreadable;
 pub use transfer::{IncomingSnapshot, SnapshotData};

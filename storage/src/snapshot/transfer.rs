@@ -57,7 +57,7 @@ pub(crate) struct OnUnreadable(pub(crate) Arc<dyn Fn(&str) + Send + Sync>);
 
 impl OnUnreadable {
     /// Calls the function, and returns the error for the reader of the snapshot.
-    fn report(&self, error: &io::Error) -> io::Error {
+    pub(crate) fn report(&self, error: &io::Error) -> io::Error {
         // The usual advice for a damaged file, to replace the node, does not apply here.
         let reason = Damage::of(error).map_or_else(|| error.to_string(), |it| it.0.clone());
         self.0(&reason);
