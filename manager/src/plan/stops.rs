@@ -7,6 +7,13 @@ use crate::data::meta::{MetaState, NodeStanding};
 use crate::data::operations::Intent;
 use crate::observation::peers::{GroupVerdict, Voter, VoterState};
 
+/// A test of whether a group can do without the selected nodes.
+type Tolerates = fn(&GroupVerdict, &dyn Fn(u64) -> bool) -> bool;
+
+/// The promises of a drain, from the strongest to the weakest. If a disk runs low afterwards and breaks the
+/// first one, the second must still be kept.
+const PROMISES: [Tolerates; 2] = [GroupVerdict::survives, GroupVerdict::is_served_without];
+
 /// Returns a drained node that a group would come to depend on, if its voters changed from those in
 /// `before` to those in `after`.
 pub(crate) fn newly_needed(
@@ -15,8 +22,8 @@ pub(crate) fn newly_needed(
     is_drained: &dyn Fn(u64) -> bool,
 ) -> Option<u64> {
     let drained = after.voters.iter().find(|voter| is_drained(voter.node))?;
-    let checks = [GroupVerdict::survives, GroupVerdict::can_commit_without];
-    let mut checks = checks.into_iter();
+    let can_commit: Tolerates = GroupVerdict::can_commit_without;
+    let mut checks = PROMISES.into_iter().chain([can_commit]);
     let is_needed = checks.any(|holds| holds(before, is_drained) && !holds(after, is_drained));
     is_needed.then_some(drained.node)
 }
@@ -50,19 +57,25 @@ impl<'a> Stops<'a> {
     ) -> bool {
         let mut after: Stops<'_> = self.clone();
         after.intents.push(intent);
-        let has_something_to_lose = match *intent {
+        if let Intent::Drain { node, .. } = *intent {
+            after.drained.insert(node);
+        }
+        let has_something_to_lose = |promise| match *intent {
             Intent::Drain { node, .. } => {
-                after.drained.insert(node);
-                let is_down = |it: &Voter| it.node == node && it.state == VoterState::Down;
-                let is_voter = verdict.voters.iter().any(|it| it.node == node);
-                (is_voter || self.state.role_in(name, node).is_some())
+                let own = verdict.voters.iter().find(|voter| voter.node == node);
+                (own.is_some() || self.state.role_in(name, node).is_some())
                     && verdict.is_served()
-                    && !verdict.voters.iter().any(is_down)
+                    && own.is_none_or(|voter| voter.state != VoterState::Down)
             }
             // Without a drain, the leader itself keeps the votes that the group needs.
-            _ => self.is_safe(name, verdict) && verdict.voters.iter().any(|it| self.stops(it.node)),
+            _ => {
+                self.keeps(promise, name, verdict)
+                    && verdict.voters.iter().any(|voter| self.stops(voter.node))
+            }
         };
-        has_something_to_lose && !after.is_safe(name, verdict)
+        PROMISES
+            .into_iter()
+            .any(|promise| has_something_to_lose(promise) && !after.keeps(promise, name, verdict))
     }
 
     fn stops(&self, node: u64) -> bool {
@@ -71,7 +84,7 @@ impl<'a> Stops<'a> {
 
     /// Returns whether the group can do without the drained nodes, both with its current voters and
     /// with those that it is about to have.
-    fn is_safe(&self, name: &GroupName, verdict: &GroupVerdict) -> bool {
+    fn keeps(&self, promise: Tolerates, name: &GroupName, verdict: &GroupVerdict) -> bool {
         let mut next = verdict.clone();
         let recorded = self.state.groups.get(name).into_iter();
         for &node in recorded.flat_map(|it| it.voters.intersection(&self.drained)) {
@@ -80,8 +93,8 @@ impl<'a> Stops<'a> {
         }
         next.voters.retain(|it| !self.leaves(name, it.node));
         [verdict, &next]
-            .iter()
-            .all(|it| it.survives(&|node| self.stops(node)))
+            .into_iter()
+            .all(|verdict| promise(verdict, &|node| self.stops(node)))
     }
 
     /// Returns whether `node` is about to lose its vote in `group` without a substitute. A
@@ -115,7 +128,7 @@ impl<'a> Stops<'a> {
 mod tests {
     use super::*;
     use crate::data::meta::GroupRole;
-    use crate::observation::peers::Table;
+    use crate::observation::peers::{Disk, Table};
     use crate::plan::voters::factor_tests::cluster;
 
     fn group() -> GroupName {
@@ -157,6 +170,19 @@ mod tests {
         assert!(!refused(Table::down(&[2]), 2));
         assert!(!refused(Table::down(&[2]), 4));
         assert!(!refused(Table::down(&[2, 3]), 1));
+    }
+
+    #[test]
+    fn drain_is_refused_if_it_would_make_the_group_refuse_new_data() {
+        let low = |nodes| Table::default().with(nodes, |row| row.disk = Disk::Low);
+        let refused = |table, node| is_refused(3, &table, None, &drain(node));
+        assert!(refused(low(&[3]), 2));
+        assert!(!refused(low(&[3]), 3));
+        // The operator must be able to enlarge the disks one by one.
+        for node in 1..=3 {
+            assert!(!refused(low(&[2, 3]), node));
+        }
+        assert!(is_refused(3, &low(&[3]), Some(drain(2)), &rebuild(1)));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Table, Trouble};
+use super::{Disk, Table, Trouble};
 
 /// The ability of a voter's replica to take part in its group, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,16 +35,20 @@ pub struct Voter {
     /// The other voters to which this voter has no link.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlinked: Vec<u64>,
+    /// Whether the voter's disk is below its reserve. The group refuses new data while it cannot commit
+    /// without such voters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_low_on_space: bool,
 }
 
 impl Voter {
-    /// Describes a voter that has a link to every other voter.
+    /// Describes a voter that has enough disk space, and a link to every other voter.
     pub const fn new(node: u64, state: VoterState) -> Self {
-        let unlinked = Vec::new();
         Self {
             node,
             state,
-            unlinked,
+            unlinked: Vec::new(),
+            is_low_on_space: false,
         }
     }
 }
@@ -75,6 +79,7 @@ impl Table {
                 node,
                 state,
                 unlinked: unlinked.collect(),
+                is_low_on_space: self.disk(node) == Disk::Low,
             }
         });
         GroupVerdict {
@@ -131,9 +136,27 @@ impl GroupVerdict {
 
     /// Returns whether the group is certain to be served without the nodes that `is_lost` selects.
     /// Only the voters that are [working](VoterState::Working) count.
-    pub fn survives(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
-        let works = |it: &Voter| it.state == VoterState::Working && !is_lost(it.node);
+    pub(crate) fn is_served_without(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
+        let works = |voter: &Voter| voter.state == VoterState::Working && !is_lost(voter.node);
         self.electable(works).next().is_some()
+    }
+
+    /// Returns whether the group is certain to be served without the nodes that `is_lost` selects, and
+    /// to go on accepting new data. Only the voters that are [working](VoterState::Working) count. One that
+    /// is low on space counts only if the group refuses new data anyway.
+    pub fn survives(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
+        let is_dependable = self.dependable();
+        self.electable(|voter| is_dependable(voter) && !is_lost(voter.node))
+            .next()
+            .is_some()
+    }
+
+    /// Returns a test for the voters that could stand in for another one.
+    fn dependable(&self) -> impl Fn(&Voter) -> bool + Copy {
+        let has_room = |voter: &Voter| voter.state < VoterState::Down && !voter.is_low_on_space;
+        let needs_room = self.voters.iter().any(|voter| voter.is_low_on_space)
+            && self.electable(has_room).next().is_some();
+        move |voter| voter.state == VoterState::Working && !(needs_room && voter.is_low_on_space)
     }
 
     /// Returns the nodes that the group could not [survive](Self::survives) losing.
@@ -146,12 +169,16 @@ impl GroupVerdict {
     /// Returns the number of nodes that may fail, whichever they are. If some working voters cannot
     /// reach each other, the result is at most 1.
     pub fn spare(&self) -> usize {
-        let voters = self.voters.iter();
-        let working = voters.filter(|it| it.state == VoterState::Working);
-        let is_working = |node: &u64| working.clone().any(|it| it.node == *node);
-        match working.clone().flat_map(|it| &it.unlinked).any(is_working) {
-            true => usize::from(self.indispensable().next().is_none()),
-            false => working.count().saturating_sub(self.voters.len() / 2 + 1),
+        let is_dependable = self.dependable();
+        let dependable = self.voters.iter().filter(|voter| is_dependable(voter));
+        let has_broken_link = dependable
+            .clone()
+            .flat_map(|voter| &voter.unlinked)
+            .any(|&node| dependable.clone().any(|voter| voter.node == node));
+        if has_broken_link {
+            usize::from(self.indispensable().next().is_none())
+        } else {
+            dependable.count().saturating_sub(self.voters.len() / 2 + 1)
         }
     }
 }
@@ -195,6 +222,19 @@ mod tests {
     }
 
     #[test]
+    fn voter_that_is_low_on_space_stands_in_for_no_other_while_the_group_accepts_data() {
+        let with_low = |nodes| {
+            let table = Table::default().with(nodes, |row| row.disk = Disk::Low);
+            table.judge(GROUP, 1..=3)
+        };
+        let one = with_low(&[3]);
+        assert!(one.is_served() && one.is_complete());
+        assert_eq!((indispensable(&one), one.spare()), (vec![1, 2], 0));
+        let two = with_low(&[2, 3]);
+        assert_eq!((indispensable(&two), two.spare()), (vec![], 1));
+    }
+
+    #[test]
     fn stuck_replicas_store_entries_but_cannot_serve() {
         assert!(troubled(&[(2, Trouble::Stuck), (3, Trouble::Failed)]).is_served());
         let stuck = troubled(&[1, 2, 3].map(|it| (it, Trouble::Stuck)));
@@ -217,10 +257,12 @@ mod tests {
             count in 1..=7_u64,
             down in prop::collection::vec(1..=7_u64, 0..3),
             cuts in prop::collection::vec((1..=7_u64, 1..=7_u64), 0..4),
+            low in prop::collection::vec(1..=7_u64, 0..3),
             lost in prop::collection::btree_set(1..=7_u64, 1..4),
         ) {
             let cuts = cuts.into_iter().filter(|it| it.0 != it.1);
             let table = cuts.fold(Table::down(&down), |table, (a, b)| table.cut(a, b));
+            let table = table.with(&low, |row| row.disk = Disk::Low);
             let verdict = table.judge(GROUP, 1..=count);
             if verdict.is_served() && lost.len() <= verdict.spare() {
                 prop_assert!(verdict.survives(&|it| lost.contains(&it)));
