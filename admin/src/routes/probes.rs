@@ -28,7 +28,13 @@ pub(super) async fn live(State(context): State<Context>) -> Result<Json<Passed>,
 
 /// Succeeds if the node can serve clients.
 pub(super) async fn ready(State(context): State<Context>) -> Result<Json<Passed>, Refusal> {
-    probe(&context, Health::is_ready, Reason::affects_readiness)
+    probe(&context, Health::is_ready, explains_unreadiness)
+}
+
+/// Returns whether `reason` belongs in the response of a node that is not ready. A restore does not affect
+/// readiness by itself, but is the cause of a missing quorum, and its advice is the way back.
+fn explains_unreadiness(reason: &Reason) -> bool {
+    reason.affects_readiness() || *reason == Reason::Restored
 }
 
 /// Unless the node's health `passes`, returns a 503 response that lists the reasons for which `fails`
@@ -80,6 +86,14 @@ pub(super) async fn metrics(State(context): State<Context>) -> Result<String, Re
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unready_node_names_its_restore_but_no_other_harmless_reason() {
+        assert!(explains_unreadiness(&Reason::Restored));
+        assert!(!explains_unreadiness(&Reason::PeersLowOnSpace {
+            nodes: vec![2]
+        }));
+    }
 
     #[test]
     fn failed_group_has_no_leader() {
