@@ -64,6 +64,17 @@ fn healthy_directory_has_no_findings() {
 }
 
 #[test]
+fn second_certificate_causes_a_warning() {
+    let dir = Workdir::with_node();
+    for extension in ["crt", "key"] {
+        let original = dir.path(&format!("one/node-1.{extension}"));
+        std::fs::copy(original, dir.path(&format!("one/tls.{extension}"))).unwrap();
+    }
+    let expected = "warning: one has several node certificates (node-1.crt, tls.crt)";
+    finds(&dir, "one", 0, &[expected]);
+}
+
+#[test]
 fn missing_or_mismatched_files_are_errors() {
     let dir = Workdir::with_node();
     finds(

@@ -81,6 +81,7 @@ impl Doctor {
         let mut findings = Findings::default();
         let mut report = Report::done();
         inspection.check_directory(&names, &mut findings);
+        let is_ambiguous = inspection.check_choice(&mut findings);
         inspection.check_authorities(&mut findings);
         inspection.check_crls(&mut findings);
         inspection.check_clock(&mut findings);
@@ -109,6 +110,8 @@ impl Doctor {
         report.field("findings", listed);
         if errors > 0 {
             report.mark_failed();
+        } else if is_ambiguous {
+            report.line("a node can start with this directory only if it names its files");
         } else {
             report.line("a node can start with this directory");
         }
@@ -198,6 +201,25 @@ impl Inspection<'_> {
                     format!("mv {shown} to a machine that is not a node"),
                 );
             }
+        }
+    }
+
+    /// Warns, and returns `true`, if a node that is given only the directory could not tell which certificate
+    /// is its own. That is not an error, because a program can also name its files.
+    fn check_choice(&self, findings: &mut Findings) -> bool {
+        match CredentialFiles::in_directory(&self.doctor.folder) {
+            Err(CredentialError::NotOneCertificate { directory, found }) if found.len() > 1 => {
+                findings.warning(
+                    format!(
+                        "{directory} has several node certificates ({}), so a node that is given only \
+                         this directory does not start",
+                        found.join(", ")
+                    ),
+                    "keep one certificate and its key, unless your program names its files",
+                );
+                true
+            }
+            Ok(_) | Err(_) => false,
         }
     }
 
