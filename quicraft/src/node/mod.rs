@@ -15,6 +15,8 @@ mod scaling;
 #[cfg(feature = "admin")]
 mod serve;
 mod shard_sets;
+#[cfg(feature = "admin")]
+mod signals;
 mod socket;
 mod start;
 mod state_size;
@@ -77,6 +79,9 @@ struct Shared {
     admin: Option<quicraft_admin::Admin>,
     #[cfg(feature = "admin")]
     credential_files: Option<quicraft_identity::CredentialFiles>,
+    /// The listener for the signals that have arrived since the start, until [`Node::serve`] takes it.
+    #[cfg(feature = "admin")]
+    stop_signals: tokio::sync::Mutex<Option<signals::StopSignals>>,
 }
 
 impl Owner for Shared {
@@ -116,6 +121,8 @@ impl Node {
             admin: parts.tools.admin.clone(),
             #[cfg(feature = "admin")]
             credential_files: parts.credential_files.clone(),
+            #[cfg(feature = "admin")]
+            stop_signals: tokio::sync::Mutex::default(),
             lifecycle: Lifecycle::start(parts),
         }))
     }

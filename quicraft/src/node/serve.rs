@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
+use super::signals::StopSignals;
 use crate::{Error, ErrorKind};
 
 /// How long the requests in flight may take after a signal. A long poll would never end by itself.
@@ -27,8 +28,10 @@ impl Node {
     ///
     /// SIGHUP makes the node load its credential files again, and log the result.
     ///
-    /// From the first poll on, those signals no longer end the process. Handlers can return an
-    /// [`Error`], which becomes a response with a suitable status.
+    /// From the first poll on, those signals no longer end the process. The first process of a container is
+    /// never ended by them, so there this method also obeys a signal that arrived while the node started.
+    ///
+    /// Handlers can return an [`Error`], which becomes a response with a suitable status.
     ///
     /// # Errors
     ///
@@ -61,28 +64,29 @@ impl Node {
 
     /// Waits for a signal with which an operator or a service manager stops a process, and handles SIGHUP
     /// meanwhile.
-    #[cfg(unix)]
     async fn follow_signals(&self) -> io::Result<()> {
-        use tokio::signal::unix::{SignalKind, signal};
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut hangup = signal(SignalKind::hangup())?;
-        let reloads = async {
-            while hangup.recv().await.is_some() {
-                self.reload_credentials().await;
-            }
-            std::future::pending().await
-        };
+        let earlier = self.0.stop_signals.lock().await.take();
+        let mut stop = earlier.map_or_else(StopSignals::listen, Ok)?;
         tokio::select! {
             biased;
-            _ = terminate.recv() => Ok(()),
-            interrupted = tokio::signal::ctrl_c() => interrupted,
-            never = reloads => never,
+            received = stop.received() => received,
+            Err(error) = self.follow_hangups() => Err(error),
         }
     }
 
+    #[cfg(unix)]
+    async fn follow_hangups(&self) -> io::Result<()> {
+        use tokio::signal::unix::{SignalKind, signal};
+        let mut hangup = signal(SignalKind::hangup())?;
+        while hangup.recv().await.is_some() {
+            self.reload_credentials().await;
+        }
+        Ok(())
+    }
+
     #[cfg(not(unix))]
-    async fn follow_signals(&self) -> io::Result<()> {
-        tokio::signal::ctrl_c().await
+    async fn follow_hangups(&self) -> io::Result<()> {
+        std::future::pending().await
     }
 
     #[cfg(unix)]
