@@ -19,6 +19,7 @@
 //! # Features
 //!
 //! - `client`: enables the `Client`, which sends requests to a running node.
+//! - `logging`: enables the `logging` module, which writes the log without blocking the node.
 //! - `command` (default): builds the `quicraft` command.
 
 mod admin;
@@ -30,6 +31,8 @@ mod deadline;
 pub mod diagnosis;
 pub mod events;
 pub mod links;
+#[cfg(feature = "logging")]
+pub mod logging;
 pub mod metrics;
 pub mod origin;
 pub mod overview;

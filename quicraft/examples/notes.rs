@@ -13,8 +13,6 @@
 //! `docs/runbook/README.md` shows how to run a cluster of it. `cargo test --example notes` runs the
 //! test at the end of this file.
 
-#![expect(clippy::print_stderr, reason = "it is a command-line program")]
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -33,8 +31,6 @@ use quicraft::{
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::prelude::*;
 
 /// How long a request waits for a note. Proxies commonly end a silent request after a minute.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -226,12 +222,6 @@ async fn propose(
 }
 
 async fn run(arguments: Arguments) -> Result<(), AnyError> {
-    let log = tracing_subscriber::fmt()
-        .with_writer(std::io::stderr)
-        .with_ansi(false);
-    log.finish()
-        .with(quicraft::LOG_FILTER.parse::<Targets>()?)
-        .init();
     let node = builder(&arguments).start_or_run(arguments.task).await?;
     let tools = node.admin().ok_or("the tools are not enabled")?;
     let router = router(node.shards("notes")?).merge(tools.router());
@@ -242,10 +232,11 @@ async fn run(arguments: Arguments) -> Result<(), AnyError> {
 
 #[tokio::main]
 async fn main() -> ExitCode {
+    let log = quicraft::start_logging();
     match run(Arguments::parse()).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{}", one_line(&*error));
+            log.write_line(one_line(&*error));
             ExitCode::FAILURE
         }
     }

@@ -131,6 +131,21 @@ pub use {
 /// ```
 pub const LOG_FILTER: &str = "info,openraft=off,quinn=off";
 
+/// Writes the log to standard error, in a way that can neither block nor panic the node. The filter is
+/// [`LOG_FILTER`], unless the variable `RUST_LOG` is set. See [`admin::logging`] for the details.
+///
+/// ```no_run
+/// let _log = quicraft::start_logging();
+/// ```
+///
+/// # Panics
+///
+/// If the system cannot create a thread.
+#[cfg(feature = "admin")]
+pub fn start_logging() -> admin::logging::Log {
+    admin::logging::start(LOG_FILTER)
+}
+
 /// Compiles the example in the README.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -7,23 +7,16 @@
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
+use quicraft_admin::logging::{self, Log};
 pub use quicraft_admin::one_line;
 use tokio::sync::oneshot;
-use tracing::Level;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::MakeWriter;
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::config::Settings;
 use super::config::{Config, ConfigError};
-use super::log_queue::LogQueue;
 use super::metrics;
 use super::node::{Node, NodeError};
-use super::panics::log_panics;
 use super::stop::StopSignal;
 
 /// The exit code when one of the node's addresses is already in use. All other failures exit with
@@ -109,20 +102,12 @@ pub fn run(args: NodeArgs) -> ExitCode {
 
 /// Like [`run`], but runs the node implementation `N`.
 pub fn run_as<N: Runs>(args: NodeArgs) -> ExitCode {
-    let log = match LogQueue::start(std::io::stderr()) {
-        Ok(log) => log,
-        Err(error) => {
-            eprintln!("{}", one_line(&ProcessError::System(error)));
-            return ExitCode::FAILURE;
-        }
-    };
-    start_log(Arc::clone(&log));
+    let log = start_log();
     metrics::start();
-    let served = serve::<N>(args, &log);
+    let served = serve::<N>(args);
     if let Err(error) = &served {
-        log.push(format!("{}\n", one_line(error)).as_bytes());
+        log.write_line(one_line(error));
     }
-    log.drain();
     match served {
         Ok(()) => ExitCode::SUCCESS,
         Err(ProcessError::Node(error)) if error.is_address_in_use() => {
@@ -132,31 +117,15 @@ pub fn run_as<N: Runs>(args: NodeArgs) -> ExitCode {
     }
 }
 
-/// Sets up logging to `output`, filtered by `RUST_LOG`. With the default filter, a node that
-/// fails to start logs nothing, so its one-line error message is the only output.
-pub(super) fn start_log(output: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
-    let chosen = std::env::var("RUST_LOG")
-        .ok()
-        .filter(|text| !text.is_empty());
-    let filter = chosen.and_then(|text| text.parse().ok());
-    let filter = filter.unwrap_or_else(|| {
-        Targets::new()
-            .with_target("quicraft", Level::INFO)
-            .with_target("openraft", Level::ERROR)
-    });
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(output)
-        .with_ansi(false);
-    // This fails only in tests, whose own subscriber works just as well.
-    let subscriber = tracing_subscriber::registry().with(lines).with(filter);
-    drop(subscriber.try_init());
+/// Starts the log. With the default filter, a node that fails to start logs nothing, so its one-line
+/// error message is the only output.
+pub(super) fn start_log() -> Log {
+    logging::start("quicraft=info,openraft=error")
 }
 
-fn serve<N: Runs>(args: NodeArgs, log: &Arc<LogQueue>) -> Result<(), ProcessError> {
+fn serve<N: Runs>(args: NodeArgs) -> Result<(), ProcessError> {
     let until_stdin_ends = args.until_stdin_ends;
     let config = args.into_config()?;
-    let log = Arc::clone(log);
-    log_panics(config.node, move || log.drain());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -1,12 +1,14 @@
 //! Connects a node to the operator's tools.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quicraft_admin::axum::http::StatusCode;
 use quicraft_admin::{
-    Admin, Application, Refusal, Server, ShardChange, StoppedApplication, Task, one_line,
+    Admin, Application, Refusal, ServeError, Server, ShardChange, StoppedApplication, Task,
+    one_line,
 };
 use quicraft_manager::recovery::StoppedNode;
 use quicraft_manager::{ClusterSpec, FactoryError, RaftManager};
@@ -33,7 +35,8 @@ pub(super) struct Tools {
 impl NodeBuilder {
     /// Enables the operator's tools. The node then records its metrics and events, and accepts the
     /// `quicraft` command on a Unix socket in its data directory. Only the user that runs the node,
-    /// and root, can use that socket.
+    /// and root, can use that socket. If the directory's file system cannot hold a socket, the node logs a
+    /// warning and runs without it.
     ///
     /// Use [`admin_http`](Self::admin_http) to get probes, metrics and a status page too, or mount
     /// the router of [`Node::admin`] in your own server.
@@ -75,6 +78,7 @@ impl NodeBuilder {
             return self.start().await;
         };
         let result = self.run(task).await;
+        quicraft_admin::logging::finish();
         if let Err(error) = &result {
             eprintln!("{}", one_line(&**error));
         }
@@ -125,8 +129,15 @@ impl Tools {
         let admin = Admin::new(manager.clone()).with_application(Running(Arc::clone(host)));
         let invalid = |error| Error::new(ErrorKind::Config, error);
         if cfg!(unix) {
-            let socket = admin.serve_socket(&builder.directory.0).await;
-            tools.servers.push(socket.map_err(invalid)?);
+            match admin.serve_socket(&builder.directory.0).await {
+                Ok(socket) => tools.servers.push(socket),
+                Err(error) if is_unsupported(&error) => tracing::warn!(
+                    target: "quicraft::node", error = one_line(&error),
+                    "the data directory's file system cannot hold a Unix socket, so the `quicraft` \
+                     command cannot reach this node; use a local file system"
+                ),
+                Err(error) => return Err(invalid(error)),
+            }
         }
         if let Some(address) = settings.http {
             tools
@@ -136,6 +147,15 @@ impl Tools {
         tools.admin = Some(admin);
         Ok(tools)
     }
+}
+
+/// Returns whether `error` is how a shared folder or a network mount refuses to create a socket.
+fn is_unsupported(error: &ServeError) -> bool {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    let ServeError::Socket { source, .. } = error else {
+        return false;
+    };
+    matches!(source.kind(), PermissionDenied | Unsupported | InvalidInput)
 }
 
 struct Running(Arc<Host>);
@@ -196,5 +216,20 @@ impl StoppedApplication for Stopped {
         let removed = host.remove_scratch().await;
         host.storage.close().await?;
         Ok(removed?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_runs_without_a_socket_that_is_unsupported_but_not_without_one_in_use() {
+        let refusal = |kind: io::ErrorKind| ServeError::Socket {
+            path: "admin.sock".into(),
+            source: kind.into(),
+        };
+        assert!(is_unsupported(&refusal(io::ErrorKind::PermissionDenied)));
+        assert!(!is_unsupported(&refusal(io::ErrorKind::AddrInUse)));
     }
 }

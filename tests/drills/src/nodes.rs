@@ -650,7 +650,7 @@ mod tests {
 
     #[test]
     fn panic_is_found_early_in_a_long_log() {
-        let panic = "ERROR quicraft::kv: panicked node=2 place=a.rs:7:1 message_of_panic=\"x\"";
+        let panic = "ERROR quicraft::panic: panicked place=a.rs:7:1 message_of_panic=\"x\"";
         let later = "ERROR openraft: AppendEntries: error: panicked\n".repeat(PANIC_LINES + 5);
         let text = format!(
             "started\n{panic}\n{later}{}",

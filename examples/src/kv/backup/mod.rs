@@ -108,12 +108,12 @@ enum TaskError {
 impl Task {
     /// Runs the command. On failure, prints one line that says why and returns exit code 1.
     pub fn run(self) -> ExitCode {
-        start_log(io::stderr);
+        let log = start_log();
         let runtime = tokio::runtime::Runtime::new().map_err(TaskError::System);
         match runtime.and_then(|runtime| runtime.block_on(self.perform())) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
-                eprintln!("{}", one_line(&error));
+                log.write_line(one_line(&error));
                 ExitCode::FAILURE
             }
         }
