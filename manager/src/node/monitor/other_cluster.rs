@@ -26,9 +26,11 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 pub(crate) fn update(local: &LocalGroups, cluster: &Progress) -> Option<Reason> {
     let transport = &local.transport;
     let mut peers: BTreeSet<_> = configured_peers(transport, cluster).collect();
-    // The other cluster may have replaced some of the configured members.
+    // The other cluster may have replaced some of the configured members. If it has none of them, its nodes
+    // are more likely former members that a recovery has left behind.
     let other_uid = *transport.expected_by().borrow();
-    if let Some(uid) = other_uid.filter(|_| !peers.is_empty()) {
+    let has_foreign_member = || peers.iter().any(|&peer| is_foreign(transport, peer));
+    if let Some(uid) = other_uid.filter(|_| has_foreign_member()) {
         peers.extend(transport.expected_by_nodes(uid));
     }
     let foreign = peers
