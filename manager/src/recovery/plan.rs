@@ -128,6 +128,7 @@ impl Recovery {
             names.extend(node.meta.state().groups.keys().cloned());
             check(&names).map_err(RecoveryError::OtherGroups)?;
         }
+        let contradicted = parse_contradicted(node.directory.kept(CONTRADICTED_FILE)?);
         let (mut groups, mut imports, mut kept) = (Vec::new(), BTreeMap::new(), Vec::new());
         for ((name, id), copies) in self.copies(&mut node).await? {
             let copies: Vec<_> = copies.iter().map(|(file, head)| (*file, head)).collect();
@@ -143,7 +144,8 @@ impl Recovery {
                 }
                 None => {}
             }
-            let is_outvoted = node.outvoted.contains(&id);
+            // A contradicted replica may hold the only copy of some writes, even if it is outvoted.
+            let is_outvoted = node.outvoted.contains(&id) && !contradicted.contains(&id);
             if is_outvoted && imports.contains_key(&id) && node.storage.is_some() {
                 node.give_up(&name, id);
             }
@@ -157,7 +159,8 @@ impl Recovery {
         }
         node.check_damage(|id| imports.contains_key(&id))?;
         if !self.is_restore {
-            self.check_histories(&mut node, &imports).await?;
+            self.check_histories(&mut node, &imports, &contradicted)
+                .await?;
         }
         // A restore has no data to lose, so it does not have to be tried first.
         if !self.is_restore && node.storage.is_some() {
@@ -226,8 +229,8 @@ impl Recovery {
         &self,
         node: &mut StoppedNode,
         imports: &BTreeMap<u64, usize>,
+        contradicted: &BTreeSet<u64>,
     ) -> Result<(), RecoveryError> {
-        let contradicted = parse_contradicted(node.directory.kept(CONTRADICTED_FILE)?);
         for (at, file) in self.files.iter().enumerate() {
             if !imports.values().any(|&source| source == at) {
                 continue;
