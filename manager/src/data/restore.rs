@@ -35,8 +35,8 @@ pub enum RestoreOutcome {
         /// The node that has the most recent log.
         node: u64,
     },
-    /// The node with the most recent log has gone since the call. Another call gives up the writes that
-    /// only that node holds.
+    /// The node with the most recent log has gone. Once a call has returned this outcome, the next one gives
+    /// up the writes that only that node holds.
     AwaitsSource {
         /// The node that has the most recent log, or `None` if that is the group's former leader.
         node: Option<u64>,
@@ -65,6 +65,11 @@ impl RestoreOutcome {
     /// Returns whether the group may stay without a leader until the operator acts.
     pub(crate) const fn is_blocked(&self) -> bool {
         !matches!(self, Self::Led | Self::Continues { .. })
+    }
+
+    /// Returns whether the group waits for a node that had the most recent log, and has gone.
+    pub(crate) const fn awaits_source(&self) -> bool {
+        matches!(self, Self::AwaitsSource { .. })
     }
 }
 

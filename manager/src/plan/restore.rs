@@ -40,7 +40,7 @@ pub(crate) struct Permission<L> {
     pub(crate) may_campaign: bool,
 }
 
-/// The end of the most recent log that a replica has found since the operator's latest request.
+/// The end of the most recent log that a replica has found, unless the operator has given it up.
 #[derive(Clone, Debug)]
 pub(crate) struct Sighting<L> {
     pub(crate) last: L,

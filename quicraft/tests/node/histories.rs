@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use quicraft::manager::recovery::FinishRestoreError;
 use quicraft::testing::TestCluster;
 use quicraft::transport::{NodeId, RestoreState};
 use quicraft::{ErrorKind, Node, NodeBuilder, Shard, StateMachine};
@@ -223,10 +224,11 @@ async fn finished_restore_lets_a_node_vote_in_a_shard_that_its_copy_has_left() {
     }
     for &node in &restored {
         let manager = cluster.node(node).manager();
-        manager
-            .finish_restore(Instant::now() + PATIENCE)
-            .await
-            .unwrap();
+        match manager.finish_restore(Instant::now() + PATIENCE).await {
+            // The first call gives the shard a majority, so the other node may have caught up.
+            Err(FinishRestoreError::NotRestored { .. }) if node != restored[0] => {}
+            finished => drop(finished.unwrap()),
+        }
     }
     assert_eq!(add(cluster.node(intact), 1).await, 11);
     cluster.shutdown().await.unwrap();

@@ -2,7 +2,6 @@
 //! module gathers the facts for [`decide`], and carries out its decision.
 
 use std::collections::BTreeMap;
-use std::mem;
 
 use futures_util::future::join_all;
 use openraft::RaftTypeConfig;
@@ -23,8 +22,6 @@ struct Election<L> {
     /// Whether the replica has entered the term of the fork.
     has_forked: bool,
     seen: Option<Sighting<L>>,
-    /// The number of the operator's requests that `seen` belongs to.
-    requests: u64,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
@@ -34,7 +31,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         let mut election = Election {
             has_forked: false,
             seen: None,
-            requests: self.cluster.progress.restore.requests(),
         };
         while !returned.has_caught_up() {
             let Ok(point) = self.ask_floor().await else {
@@ -83,8 +79,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             .into_iter()
             .map(|(node, holding)| (node.get(), finding::<C>(node.get(), holding)))
             .collect();
-        let requests = cluster.progress.restore.requests();
-        if mem::replace(&mut election.requests, requests) != requests {
+        if cluster
+            .progress
+            .restore
+            .take_given_up(self.group.id().get())
+        {
             election.seen = None;
         }
         let (outcome, permission) = decide(cluster.me(), &own, &findings, &mut election.seen);

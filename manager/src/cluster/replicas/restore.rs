@@ -122,7 +122,11 @@ pub(crate) async fn force(
     let outcomes = restore.outcomes.borrow();
     let groups = groups
         .into_iter()
-        .map(|(name, id)| (name, outcome_of(id, &outcomes)))
+        .map(|(name, id)| {
+            let outcome = outcome_of(id, &outcomes);
+            restore.record_reported(id, &outcome);
+            (name, outcome)
+        })
         .collect();
     Ok(RestoreReport { groups })
 }

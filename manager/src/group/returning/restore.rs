@@ -5,8 +5,8 @@
 //! still have the entries that this node has lost. Each group stays restricted until it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use quicraft_transport::RestoreState;
 use tokio::sync::watch;
@@ -36,8 +36,10 @@ pub(crate) struct Restore {
     ended_in: watch::Sender<Option<RestoreState>>,
     /// The IDs of the groups in which this node has caught up with the leader.
     caught_up: Mutex<BTreeSet<u64>>,
-    /// The number of times that an operator has asked to finish the restore.
-    requests: AtomicU64,
+    /// The groups for which the latest request has reported that the source of their log has gone.
+    warned: Mutex<BTreeSet<u64>>,
+    /// The groups in which the operator has given up that source, until they have acted on it.
+    given_up: Mutex<BTreeSet<u64>>,
     /// The latest decision of each group after the restore was forced, by group ID.
     pub(crate) outcomes: watch::Sender<BTreeMap<u64, RestoreOutcome>>,
 }
@@ -56,7 +58,8 @@ impl Restore {
             caught_up: Mutex::default(),
             resumed,
             ended_in: watch::Sender::default(),
-            requests: AtomicU64::new(0),
+            warned: Mutex::default(),
+            given_up: Mutex::default(),
             outcomes: watch::Sender::default(),
         }
     }
@@ -94,17 +97,30 @@ impl Restore {
         }
     }
 
-    /// Records an operator's request, after which every waiting group decides again.
+    /// Records an operator's request, after which every group that has not caught up decides again.
+    ///
+    /// An operator may repeat the request only to see the outcomes. It therefore gives up a source that has
+    /// gone only if the previous request has reported that.
     pub(crate) fn record_request(&self) {
-        self.requests.fetch_add(1, Ordering::Relaxed);
+        let mut given_up = mem::take(&mut *lock(&self.warned));
+        let caught_up = lock(&self.caught_up).clone();
         self.outcomes.send_modify(|outcomes| {
-            outcomes.retain(|_, outcome| !outcome.is_blocked());
+            given_up.retain(|id| outcomes.get(id).is_some_and(RestoreOutcome::awaits_source));
+            outcomes.retain(|id, _| caught_up.contains(id));
         });
+        *lock(&self.given_up) = given_up;
     }
 
-    /// Returns the number of calls of [`Self::record_request`].
-    pub(crate) fn requests(&self) -> u64 {
-        self.requests.load(Ordering::Relaxed)
+    /// Records that the operator is being told the `outcome` of the group `id`.
+    pub(crate) fn record_reported(&self, id: u64, outcome: &RestoreOutcome) {
+        if outcome.awaits_source() {
+            lock(&self.warned).insert(id);
+        }
+    }
+
+    /// Returns whether the operator has given up the source of the group `id` since the last call.
+    pub(crate) fn take_given_up(&self, id: u64) -> bool {
+        lock(&self.given_up).remove(&id)
     }
 
     /// Waits until `has_changed` returns `true`. It is called whenever a phase may have changed.
