@@ -115,6 +115,9 @@ close_codes! {
     /// The peer is still deciding whether to admit another connection that uses this node's ID. Try
     /// again later.
     Busy = 0x133, RetryAfter, "BUSY";
+    /// This node has finished a restore that the peer has missed. The peer still remembers an incarnation
+    /// from before that restore.
+    MissedRestore = 0x134, Fatal, "MISSED_RESTORE";
     /// There are too many handshakes in progress, or the link has too much data buffered.
     Overloaded = 0x140, RetryAfter, "OVERLOADED";
     /// A message violated the protocol.

@@ -16,8 +16,8 @@ use crate::folder_lock::{FolderLock, INCARNATION, InUse};
 
 const EPOCH_FILE: &str = "epoch";
 pub(crate) const LINEAGE_FILE: &str = "lineage";
-/// The file that lists the peers which have not met this node since it was restored.
-pub(crate) const UNAWARE_FILE: &str = "unaware-peers";
+/// The file that holds the times at which this node and its peers were last restored.
+pub(crate) const RESTORES_FILE: &str = "restore-times";
 const SECRET_FILE: &str = "reset.key";
 const UID_FILE: &str = "cluster.uid";
 
@@ -124,7 +124,7 @@ impl Incarnation {
         let secret = read_or_make_secret(&folder.join(SECRET_FILE))?;
         let (boot, lineage_path) = (chance::random(), folder.join(LINEAGE_FILE));
         let mut lineage = read_lineage(&lineage_path)?.next(epoch, boot);
-        lineage.read_unaware(&read(&folder.join(UNAWARE_FILE))?.unwrap_or_default());
+        lineage.read_restores(&read(&folder.join(RESTORES_FILE))?.unwrap_or_default());
         // The epoch comes first. After a crash between the writes, an older release could otherwise
         // run this epoch with another boot ID than the stored one.
         replace(&epoch_path, &format!("{epoch}\n"))?;
@@ -280,7 +280,7 @@ impl StoppedIncarnation {
         self.keep(UID_FILE, &format!("{uid:032x}\n"))?;
         self.keep(EPOCH_FILE, &format!("{epoch}\n"))?;
         (self.epoch, self.cluster_uid) = (epoch, uid);
-        self.remove(UNAWARE_FILE)?;
+        self.remove(RESTORES_FILE)?;
         self.remove(LINEAGE_FILE)
     }
 

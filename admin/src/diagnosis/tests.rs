@@ -150,6 +150,16 @@ fn peers_that_refuse_this_node_as_outdated_do_not_count_as_lost() {
     let finding = diagnose(5, &[5], refuses).findings.remove(0);
     assert_eq!(finding.cause, "Node 5 has missed the restore of node 1.");
 
+    let is_refused = |_, node: &mut Value| node["refusal"] = json!("MISSED_RESTORE");
+    let finding = diagnose(3, &[2, 3], is_refused).findings.remove(0);
+    assert_eq!(
+        (&*finding.cause, &*finding.remedy),
+        (
+            "Node 1 has missed the restore of nodes 2 and 3.",
+            "Run `quicraft forget` for them on node 1; see docs/restore-node.md."
+        )
+    );
+
     let diagnosis = diagnose(5, &[3, 4, 5], |id, node| {
         with_symptom(&[1], "restored")(id, node);
         refuses(id, node);

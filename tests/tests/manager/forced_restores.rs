@@ -136,7 +136,7 @@ async fn restart_after_finishing_does_not_let_the_restored_majority_outvote_a_vo
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_with_the_most_recent_log_is_given_up_only_by_another_request() {
+async fn voter_with_the_most_recent_log_is_given_up_only_by_a_request_after_a_warning() {
     for is_repeated in [false, true] {
         let mut cluster = restored_majority(Timing::Fixed).await;
         forget(&cluster, &[1, 2, 3]).await;
@@ -149,6 +149,8 @@ async fn voter_with_the_most_recent_log_is_given_up_only_by_another_request() {
         join!(finish(&cluster, 2), finish(&cluster, 3));
         cluster.crash(1);
         sleep(20 * SECOND).await;
+        let (warning, _) = join!(finish(&cluster, 2), finish(&cluster, 3));
+        assert_matches!(warning, RestoreOutcome::AwaitsSource { node: Some(1) });
         cluster.try_write(2, "too early").await.unwrap_err();
         assert!(
             cluster
@@ -233,11 +235,35 @@ async fn node_that_has_missed_a_restore_does_not_stop_the_majority() {
     for node in [2, 3] {
         let refusal = || cluster.node(node).link(1).last_refusal;
         until!(refusal().is_some_and(|refusal| refusal.by_peer));
+        assert_eq!(refusal().unwrap().reason, "MISSED_RESTORE");
         assert_eq!(restore_state(&cluster, node), RestoreState::Undetected);
     }
     cluster.try_write(2, "without node 1").await.unwrap();
     forget(&cluster, &[1]).await;
     until!(is_contradicted(&cluster, 1));
+}
+
+/// Protocol rule A10: the copies were taken while node 1 had not learned of an earlier restore.
+#[tokio::test(start_paused = true)]
+async fn second_restore_is_detected_by_a_node_that_had_missed_the_first() {
+    let mut cluster = restored_majority(Timing::Adaptive).await;
+    cluster.crash(1);
+    forget(&cluster, &[2, 3]).await;
+    for node in [2, 3] {
+        until!(cluster.manager(node).finish_restore(soon()).await.is_ok());
+    }
+    until!(cluster.try_write(2, "later").await.is_ok());
+    cluster.crash_all(&[2, 3]);
+    let backups = [2, 3].map(|node| (node, cluster.host(node).back_up()));
+    cluster.begin_all(&[1, 2, 3]).await;
+    forget(&cluster, &[1, 2, 3]).await;
+
+    cluster.crash_all(&[2, 3]);
+    for (node, backup) in &backups {
+        cluster.host(*node).restore(backup);
+        cluster.begin(*node).await;
+        until!(restore_state(&cluster, *node) == RestoreState::Behind);
+    }
 }
 
 /// Protocol rule M21: the group has continued without the only holder of some writes.

@@ -13,8 +13,12 @@
 //! A copy that has run next to copies of its peers, as in a restore drill, also remembers
 //! incarnations that the real peers never had. Each side then finds the other outdated. Such a
 //! *fork* does not show which side is the copy, so neither node is told that it was restored.
+//!
+//! A peer that was down during a restore still refuses the node afterwards, which must not make the node
+//! start over. The node cannot tell that from a second restore, because a copy keeps whatever it has
+//! recorded. So it reports the time of its last restore, and the peer checks whether it has seen that one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter;
 
 use quicraft_identity::NodeId;
@@ -30,6 +34,9 @@ const REPORTS_RESTORE: u16 = 5;
 /// The first protocol version whose handshake carries the sender's record of the receiver.
 const REPORTS_LAST_MET: u16 = 6;
 
+/// The first protocol version that can refuse a peer with [`CloseCode::MissedRestore`].
+const REPORTS_LAST_RESTORE: u16 = 9;
+
 /// The value that stands in for the boot ID of an earlier incarnation if that boot ID is unknown.
 const UNKNOWN: u64 = 0;
 
@@ -43,9 +50,8 @@ pub(crate) struct Lineage {
     /// Whether this node still has to catch up after a restore. This is set when a peer refuses the
     /// node for running on an older copy of its data directory.
     pub(crate) behind: bool,
-    /// The peers that had no link when this node's restore was finished, and have had none since. They
-    /// may still refuse the node because of that restore, which is then no news.
-    pub(crate) unaware: BTreeSet<NodeId>,
+    /// See [`Introduction::last_restore`].
+    pub(crate) last_restore: u64,
     /// The most recently admitted incarnation of each peer. The map has one entry for each node
     /// that was ever admitted.
     peers: BTreeMap<NodeId, Admitted>,
@@ -61,6 +67,8 @@ struct Admitted {
     /// Whether an operator has called `forget_peer`, which allows the peer to connect with an older
     /// copy of its data directory.
     forgotten: bool,
+    /// The latest finished restore that any admitted incarnation of the peer has reported.
+    last_restore: u64,
 }
 
 /// Returns the low 64 bits of a boot ID, which are enough to tell a node's incarnations apart.
@@ -100,11 +108,17 @@ impl Admitted {
         }
     }
 
+    /// Returns whether `peer` has finished a restore since it was admitted.
+    const fn predates_restore_of(&self, peer: &Introduction) -> bool {
+        peer.last_restore > self.last_restore
+    }
+
     /// Returns whether `peer` could be this recorded incarnation, or a later start from the same
     /// data directory. A peer that reports a restore has to list this incarnation.
     fn may_precede(&self, peer: &Introduction) -> bool {
         let boots = iter::once(short(peer.boot)).chain(peer.ancestors.iter().copied());
-        includes(peer.epoch, boots, self.last_met()).unwrap_or(!peer.restored)
+        let is_restored = peer.restored || self.predates_restore_of(peer);
+        includes(peer.epoch, boots, self.last_met()).unwrap_or(!is_restored)
     }
 }
 
@@ -130,6 +144,12 @@ impl Lineage {
     /// Returns the low 64 bits of the boot IDs of this node's earlier incarnations, newest first.
     pub(crate) fn ancestors(&self) -> Vec<u64> {
         self.boots.iter().skip(1).copied().collect()
+    }
+
+    /// Records that this node has finished a restore at the Unix time `now`, in seconds.
+    pub(crate) fn finish_restore(&mut self, now: u64) {
+        self.behind = false;
+        self.last_restore = now.max(self.last_restore.saturating_add(1));
     }
 
     /// Returns the record with which this node checks `peer`, for the handshake.
@@ -209,7 +229,8 @@ impl Lineage {
         let Some(last) = last else {
             return Ok(());
         };
-        let informed = peer.restored || version < REPORTS_RESTORE;
+        let has_missed = version >= REPORTS_LAST_RESTORE && last.predates_restore_of(peer);
+        let informed = peer.restored || has_missed || version < REPORTS_RESTORE;
         let is_descendant = last.may_precede(peer) && !self.is_stranger(last, peer, version);
         if is_descendant || (last.forgotten && informed) {
             return Ok(());
@@ -218,6 +239,11 @@ impl Lineage {
         let fork = self.fork(own_uid, peer);
         if fork.is_some_and(|(ours, theirs)| theirs.forgotten && !ours.forgotten) {
             return Ok(());
+        }
+        if has_missed {
+            let detail = "the peer was restored while it had no link to this node; call forget_peer \
+                          for it, or run `quicraft forget`";
+            return Err(AdmissionRefusal::new(CloseCode::MissedRestore, detail));
         }
         let detail = format!(
             "epoch {} uses a data directory that lacks the last admitted incarnation (epoch {}); \
@@ -230,11 +256,15 @@ impl Lineage {
     /// Records the incarnation with which `peer` was admitted. Returns whether the history has
     /// changed and needs to be written to disk.
     pub(crate) fn admit(&mut self, own_uid: u128, peer: &Introduction) -> bool {
+        let known = self.peers.get(&peer.from);
         let admitted = Admitted {
             epoch: peer.epoch,
             boot: short(peer.boot),
             registered: peer.cluster_uid != 0,
             forgotten: false,
+            last_restore: peer
+                .last_restore
+                .max(known.map_or(0, |last| last.last_restore)),
         };
         if !applies(own_uid, admitted.registered, admitted.registered) {
             return false;
@@ -273,23 +303,34 @@ impl Lineage {
         iter::once(own).chain(peers).collect()
     }
 
-    /// Serializes the `unaware` peers, one per line. They have a file of their own, because earlier
-    /// releases would discard a history with further fields.
-    pub(crate) fn unaware_text(&self) -> String {
-        let lines: Vec<_> = self
-            .unaware
-            .iter()
-            .map(|node| node.get().to_string())
-            .collect();
-        lines.join("\n")
+    /// Serializes the last restore of each node that has had one, with a node ID and a time on each line.
+    /// This node has the ID 0. The times have a file of their own, because earlier releases would discard a
+    /// history with further fields.
+    pub(crate) fn restores_text(&self) -> String {
+        let peers = self.peers.iter();
+        iter::once((0, self.last_restore))
+            .chain(peers.map(|(node, last)| (node.get(), last.last_restore)))
+            .filter(|&(_, time)| time != 0)
+            .map(|(node, time)| format!("{node} {time}\n"))
+            .collect::<Vec<_>>()
+            .concat()
     }
 
-    /// Adds the peers in the output of [`Lineage::unaware_text`].
-    pub(crate) fn read_unaware(&mut self, text: &str) {
-        let nodes = text
-            .lines()
-            .filter_map(|line| NodeId::new(line.parse().ok()?).ok());
-        self.unaware.extend(nodes);
+    /// Adds the times in the output of [`Lineage::restores_text`].
+    pub(crate) fn read_restores(&mut self, text: &str) {
+        let restores = text.lines().filter_map(|line| {
+            let (node, time) = line.split_once(' ')?;
+            Some((node.parse().ok()?, time.parse().ok()?))
+        });
+        for (node, time) in restores {
+            let Ok(peer) = NodeId::new(node) else {
+                self.last_restore = time;
+                continue;
+            };
+            if let Some(last) = self.peers.get_mut(&peer) {
+                last.last_restore = time;
+            }
+        }
     }
 
     /// Parses the output of [`Lineage::text`]. Returns `None` if `text` is malformed.
@@ -307,6 +348,7 @@ impl Lineage {
                 boot,
                 registered: registered != 0,
                 forgotten: forgotten != 0,
+                last_restore: 0,
             };
             Some((NodeId::new(node).ok()?, last))
         });
@@ -314,7 +356,7 @@ impl Lineage {
             epoch,
             boots: boots.to_vec(),
             behind: behind != 0,
-            unaware: BTreeSet::new(),
+            last_restore: 0,
             peers: peers.collect::<Option<_>>()?,
         })
     }
@@ -351,6 +393,7 @@ mod tests {
             frame_bytes_max: 1 << 20,
             entry_bytes_max: 1,
             request_bytes_max: 0,
+            last_restore: lineage.last_restore,
             release: 0,
             restored: false,
             ancestors: lineage.ancestors(),
@@ -439,6 +482,36 @@ mod tests {
         assert!(peer.admit(UID, &copy));
         copy.boot = 101;
         assert!(peer.check(UID, &copy, 5).is_err(), "a second restore");
+    }
+
+    /// Protocol rule A10: only the peer can tell a restore that it has missed from a second one.
+    #[test]
+    fn finished_restore_excuses_a_copy_only_until_the_peer_has_seen_it() {
+        let restarted = |lineage: &Lineage, boot| {
+            let mut next = started(&Lineage::parse(&lineage.text()).unwrap(), [boot]);
+            next.read_restores(&lineage.restores_text());
+            next
+        };
+        let code = |peer: &Lineage, node: &Lineage, version| {
+            let checked = peer.check(UID, &introduction(node), version);
+            checked.err().map(|refusal| refusal.code)
+        };
+        let (backup, mut peer) = backup_and_peer();
+        let mut finished = started(&backup, [100]);
+        finished.finish_restore(1_000);
+        let node = restarted(&finished, 101);
+        assert_eq!(code(&peer, &node, 9), Some(CloseCode::MissedRestore));
+        assert_eq!(code(&peer, &node, 8), Some(CloseCode::StaleIncarnation));
+
+        peer.forget(introduction(&node).from);
+        assert_eq!(code(&peer, &node, 9), None);
+        assert!(peer.admit(UID, &introduction(&node)));
+        let peer = restarted(&peer, 10);
+        let mut copy = restarted(&finished, 200);
+        assert_eq!(code(&peer, &copy, 9), Some(CloseCode::StaleIncarnation));
+        // The clock has gone back.
+        copy.finish_restore(900);
+        assert_eq!(code(&peer, &copy, 9), Some(CloseCode::MissedRestore));
     }
 
     /// Protocol rule A10: a node that starts with an empty data directory, for example because a

@@ -289,6 +289,7 @@ mod tests {
             frame_bytes_max: 1,
             entry_bytes_max: 1,
             request_bytes_max: 0,
+            last_restore: 0,
             release: 0,
             restored: false,
             ancestors: Vec::new(),

@@ -162,13 +162,15 @@ pub(super) fn introduction() -> Introduction {
             forgotten: true,
         }),
         request_bytes_max: 16,
+        last_restore: 17,
     }
 }
 
 const INTRODUCTION: &str = "00000000000000000000000000000001 0000000000000002 \
      00000000000000000000000000000003 0000000000000004 0000000000000005 0000000000000006 \
      07 0008 00010009 0000000a 0c 70726f642e6578616d706c65 000000000000000b \
-     01 02 000000000000000c 000000000000000d 02 000000000000000e 000000000000000f 00000010";
+     01 02 000000000000000c 000000000000000d 02 000000000000000e 000000000000000f 00000010 \
+     0000000000000011";
 
 /// Protocol rules H1 to H3: the three handshake messages encode every field in the specified order.
 #[test]
@@ -185,10 +187,10 @@ fn handshake_messages_match_their_golden_bytes() {
         introduction: introduction(),
     };
     let golden = |head: &str| bytes(&format!("{head} {INTRODUCTION}"));
-    let hello_golden = golden("51434654 01 00 0093 0001 0002 000000000000000b");
+    let hello_golden = golden("51434654 01 00 009b 0001 0002 000000000000000b");
     assert_eq!(hello.encode().to_vec(), hello_golden);
     assert_eq!(Hello::decode(&hello_golden[8..]), Ok(hello));
-    let welcome_golden = golden("51434654 02 00 0091 0002 000000000000000b");
+    let welcome_golden = golden("51434654 02 00 0099 0002 000000000000000b");
     assert_eq!(welcome.encode().to_vec(), welcome_golden);
     assert_eq!(Welcome::decode(&welcome_golden[8..]), Ok(welcome));
     let confirm_golden = bytes("51434654 03 00 0008 0102030405060708");

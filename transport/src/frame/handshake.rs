@@ -106,6 +106,9 @@ pub struct Introduction {
     pub last_met: Option<LastMet>,
     /// The largest append request that the sender accepts in several frames, in bytes.
     pub request_bytes_max: u32,
+    /// The Unix time in seconds at which the sender last finished a restore, or 0 if it never has. Each
+    /// restore of one data directory has a higher value than the one before.
+    pub last_restore: u64,
 }
 
 /// The sender's record of the receiver. It lets two nodes find out that each of them considers the
@@ -226,6 +229,9 @@ impl Introduction {
             }
         }
         fields.put_u32(self.request_bytes_max);
+        if self.last_restore != 0 {
+            fields.put_u64(self.last_restore);
+        }
     }
 
     fn decode(fields: &mut &[u8]) -> Result<Self, HandshakeError> {
@@ -250,6 +256,7 @@ impl Introduction {
             ancestors: Vec::new(),
             last_met: None,
             request_bytes_max: 0,
+            last_restore: 0,
         };
         // Protocol rule V6: version 0.1.1 ends the message here.
         if !fields.is_empty() {
@@ -270,6 +277,10 @@ impl Introduction {
         // Protocol rule V8: versions 0.1.3 and 0.1.4 end the message here.
         if !fields.is_empty() {
             said.request_bytes_max = fields.try_get_u32().map_err(short("request limit"))?;
+        }
+        // Protocol rule V9: version 0.1.5, and a node that was never restored, end the message here.
+        if !fields.is_empty() {
+            said.last_restore = fields.try_get_u64().map_err(short("last restore"))?;
         }
         let wrong = [
             ("generation", said.generation >= GENERATION_END),
@@ -427,16 +438,18 @@ mod tests {
         assert_eq!(Hello::decode(&bytes), Ok(hello));
     }
 
-    /// Protocol rules V5 to V8: a truncated `Hello` is rejected. The exception is a `Hello` that ends
+    /// Protocol rules V5 to V9: a truncated `Hello` is rejected. The exception is a `Hello` that ends
     /// exactly where an earlier release's `Hello` ends, because those releases send fewer fields.
     #[test]
     fn truncated_hello_is_rejected_unless_an_earlier_release_ends_there() {
         let bytes = fields(&hello().encode(), HandshakeMessage::Hello);
-        let fourth = bytes.len() - 4;
+        let fifth = bytes.len() - 8;
+        let fourth = fifth - 4;
         let third = fourth - 17;
         let second = third - 18;
         let first = second - 8;
-        for end in (0..bytes.len()).filter(|end| ![first, second, third, fourth].contains(end)) {
+        let ends = [first, second, third, fourth, fifth];
+        for end in (0..bytes.len()).filter(|end| !ends.contains(end)) {
             assert!(matches!(
                 Hello::decode(&bytes[..end]),
                 Err(HandshakeError::Short(_))
@@ -451,6 +464,12 @@ mod tests {
         assert_eq!((said.ancestors, said.last_met), (vec![12, 13], None));
         let said = Hello::decode(&bytes[..fourth]).unwrap().introduction;
         assert!(said.last_met.is_some() && said.request_bytes_max == 0);
+        let never_restored = Hello::decode(&bytes[..fifth]).unwrap();
+        assert_eq!(never_restored.introduction.last_restore, 0);
+        assert_eq!(
+            fields(&never_restored.encode(), HandshakeMessage::Hello),
+            bytes[..fifth]
+        );
     }
 
     /// Protocol rule H2: the size limit of a handshake message is checked using only the prefix,

@@ -5,7 +5,6 @@
 //! can therefore lose the record of a link that is a few milliseconds old. The previous record is
 //! then an ancestor of the peer, so this never causes a refusal.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::admission::{AdmissionRefusal, Lineage};
 use crate::frame::{Introduction, LastMet};
-use crate::incarnation::{self, LINEAGE_FILE, UNAWARE_FILE};
+use crate::incarnation::{self, LINEAGE_FILE, RESTORES_FILE};
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 
@@ -49,7 +48,7 @@ pub(crate) struct Restore {
     /// restore state to disk, so that a crash does not make the node forget the restore.
     stored: AtomicBool,
     /// Serializes writes. It is a separate lock so that handshakes never wait for the disk. It holds
-    /// the text of the [`UNAWARE_FILE`], which rarely changes.
+    /// the text of the [`RESTORES_FILE`], which rarely changes.
     writes: Mutex<String>,
 }
 
@@ -62,36 +61,37 @@ impl Restore {
         Self {
             state: watch::Sender::new(state),
             stored: AtomicBool::new(lineage.behind),
-            writes: Mutex::new(lineage.unaware_text()),
+            writes: Mutex::new(lineage.restores_text()),
             lineage: Mutex::new(lineage),
         }
     }
 
     /// Returns whether this node's handshakes should report that it was restored from a backup.
-    fn is_reported(&self) -> bool {
+    pub(crate) fn is_reported(&self) -> bool {
         self.stored.load(Ordering::Acquire)
     }
 
-    /// Works like [`Self::is_reported`] for one peer, which may have missed an earlier restore.
-    pub(crate) fn is_reported_to(&self, peer: NodeId) -> bool {
-        self.is_reported() || self.is_unaware(peer)
-    }
-
-    fn is_unaware(&self, peer: NodeId) -> bool {
-        lock(&self.lineage).unaware.contains(&peer)
+    /// See [`Introduction::last_restore`].
+    pub(crate) fn last_restore(&self) -> u64 {
+        lock(&self.lineage).last_restore
     }
 
     pub(crate) fn ancestors(&self) -> Vec<u64> {
         lock(&self.lineage).ancestors()
     }
 
-    /// Changes the restore state from `from` to `to`. Returns `false` and does nothing if the
-    /// current state is not `from`.
-    fn advance(&self, from: RestoreState, to: RestoreState) -> bool {
+    /// Changes the restore state from `from` to `to`, and applies `record` to the history. Returns `false`
+    /// and does nothing if the current state is not `from`.
+    fn advance(
+        &self,
+        from: RestoreState,
+        to: RestoreState,
+        record: impl FnOnce(&mut Lineage),
+    ) -> bool {
         let mut lineage = lock(&self.lineage);
         let advances = *self.state.borrow() == from;
         if advances {
-            lineage.behind = to == RestoreState::Behind;
+            record(&mut lineage);
             self.state.send_replace(to);
         }
         advances
@@ -135,9 +135,8 @@ impl LocalNode {
     /// peer is restored from a backup.
     pub(crate) fn remember_incarnation(self: &Arc<Self>, peer: &Introduction) {
         let uid = self.cluster_uid();
-        let was_unaware = lock(&self.restore.lineage).unaware.remove(&peer.from);
         let is_new = !self.config.admit_lost_disks && lock(&self.restore.lineage).admit(uid, peer);
-        if is_new || was_unaware {
+        if is_new {
             self.store_lineage();
         }
     }
@@ -159,10 +158,8 @@ impl LocalNode {
     /// directory.
     pub(crate) fn detect_restore(self: &Arc<Self>, peer: NodeId) {
         let restore = &self.restore;
-        if restore.is_unaware(peer) {
-            return;
-        }
-        if restore.advance(RestoreState::Undetected, RestoreState::Behind) {
+        let record = |lineage: &mut Lineage| lineage.behind = true;
+        if restore.advance(RestoreState::Undetected, RestoreState::Behind, record) {
             tracing::warn!(
                 target: "quicraft::link",
                 node = self.node.get(), peer = peer.get(),
@@ -179,13 +176,12 @@ impl LocalNode {
 
     /// Records that this node has finished catching up after a restore.
     pub(crate) fn finish_restore(self: &Arc<Self>) {
-        let restore = &self.restore;
-        if restore.advance(RestoreState::Behind, RestoreState::Finished) {
-            let is_linked =
-                |&node: &NodeId| self.known_peer(node).is_some_and(|peer| peer.is_linked());
-            let mut absent: BTreeSet<_> = self.roster.members().into_iter().collect();
-            absent.retain(|node| *node != self.node && !is_linked(node));
-            lock(&restore.lineage).unaware = absent;
+        let now = self.credentials.now().as_secs();
+        let record = |lineage: &mut Lineage| lineage.finish_restore(now);
+        if self
+            .restore
+            .advance(RestoreState::Behind, RestoreState::Finished, record)
+        {
             self.store_lineage();
         }
     }
@@ -203,16 +199,16 @@ impl LocalNode {
 
     fn write_lineage(&self) {
         // Format under the write lock, so that stale contents never overwrite newer ones.
-        let mut stored_unaware = lock(&self.restore.writes);
+        let mut stored_restores = lock(&self.restore.writes);
         let (lineage, state) = {
             let lineage = lock(&self.restore.lineage);
             (lineage.clone(), *self.restore.state.borrow())
         };
         let mut write = |directory: PathBuf| {
-            let unaware = lineage.unaware_text();
-            if unaware != *stored_unaware {
-                incarnation::replace(&directory.join(UNAWARE_FILE), &unaware)?;
-                *stored_unaware = unaware;
+            let restores = lineage.restores_text();
+            if restores != *stored_restores {
+                incarnation::replace(&directory.join(RESTORES_FILE), &restores)?;
+                *stored_restores = restores;
             }
             incarnation::replace(&directory.join(LINEAGE_FILE), &lineage.text())
         };

@@ -59,6 +59,10 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
                     nodes(&ids)
                 ),
             ),
+            Some(code) if code == CloseCode::MissedRestore.label() => Cause::new(
+                format!("node {me} has missed the restore of {}", nodes(&ids)),
+                format!("run `quicraft forget` for {it} on node {me}; see docs/restore-node.md"),
+            ),
             Some(code) => failed_handshake(me, &ids, code),
             None if is_joining => Cause::new(
                 nodes_do(&ids, "is", "are") + " being added, but not responding",
@@ -194,7 +198,8 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
         ),
         "contradicted" => (
             format!("{have} stopped replicas that may hold the only copy of some writes"),
-            "keep the data directory, and save those writes before you replace anything; see \
+            "keep the data directory, and save those writes before you replace anything; if a group has \
+             no majority without these replicas, recover the node whose writes you keep; see \
              docs/restore-node.md",
             Effect::Degraded,
         ),

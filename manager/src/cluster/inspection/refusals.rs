@@ -25,7 +25,7 @@ impl Cluster {
     fn recent_refusal(&self, peer: u64) -> Option<&'static str> {
         let status = self.transport().peer(NodeId::new(peer).ok()?).status();
         let (refusal, close) = (status.last_refusal?, status.last_close);
-        let is_stale = refusal.reason == CloseCode::StaleIncarnation.label();
+        let is_stale = is_about_restore(refusal.reason);
         // A stale node stops dialling. If this node is the stale one, the peer is not to blame.
         let is_recent = match is_stale {
             true => !refusal.by_peer,
@@ -48,14 +48,22 @@ impl Cluster {
                 let close = status.last_close;
                 let close = close.and_then(|it| Some((it.at, it.code?.label())));
                 let (_, reason) = refusal.max(close)?;
-                match reason == CloseCode::StaleIncarnation.label() {
-                    true => Some(THIS_NODE_IS_STALE),
-                    false => Some(reason),
+                if is_about_restore(reason) {
+                    Some(THIS_NODE_IS_STALE)
+                } else {
+                    Some(reason)
                 }
             }
             _ => None,
         }
     }
+}
+
+/// Returns whether a node was refused with this `label` because it runs on a copy of its data.
+fn is_about_restore(label: &str) -> bool {
+    [CloseCode::StaleIncarnation, CloseCode::MissedRestore]
+        .map(CloseCode::label)
+        .contains(&label)
 }
 
 /// Returns the label of the TLS alert about a certificate that ended a dial with `problem`. The

@@ -46,10 +46,11 @@ fn introduce(peer: &Peer, generation: u64, version: u16) -> Introduction {
         frame_bytes_max: u32::try_from(local.config.frame_bytes_max).unwrap_or(u32::MAX),
         entry_bytes_max: u32::try_from(local.config.entry_bytes_max).unwrap_or(u32::MAX),
         release: local.release,
-        restored: local.restore.is_reported_to(peer.id()),
+        restored: local.restore.is_reported(),
         ancestors: local.restore.ancestors(),
         last_met: local.last_met(peer.id()),
         request_bytes_max: u32::try_from(local.config.request_bytes_max()).unwrap_or(u32::MAX),
+        last_restore: local.restore.last_restore(),
     }
 }
 
