@@ -266,6 +266,33 @@ async fn second_restore_is_detected_by_a_node_that_had_missed_the_first() {
     }
 }
 
+/// Protocol rule A10: node 1 has taken part in two restores, and the third uses a copy from between them.
+#[tokio::test(start_paused = true)]
+async fn node_that_has_readmitted_a_restored_peer_has_not_missed_that_restore() {
+    let spec = ManagedSpec::new(1..=3, 1);
+    let mut cluster = ManagedCluster::formed(spec).await;
+    cluster.crash(3);
+    let oldest = cluster.host(3).back_up();
+    cluster.begin(3).await;
+    until!(is_linked(&cluster, 1, 3) && is_linked(&cluster, 2, 3));
+    let mut restored_copies = Vec::new();
+    for _ in 0..2 {
+        // Restores are told apart by their times in seconds.
+        sleep(2 * SECOND).await;
+        cluster.crash(3);
+        restored_copies.push(cluster.host(3).back_up());
+        cluster.host(3).restore(&oldest);
+        cluster.begin(3).await;
+        until!(restore_state(&cluster, 3) == RestoreState::Behind);
+        forget(&cluster, &[1, 2, 3]).await;
+        until!(restore_state(&cluster, 3) == RestoreState::Finished);
+    }
+    cluster.crash(3);
+    cluster.host(3).restore(&restored_copies[1]);
+    cluster.begin(3).await;
+    until!(restore_state(&cluster, 3) == RestoreState::Behind);
+}
+
 /// Protocol rule M21: the group has continued without the only holder of some writes.
 #[tokio::test(start_paused = true)]
 async fn returning_holder_of_abandoned_writes_stops_and_keeps_them() {

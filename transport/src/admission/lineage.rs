@@ -67,7 +67,7 @@ struct Admitted {
     /// Whether an operator has called `forget_peer`, which allows the peer to connect with an older
     /// copy of its data directory.
     forgotten: bool,
-    /// The latest finished restore that any admitted incarnation of the peer has reported.
+    /// The latest restore that any admitted incarnation of the peer has reported.
     last_restore: u64,
 }
 
@@ -108,7 +108,7 @@ impl Admitted {
         }
     }
 
-    /// Returns whether `peer` has finished a restore since it was admitted.
+    /// Returns whether `peer` has been restored since it was admitted.
     const fn predates_restore_of(&self, peer: &Introduction) -> bool {
         peer.last_restore > self.last_restore
     }
@@ -146,9 +146,10 @@ impl Lineage {
         self.boots.iter().skip(1).copied().collect()
     }
 
-    /// Records that this node has finished a restore at the Unix time `now`, in seconds.
-    pub(crate) fn finish_restore(&mut self, now: u64) {
-        self.behind = false;
+    /// Records that this node has learned of its restore at the Unix time `now`, in seconds. The peers that
+    /// readmit the node learn the time with that very handshake.
+    pub(crate) fn begin_restore(&mut self, now: u64) {
+        self.behind = true;
         self.last_restore = now.max(self.last_restore.saturating_add(1));
     }
 
@@ -240,7 +241,8 @@ impl Lineage {
         if fork.is_some_and(|(ours, theirs)| theirs.forgotten && !ours.forgotten) {
             return Ok(());
         }
-        if has_missed {
+        // A peer that still reports its restore has not finished it, or not restarted since.
+        if has_missed && !peer.restored {
             let detail = "the peer was restored while it had no link to this node; call forget_peer \
                           for it, or run `quicraft forget`";
             return Err(AdmissionRefusal::new(CloseCode::MissedRestore, detail));
@@ -498,7 +500,8 @@ mod tests {
         };
         let (backup, mut peer) = backup_and_peer();
         let mut finished = started(&backup, [100]);
-        finished.finish_restore(1_000);
+        finished.begin_restore(1_000);
+        finished.behind = false;
         let node = restarted(&finished, 101);
         assert_eq!(code(&peer, &node, 9), Some(CloseCode::MissedRestore));
         assert_eq!(code(&peer, &node, 8), Some(CloseCode::StaleIncarnation));
@@ -510,8 +513,14 @@ mod tests {
         let mut copy = restarted(&finished, 200);
         assert_eq!(code(&peer, &copy, 9), Some(CloseCode::StaleIncarnation));
         // The clock has gone back.
-        copy.finish_restore(900);
+        copy.begin_restore(900);
         assert_eq!(code(&peer, &copy, 9), Some(CloseCode::MissedRestore));
+        let behind = Introduction {
+            restored: true,
+            ..introduction(&copy)
+        };
+        let refusal = peer.check(UID, &behind, 9).unwrap_err();
+        assert_eq!(refusal.code, CloseCode::StaleIncarnation);
     }
 
     /// Protocol rule A10: a node that starts with an empty data directory, for example because a

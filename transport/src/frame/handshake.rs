@@ -106,7 +106,7 @@ pub struct Introduction {
     pub last_met: Option<LastMet>,
     /// The largest append request that the sender accepts in several frames, in bytes.
     pub request_bytes_max: u32,
-    /// The Unix time in seconds at which the sender last finished a restore, or 0 if it never has. Each
+    /// The Unix time in seconds at which the sender last learned that it was restored, or 0. Each
     /// restore of one data directory has a higher value than the one before.
     pub last_restore: u64,
 }

@@ -71,9 +71,15 @@ impl Restore {
         self.stored.load(Ordering::Acquire)
     }
 
-    /// See [`Introduction::last_restore`].
+    /// Returns the [time of the last restore](Introduction::last_restore) for a handshake. Peers may admit
+    /// the node because of a new time too, so that is withheld until it is on disk.
     pub(crate) fn last_restore(&self) -> u64 {
-        lock(&self.lineage).last_restore
+        let lineage = lock(&self.lineage);
+        if *self.state.borrow() == RestoreState::Undetected || self.is_reported() {
+            lineage.last_restore
+        } else {
+            0
+        }
     }
 
     pub(crate) fn ancestors(&self) -> Vec<u64> {
@@ -158,7 +164,8 @@ impl LocalNode {
     /// directory.
     pub(crate) fn detect_restore(self: &Arc<Self>, peer: NodeId) {
         let restore = &self.restore;
-        let record = |lineage: &mut Lineage| lineage.behind = true;
+        let now = self.credentials.now().as_secs();
+        let record = |lineage: &mut Lineage| lineage.begin_restore(now);
         if restore.advance(RestoreState::Undetected, RestoreState::Behind, record) {
             tracing::warn!(
                 target: "quicraft::link",
@@ -176,8 +183,7 @@ impl LocalNode {
 
     /// Records that this node has finished catching up after a restore.
     pub(crate) fn finish_restore(self: &Arc<Self>) {
-        let now = self.credentials.now().as_secs();
-        let record = |lineage: &mut Lineage| lineage.finish_restore(now);
+        let record = |lineage: &mut Lineage| lineage.behind = false;
         if self
             .restore
             .advance(RestoreState::Behind, RestoreState::Finished, record)
