@@ -81,10 +81,17 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
 
     /// Writes a snapshot file, and records and logs any error.
     pub(super) async fn build(&self) -> Result<SnapshotOf<C, SnapshotData>, StorageError> {
-        let failed = StorageError::io("write", self.0.snapshots.path());
+        let path = self.0.snapshots.path();
         if self.0.durability.is_none() {
-            return self.report(self.write_snapshot().await.map_err(failed));
+            let built = self.write_snapshot().await;
+            let action = if built.is_err() && self.has_lost_snapshot().await {
+                "replace a lost file that a restart needs:"
+            } else {
+                "write"
+            };
+            return self.report(built.map_err(StorageError::io(action, path)));
         }
+        let failed = StorageError::io("write", path);
         let built = self.write_copy().await;
         let is_refused = lacks_room(&built);
         self.0.snapshots.copies().size().is_refused = is_refused;

@@ -12,7 +12,7 @@ use crate::snapshot::FileCheck;
 
 impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// Returns whether the snapshot that a restart would load is missing or cannot be opened. Its header
-    /// and its trailer are verified, but not its data.
+    /// and its trailer are verified, but not its data. Waits for any snapshot that is being written.
     ///
     /// A running node checks this [periodically](crate::limits::SNAPSHOT_CHECK_INTERVAL), and builds a new
     /// snapshot. Do the same just before you stop, because only the state in memory can replace the file.
@@ -24,6 +24,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         if !self.needs_file() {
             return false;
         }
+        let _turn = self.0.snapshot_turn.lock().await;
         let this = self.clone();
         let check = move || Ok(this.file_error().is_some());
         self.0.snapshots.runner().run(check).await.unwrap_or(false)
@@ -36,7 +37,9 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             let Some(machine) = shared.upgrade().map(Self) else {
                 return;
             };
-            if let Some(error) = machine.file_error() {
+            // A snapshot that is being built or installed replaces the file anyway.
+            let turn = machine.0.snapshot_turn.try_lock().ok();
+            if let Some(error) = turn.and_then(|_turn| machine.file_error()) {
                 let _runtime = machine.0.runtime.enter();
                 machine.on_unreadable().report(&error);
             }
@@ -50,10 +53,9 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             && self.failure().is_none()
     }
 
-    /// Returns the error with which a restart would fail to open the snapshot. This function blocks.
+    /// Returns the error with which a restart would fail to open the snapshot. The caller must hold the
+    /// snapshot turn. This function blocks.
     fn file_error(&self) -> Option<io::Error> {
-        // A snapshot that is being built or installed replaces the file anyway.
-        let _turn = self.0.snapshot_turn.try_lock().ok()?;
         if !self.needs_file() {
             return None;
         }

@@ -231,6 +231,24 @@ async fn lost_snapshot_is_written_again_although_nothing_reads_it() {
 }
 
 #[tokio::test]
+async fn loss_of_a_snapshot_is_not_hidden_by_an_attempt_to_replace_it() {
+    let directory = stored().await;
+    let mut group = Group::open(&open(directory.path())).await.unwrap();
+    group.apply("!").await.unwrap();
+    std::fs::remove_file(directory.path().join("snapshots/7.snapshot")).unwrap();
+    let turn = group.machine.0.snapshot_turn.lock().await;
+    let (is_lost, ()) = tokio::join!(group.machine.has_lost_snapshot(), async {
+        tokio::task::yield_now().await;
+        drop(turn);
+    });
+    assert!(is_lost);
+
+    assert_eq!(group.snapshot().await, None);
+    let message = group.machine.snapshot_error().unwrap().to_string();
+    assert!(message.contains("a restart needs"), "{message}");
+}
+
+#[tokio::test]
 async fn snapshot_of_a_deleted_group_does_not_count_as_lost() {
     let directory = stored().await;
     let storage = open(directory.path());
