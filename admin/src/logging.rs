@@ -12,13 +12,13 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::panic::{self, PanicHookInfo};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 use std::{env, thread};
 
 use tracing::Level;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -60,8 +60,9 @@ impl Drop for Log {
 
 /// Installs the global `tracing` subscriber, and a panic hook that logs panics instead of printing them.
 ///
-/// The variable `RUST_LOG` selects the events, in the syntax of [`Targets`]. `default_filter` applies if that
-/// variable is not set or is invalid. If the process already has a subscriber, that one stays in use.
+/// `default_filter` selects the events, in the syntax of [`Targets`]. The variable `RUST_LOG` replaces that
+/// filter if it has a level for all targets, and is otherwise added to it. If the process already has a
+/// subscriber, that one stays in use.
 ///
 /// # Panics
 ///
@@ -81,23 +82,13 @@ pub fn start(default_filter: &str) -> Log {
 
 fn install(default_filter: &str) -> NonBlocking {
     let (queue, writer) = start_writer(io::stderr(), QUEUED_LINES_MAX);
-    *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some(writer);
-    let chosen = env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
-    let filter = chosen
-        .iter()
-        .map(String::as_str)
-        .chain([default_filter])
-        .find_map(|text| {
-            let parsed = text.parse::<Targets>();
-            if let Err(error) = &parsed {
-                push_line(
-                    &queue,
-                    format_args!("the log filter {text:?} is ignored: {error}"),
-                );
-            }
-            parsed.ok()
-        })
-        .unwrap_or_else(|| Targets::new().with_default(Level::INFO));
+    *writer_slot() = Some(writer);
+    let chosen = env::var("RUST_LOG").unwrap_or_default();
+    let filter = choose_filter(default_filter, &chosen).unwrap_or_else(|error| {
+        push_line(&queue, format_args!("the log filter is invalid: {error}"));
+        let fallback = Targets::new().with_default(Level::INFO);
+        default_filter.parse().unwrap_or(fallback)
+    });
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(queue.clone())
         .with_ansi(false);
@@ -105,16 +96,40 @@ fn install(default_filter: &str) -> NonBlocking {
     // A panic that aborts the process leaves no time to write the queue.
     if subscriber.try_init().is_ok() && cfg!(panic = "unwind") {
         let queue = queue.clone();
-        panic::set_hook(Box::new(move |info| log_panic(&queue, info)));
+        let previous = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            let has_ended = writer_slot().is_none();
+            if has_ended {
+                previous(info);
+            } else {
+                log_panic(&queue, info);
+            }
+        }));
     }
     queue
+}
+
+/// Combines the two filters. A misspelt level counts as a target, and must not switch off all others.
+fn choose_filter(default_filter: &str, chosen: &str) -> Result<Targets, ParseError> {
+    if chosen.is_empty() {
+        return default_filter.parse();
+    }
+    let chosen: Targets = chosen.parse()?;
+    if chosen.default_level().is_some() {
+        return Ok(chosen);
+    }
+    Ok(default_filter.parse::<Targets>()?.with_targets(chosen))
+}
+
+fn writer_slot() -> MutexGuard<'static, Option<WorkerGuard>> {
+    WRITER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Ends the log like dropping the [`Log`] does. This function is for Quicraft's other crates, and is not a
 /// stable API.
 #[doc(hidden)]
 pub fn finish() {
-    let writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let writer = writer_slot().take();
     if let Some(writer) = writer {
         stop_writer(writer);
     }
@@ -243,6 +258,18 @@ mod tests {
         }
         push_line(&queue, "later");
         assert_eq!(lines.next().unwrap(), "later");
+    }
+
+    #[test]
+    fn chosen_filter_replaces_the_default_only_if_it_has_a_level_for_all_targets() {
+        let enables = |chosen, target| {
+            let filter = choose_filter("info,openraft=off", chosen).unwrap();
+            filter.would_enable(target, &Level::INFO)
+        };
+        assert!(enables("", "quicraft") && !enables("", "openraft"));
+        assert!(enables("warning", "quicraft") && !enables("warn", "quicraft"));
+        assert!(enables("openraft=info", "quicraft") && enables("openraft=info", "openraft"));
+        choose_filter("info", "openraft=loud").unwrap_err();
     }
 
     #[test]

@@ -132,7 +132,7 @@ pub use {
 pub const LOG_FILTER: &str = "info,openraft=off,quinn=off";
 
 /// Writes the log to standard error, in a way that can neither block nor panic the node. The filter is
-/// [`LOG_FILTER`], unless the variable `RUST_LOG` is set. See [`admin::logging`] for the details.
+/// [`LOG_FILTER`], which the variable `RUST_LOG` can change. See [`admin::logging`] for the details.
 ///
 /// ```no_run
 /// let _log = quicraft::start_logging();
