@@ -232,10 +232,12 @@ impl Findings {
         let own = doubts.get(&self.me()).copied();
         let mismatch = Mismatch::of(&comparison.group, doubts);
         let mut state = lock(&self.state);
-        if let Some(replica) = state.replicas.get_mut(&id) {
-            replica.tried = Some(Instant::now());
-            replica.matched = mismatch.is_none().then_some(comparison.index);
-        }
+        // No later comparison would withdraw a finding about a replica that has been deleted meanwhile.
+        let Some(replica) = state.replicas.get_mut(&id) else {
+            return own.unwrap_or_default();
+        };
+        replica.tried = Some(Instant::now());
+        replica.matched = mismatch.is_none().then_some(comparison.index);
         match own {
             Some(doubt) => state.own.insert(id, doubt),
             None => state.own.remove(&id),
