@@ -97,7 +97,9 @@ fn hello(change: impl FnOnce(&mut RawHello)) -> Vec<u8> {
 fn hellos() -> Vec<Sample> {
     let plain = hello(|_| ());
     let mut longer = plain.clone();
-    longer.extend_from_slice(b"\0\0\0later");
+    // The fields from `restored` to `last_restore`, and then an unknown one.
+    longer.extend_from_slice(&[0; 15]);
+    longer.extend_from_slice(b"later");
     let size = u16::try_from(longer.len() - 8).expect("a short message");
     longer[6..8].copy_from_slice(&size.to_be_bytes());
     let mut magic = plain.clone();
