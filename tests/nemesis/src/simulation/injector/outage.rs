@@ -111,6 +111,20 @@ impl Majority {
             && !is_majority_of_all(&self.nodes, &groups())
     }
 
+    /// Returns whether these nodes are a majority of some group only together with a node that cannot open
+    /// that group. A new group may name a node whose `add_node` was interrupted before the meta group listed
+    /// it, and nobody continues that call until the cluster records operations.
+    pub(in crate::simulation) fn relies_on_unlisted_node(&self, cluster: &Cluster) -> bool {
+        let mut running = self.running(cluster);
+        if running.any(|node| node.cluster_state().records_operations()) {
+            return false;
+        }
+        let mut listed = self.nodes.clone();
+        listed.retain(|&id| self.lists(cluster, &GroupName::meta(), id));
+        let groups = self.newest_replicas(cluster);
+        is_majority_of_all(&self.nodes, &groups) && !is_majority_of_all(&listed, &groups)
+    }
+
     /// Returns whether the node `id` is in the middle of a membership change, which an operator must
     /// repeat. Until then, the node does not have to report that it is ready.
     pub(in crate::simulation) fn awaits_operator(&self, cluster: &Cluster, id: u64) -> bool {
