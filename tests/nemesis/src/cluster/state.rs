@@ -126,7 +126,11 @@ pub(super) fn supersede(from: &TempDir, to: &TempDir) {
     };
     let highest = epoch(from).max(epoch(to)).unwrap_or(0);
     let written = fs::write(path(to), highest.to_string());
-    if let Err(error) = written.and_then(|()| fs::write(to.path().join("lineage"), "0 0\n")) {
+    // The times of restores are part of the history, although they have a file of their own.
+    let cleared = written
+        .and_then(|()| fs::write(to.path().join("lineage"), "0 0\n"))
+        .and_then(|()| fs::write(to.path().join("restore-times"), ""));
+    if let Err(error) = cleared {
         panic!("the directory cannot be changed: {error}");
     }
 }
