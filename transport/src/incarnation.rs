@@ -343,8 +343,8 @@ fn parse<T>(
     parsed.map(Some)
 }
 
-/// Reads the stored history of incarnations. A missing or damaged file yields an empty history,
-/// which does not cause any connection to be refused.
+/// Reads the stored history of incarnations. A missing or damaged file yields an empty history.
+/// A peer then refuses this node only if it has missed a restore that the [`RESTORES_FILE`] records.
 fn read_lineage(path: &Path) -> Result<Lineage, IncarnationError> {
     let Some(bytes) = found(fs::read(path), "read", path)? else {
         return Ok(Lineage::default());

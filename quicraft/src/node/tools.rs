@@ -149,7 +149,7 @@ impl Tools {
     }
 }
 
-/// Returns whether `error` is how a shared folder or a network mount refuses to create a socket.
+/// Returns whether `error` means that the file system does not support Unix sockets.
 fn is_unsupported(error: &ServeError) -> bool {
     use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     let ServeError::Socket { source, .. } = error else {

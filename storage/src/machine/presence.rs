@@ -37,7 +37,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             let Some(machine) = shared.upgrade().map(Self) else {
                 return;
             };
-            // A snapshot that is being built or installed replaces the file anyway.
+            // The turn's holder may be replacing the file. Otherwise the next check finds the loss.
             let turn = machine.0.snapshot_turn.try_lock().ok();
             if let Some(error) = turn.and_then(|_turn| machine.file_error()) {
                 let _runtime = machine.0.runtime.enter();

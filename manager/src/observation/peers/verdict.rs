@@ -151,7 +151,7 @@ impl GroupVerdict {
             .is_some()
     }
 
-    /// Returns a test for the voters that could stand in for another one.
+    /// Returns a test for the voters that count towards a majority after another voter has failed.
     fn dependable(&self) -> impl Fn(&Voter) -> bool + Copy {
         let has_room = |voter: &Voter| voter.state < VoterState::Down && !voter.is_low_on_space;
         let needs_room = self.voters.iter().any(|voter| voter.is_low_on_space)
