@@ -234,9 +234,9 @@ pub struct TransportConfig {
     /// Whether the kernel or network card may split large sends into datagrams (default `true`).
     ///
     /// Disabling segmentation offload lowers the call rate by one third and bulk throughput by two
-    /// thirds. A network card that rejects such sends is detected automatically. Disable the
-    /// setting if a card drops them silently. The symptom is that small calls succeed while large
-    /// calls stall.
+    /// thirds. A network card that rejects such sends is detected automatically. If a card drops them
+    /// silently, each link [stops batching](crate::Event::BatchesLost) and tries again later. Disable the
+    /// setting to avoid the brief stall of those attempts.
     pub segmentation_offload: bool,
     /// The cluster's unique ID, for applications that store it themselves. The default of 0 uses
     /// the ID stored with the incarnation.

@@ -26,6 +26,7 @@ use crate::link::quic::udp::{CappedSocket, Sockets};
 use crate::link::{
     LocalNode, NodeSetup, accept_loop, certificate_loop, dial, roster_loop, shut_down,
 };
+use crate::task::TaskOwner;
 use crate::{Incarnation, Resolver, Roster, SystemResolver, TransportHandle};
 
 /// An error from starting a transport. After this error, no socket is left bound and no task is
@@ -110,6 +111,7 @@ pub struct TransportBuilder {
     runtime: Option<tokio::runtime::Handle>,
     versions: Versions,
     release: u64,
+    holds_connections: bool,
 }
 
 impl std::fmt::Debug for TransportBuilder {
@@ -191,6 +193,15 @@ impl TransportBuilder {
         self
     }
 
+    /// Makes incoming connections wait until the group manager has started its cluster and filled the
+    /// roster. Members would otherwise be refused with `NOT_MEMBER` for a moment. This method is for
+    /// Quicraft's other crates.
+    #[doc(hidden)]
+    pub const fn hold_connections(mut self) -> Self {
+        self.holds_connections = true;
+        self
+    }
+
     /// Overrides the supported protocol versions, so that this repository's tests can simulate
     /// older and newer nodes. A version that does not exist yet uses the current wire format.
     #[cfg(feature = "fuzzing")]
@@ -219,14 +230,25 @@ impl TransportBuilder {
         let entered = runtime.enter();
         let (socket, driver, shortage) = self.socket.open(&self.config)?;
         let (tasks, appended) = (TaskTracker::new(), Arc::default());
-        let capped = Arc::new(CappedSocket::new(socket, &self.config, tasks.token()));
+        let task_owner = TaskOwner::new(runtime.clone());
+        let fallbacks = Arc::default();
+        let capped = Arc::new(CappedSocket::new(
+            socket,
+            &self.config,
+            Arc::clone(&fallbacks),
+            tasks.token(),
+        ));
         let sockets = Sockets::default();
         sockets.add(&capped);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(
             endpoint_config,
             Some(quic.endpoint_server()),
             capped,
-            Arc::new(JoiningRuntime::new(driver, Arc::clone(&appended))),
+            Arc::new(JoiningRuntime::new(
+                driver,
+                Arc::clone(&appended),
+                task_owner.clone(),
+            )),
         )
         .map_err(StartError::Socket)?;
         drop(entered);
@@ -236,10 +258,12 @@ impl TransportBuilder {
             roster: self.roster,
             resolver: self.resolver,
             sockets,
+            fallbacks,
             spare_ports: (!is_custom).then(SparePorts::default),
             quic,
             runtime,
             tasks,
+            task_owner,
             appended,
             versions: self.versions,
             release: self.release,
@@ -250,9 +274,12 @@ impl TransportBuilder {
         if let Some(event) = shortage {
             local.events.raise(event);
         }
-        drop(local.spawn(accept_loop(Arc::clone(&local))));
-        drop(local.spawn(roster_loop(Arc::clone(&local))));
-        drop(local.spawn(certificate_loop(Arc::clone(&local))));
+        if !self.holds_connections {
+            local.accepting.cancel();
+        }
+        local.spawn(accept_loop(Arc::clone(&local)));
+        local.spawn(roster_loop(Arc::clone(&local)));
+        local.spawn(certificate_loop(Arc::clone(&local)));
         Ok(Transport {
             handle: TransportHandle {
                 #[cfg(feature = "openraft-010")]
@@ -289,6 +316,7 @@ impl Transport {
             runtime: None,
             versions: Versions::SPOKEN,
             release: 0,
+            holds_connections: false,
         }
     }
 
@@ -379,7 +407,8 @@ impl TransportHandle {
     /// Returns [`StartError`] on failure. The previous socket stays in use.
     pub fn rebind_abstract(&self, socket: Arc<dyn AsyncUdpSocket>) -> Result<(), StartError> {
         let (config, token) = (&self.local.config, self.local.tasks.token());
-        let capped = Arc::new(CappedSocket::new(socket, config, token));
+        let fallbacks = Arc::clone(&self.local.fallbacks);
+        let capped = Arc::new(CappedSocket::new(socket, config, fallbacks, token));
         if let Some(endpoint) = self.local.endpoint() {
             self.local.sockets.add(&capped);
             endpoint
@@ -392,10 +421,10 @@ impl TransportHandle {
         Ok(())
     }
 
-    /// Spawns a task that ends when the transport stops.
+    /// Spawns a short task for one group, which ends when the transport stops.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        drop(self.local.spawn(task));
+    pub(crate) fn spawn(&self, task: futures_util::future::BoxFuture<'static, ()>) {
+        self.local.spawn_isolated(task);
     }
 
     /// Waits for a permit to send a snapshot.

@@ -16,7 +16,7 @@ use crate::GroupId;
 use crate::admission::AdmissionRefusal;
 use crate::close::{CloseClass, CloseCode};
 use crate::frame::Lane;
-use crate::limits::EVENTS_KEPT_MAX;
+use crate::limits::{BATCH_PAUSE_MIN, EVENTS_KEPT_MAX};
 
 /// An event reported by the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -323,6 +323,18 @@ pub enum Event {
         /// The new lowest release number, or `None` if it is no longer known.
         to: Option<u64>,
     },
+    /// A link has lost about as many packets as it has sent in batches, and sends single datagrams for a
+    /// while. That costs CPU time and throughput.
+    ///
+    /// A short outage causes this too. If batches are lost again afterwards, a driver probably drops sends
+    /// with [segmentation offload](crate::TransportConfig::segmentation_offload). The pause then grows, and
+    /// the event is logged as a warning.
+    BatchesLost {
+        /// The peer.
+        peer: NodeId,
+        /// The time until the link tries batches again, from 10 s to one hour.
+        pause: Duration,
+    },
     /// The peer cannot be dialled, because it has only IPv6 addresses and the local socket is IPv4.
     FamilyMismatch {
         /// The peer.
@@ -388,6 +400,7 @@ impl Event {
             Self::SnapshotResumed { .. } => "snapshot_resumed",
             Self::SocketBufferSmall { .. } => "socket_buffer_small",
             Self::LowestReleaseChanged { .. } => "lowest_release_changed",
+            Self::BatchesLost { .. } => "batches_lost",
             Self::FamilyMismatch { .. } => "family_mismatch",
         }
     }
@@ -426,6 +439,7 @@ impl Event {
                 !matches!(code.class(), CloseClass::Retry)
             }
             Self::SocketBufferSmall { .. } => true,
+            Self::BatchesLost { pause, .. } => pause.as_secs() > BATCH_PAUSE_MIN.as_secs(),
             _ => false,
         }
     }
@@ -691,6 +705,11 @@ impl fmt::Display for EventText<'_> {
                 let (from, to) = (release(*from), release(*to));
                 write!(f, "the lowest release in the cluster changed from {from} to {to}")
             }
+            Event::BatchesLost { peer, pause } => write!(
+                f,
+                "the link to node {peer} loses batches of datagrams, and sends single ones for {pause:?}; \
+                 if this recurs, check the UDP segmentation offload of this machine"
+            ),
             Event::FamilyMismatch { peer } => write!(
                 f,
                 "node {peer} has only IPv6 addresses, but the socket is IPv4; bind it to [::]"

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use fs4::{FileExt, TryLockError};
 
 /// The name of the lock file in a node's data directory.
-pub(crate) const INCARNATION: &str = "incarnation.lock";
+pub const INCARNATION: &str = "incarnation.lock";
 
 /// The files that this process has locked. A file lock does not reveal which process holds it, so
 /// error messages use this set to report whether the current process is the holder.

@@ -13,11 +13,11 @@ use crate::config::TransportConfig;
 use crate::connection_state::ConnectionEvent;
 use crate::credential_files::{self, ReloadError};
 use crate::event::Event;
-use crate::incarnation;
 use crate::limits::EVENTS_KEPT_MAX;
 use crate::link::{LinkStatus, LocalNode, Peer, RestoreState, lock};
 use crate::service::Service;
-use crate::{GroupId, IncarnationError, Roster};
+use crate::task::TaskOwner;
+use crate::{GroupId, IncarnationError, Roster, TaskFailure};
 
 /// The error returned when registering a service for a group that already has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -149,12 +149,41 @@ impl TransportHandle {
             self.local.events.clone(),
         );
         let following = credential_files::follow(store, files, settings, events);
-        drop(self.local.spawn(following));
+        self.local.spawn(following);
     }
 
     /// Returns the runtime that this transport's tasks run on.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
         &self.local.runtime
+    }
+
+    /// Returns the first background task of this node that has panicked, if any has. The task is not started
+    /// again, so restart the node. This includes the tasks of Quicraft's group manager, whose health report
+    /// shows the failure.
+    pub fn failed_task(&self) -> Option<&TaskFailure> {
+        self.local.task_owner.failure()
+    }
+
+    /// Returns the owner of this node's background tasks. This method is for Quicraft's other crates.
+    #[doc(hidden)]
+    pub fn task_owner(&self) -> &TaskOwner {
+        &self.local.task_owner
+    }
+
+    /// Records why this node is about to stop, so that its [shutdown](crate::Transport::shutdown) tells its
+    /// peers. They find the text in [`LastClose::fault`](crate::link::LastClose::fault).
+    ///
+    /// Only the first call has an effect, and only the first 512 bytes are sent. They are sent once, so a
+    /// peer may miss them.
+    pub fn set_fault(&self, fault: &str) {
+        self.local.fault.get_or_init(|| fault.to_owned());
+    }
+
+    /// Ends the wait that [`TransportBuilder::hold_connections`](crate::TransportBuilder::hold_connections)
+    /// has asked for.
+    #[doc(hidden)]
+    pub fn accept_connections(&self) {
+        self.local.accepting.cancel();
     }
 
     /// Returns the boot ID, a random value chosen each time this node starts.
@@ -306,8 +335,8 @@ impl TransportHandle {
     /// Returns [`IncarnationError::Io`] if the file cannot be read, or `ShutDown` if the transport
     /// has been shut down.
     pub fn kept(&self, file: &str) -> Result<Option<String>, IncarnationError> {
-        let folder = lock(&self.local.incarnation).folder()?;
-        folder.map_or(Ok(None), |folder| incarnation::read(&folder.join(file)))
+        let files = lock(&self.local.incarnation).files()?;
+        files.map_or(Ok(None), |files| files.read(file))
     }
 
     /// Stores a file in the incarnation's directory, for state that must survive a restart and does
@@ -322,10 +351,24 @@ impl TransportHandle {
     /// Returns [`IncarnationError::Io`] if the file cannot be written, or `ShutDown` if the
     /// transport has been shut down.
     pub fn keep(&self, file: &str, text: &str) -> Result<(), IncarnationError> {
-        let folder = lock(&self.local.incarnation).folder()?;
-        folder.map_or(Ok(()), |folder| {
-            incarnation::replace(&folder.join(file), text)
-        })
+        let files = lock(&self.local.incarnation).files()?;
+        files.map_or(Ok(()), |files| files.replace(file, text))
+    }
+
+    /// Writes the files in the incarnation's directory again that have been deleted or shortened, or cannot
+    /// be read. This covers every file that this incarnation has read or written, and blocks on disk I/O.
+    ///
+    /// **Call this only if the node refuses to start without its Raft logs.** These files tell its peers that
+    /// it still has its data. This method is for Quicraft's other crates.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`IncarnationError::Changed`] if a file has another text, `Io` if a file cannot be written,
+    /// and `ShutDown` if the transport has been shut down.
+    #[doc(hidden)]
+    pub fn restore_files(&self) -> Result<(), IncarnationError> {
+        let files = lock(&self.local.incarnation).files()?;
+        files.map_or(Ok(()), |files| files.restore())
     }
 
     /// Disconnects a peer until [`TransportHandle::resume_peer`] is called, for failure testing.

@@ -159,6 +159,7 @@ mod roster;
 pub mod service;
 #[doc(hidden)]
 pub mod task;
+mod task_owner;
 
 pub use address::{InvalidAddress, PeerAddress, Resolver, SystemResolver};
 #[doc(inline)]
@@ -189,6 +190,7 @@ pub use renamed::raft09;
 #[expect(deprecated, reason = "re-exported under their former names")]
 pub use renamed::{life, raft};
 pub use roster::{Dial, Roster, RosterEntry, RosterError};
+pub use task_owner::TaskFailure;
 #[doc(inline)]
 pub use {admission::Standing, frame::Lane, frame::Versions};
 pub use {quinn, rustls};

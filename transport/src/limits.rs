@@ -436,6 +436,9 @@ pub const DIAL_TARGETS_MAX: usize = 32;
 /// a later dial uses its result.
 pub const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 
+/// The first pause in the batching of a link that has [lost its batches](crate::Event::BatchesLost).
+pub(crate) const BATCH_PAUSE_MIN: Duration = Duration::from_secs(10);
+
 /// The delay before redialling a peer that sent a fatal close code.
 #[doc(hidden)]
 pub const PARKED_RETRY: Duration = Duration::from_secs(300);

@@ -35,8 +35,11 @@ use crate::link::io::turns::APPEND_STREAMS_FEW;
 use crate::link::lanes::call::state::Calls;
 use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
-use crate::link::quic::ending::{close_code, describe};
+use crate::link::quic::ending::{FAULT_BYTES_MAX, close_code, describe};
 use crate::link::stats::Counters;
+
+/// The first protocol version in which a node that stops names its fault.
+const FAULTS_SINCE: u16 = 9;
 
 /// A connection that has passed admission.
 #[derive(Debug)]
@@ -90,6 +93,8 @@ pub(crate) struct HandshakeResult {
     pub(crate) release: u64,
     pub(crate) candidate: Candidate,
     pub(crate) dialled: bool,
+    /// Whether this node's handshake packets kept their ECN marks.
+    pub(crate) is_marked: bool,
     pub(crate) frame_bytes_max: usize,
     /// The largest append request, which is never less than the largest frame body.
     pub(crate) request_bytes_max: usize,
@@ -310,20 +315,36 @@ impl Connection {
         let (peer, local) = (self.peer.id(), &self.peer.local);
         local.events.raise(Event::LinkDraining { peer });
         let link = Arc::clone(self);
-        drop(local.spawn(async move {
+        local.spawn(async move {
             tokio::select! {
                 () = link.wait_idle() => link.peer.feed(ConnectionEvent::Rested(link.id())),
                 _ = link.quic.closed() => {}
             }
-        }));
+        });
     }
 
     /// Closes the connection and sends `code` to the peer.
     pub(crate) fn close(&self, code: CloseCode) {
+        self.close_with_text(code, b"");
+    }
+
+    /// Closes the connection because this node stops, and names the fault if there is one.
+    pub(crate) fn close_for_shutdown(&self) {
+        // Protocol rule C4: only an admitted peer learns the details.
+        let fault = self.peer.local.fault.get();
+        let fault = fault.filter(|_| self.handshake.version >= FAULTS_SINCE);
+        let text = fault.map_or(&[][..], String::as_bytes);
+        self.close_with_text(
+            CloseCode::Shutdown,
+            &text[..text.len().min(FAULT_BYTES_MAX)],
+        );
+    }
+
+    fn close_with_text(&self, code: CloseCode, text: &[u8]) {
         self.leave_live();
         // Keep only the first code, because that is the one the peer receives.
         self.closed_with.get_or_init(|| code);
-        self.quic.close(code.varint(), b"");
+        self.quic.close(code.varint(), text);
     }
 
     /// Classifies how the connection ended, and returns a description as well.

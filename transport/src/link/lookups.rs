@@ -22,7 +22,7 @@ use crate::link::node::LocalNode;
 const LOOKUP_LIMIT: Duration = Duration::from_secs(60);
 
 /// The socket addresses of a name, or the reason why there are none.
-type Resolved = Result<Vec<SocketAddr>, String>;
+pub(crate) type Resolved = Result<Vec<SocketAddr>, String>;
 
 /// The lookups for one peer whose results no dial has used yet. There is at most one for each name.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ impl Lookups {
                     return resolved;
                 }
                 let (done, result) = oneshot::channel();
-                drop(local.spawn(async move { drop(done.send(lookup.await)) }));
+                local.spawn(async move { drop(done.send(lookup.await)) });
                 result
             }
         };
@@ -60,7 +60,7 @@ impl Lookups {
     }
 }
 
-fn look_up(local: &LocalNode, address: PeerAddress) -> BoxFuture<'static, Resolved> {
+pub(crate) fn look_up(local: &LocalNode, address: PeerAddress) -> BoxFuture<'static, Resolved> {
     let (resolver, text) = (Arc::clone(&local.resolver), address.to_string());
     // The application supplies the resolver. If it panics, the dial must still report an outcome.
     let lookup = AssertUnwindSafe(async move { resolver.resolve(address).await }).catch_unwind();

@@ -2,14 +2,13 @@
 //! encodable in the lowest of these versions, even while some peers are down.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use quicraft_identity::NodeId;
 
 use crate::Incarnation;
 use crate::frame::Versions;
-use crate::incarnation;
+use crate::incarnation::KeptFiles;
 use crate::link::lock::lock;
 
 /// The name of the file in the incarnation's directory.
@@ -19,7 +18,7 @@ const FILE: &str = "versions";
 /// last restart.
 #[derive(Debug)]
 pub(crate) struct MetVersions {
-    path: Option<PathBuf>,
+    files: Option<Arc<KeptFiles>>,
     epoch: u64,
     known: Mutex<Known>,
     /// Serializes writes. It is a separate lock so that readers never wait for the disk.
@@ -38,19 +37,18 @@ impl MetVersions {
     /// previous run stored no versions, as is the case for version 0.1.0, peers are assumed to
     /// use the lowest supported version.
     pub(crate) fn open(incarnation: &Incarnation, spoken: Versions) -> Self {
-        let directory = incarnation.folder().ok().flatten();
-        let path = directory.map(|directory| directory.join(FILE));
+        let files = incarnation.files().ok().flatten();
         let epoch = incarnation.epoch();
-        let text = path.as_ref().and_then(|path| incarnation::read(path).ok()?);
+        let text = files.as_ref().and_then(|files| files.read(FILE).ok()?);
         let before = text.and_then(|text| parse(&text));
         let before = before.filter(|(last, _)| last.saturating_add(1) == epoch);
-        let is_first = path.is_none() || epoch <= 1;
+        let is_first = files.is_none() || epoch <= 1;
         let new = || Known {
             unmet: if is_first { spoken.max() } else { spoken.min() },
             met: BTreeMap::new(),
         };
         let versions = Self {
-            path,
+            files,
             epoch,
             known: Mutex::new(before.map_or_else(new, |(_, known)| known)),
             writes: Mutex::default(),
@@ -105,13 +103,13 @@ impl MetVersions {
 
     /// Writes the file, blocking until it is synced to disk.
     pub(crate) fn write(&self) {
-        let Some(path) = &self.path else {
+        let Some(files) = &self.files else {
             return;
         };
         // Format under the write lock, so that stale contents never overwrite newer ones.
         let _turn = lock(&self.writes);
         let text = self.text();
-        if let Err(error) = incarnation::replace(path, &text) {
+        if let Err(error) = files.replace(FILE, &text) {
             // The next incarnation will assume that peers use the lowest version until it sees
             // them.
             tracing::warn!(target: "quicraft::link", %error, "cannot store the peers' versions");

@@ -287,6 +287,7 @@ impl Peer {
         let certificate = handshake.map(|handshake| handshake.certificate.clone());
         let stats = link.map(|link| link.quic.stats());
         let stats = stats.as_ref();
+        let remote = link.and(address);
         let connections = lock(&state.connections).clone();
         let counters = &state.counters;
         let history = lock(&state.history);
@@ -304,6 +305,8 @@ impl Peer {
             rtt: link.map(|link| link.quic.rtt()),
             congestion_window: link.map(Connection::congestion_window),
             datagram_bytes: stats.map(|stats| stats.path.current_mtu),
+            avoids_batches: remote.is_some_and(|remote| !self.local.fallbacks.batches(remote)),
+            avoids_ecn: handshake.is_some_and(|handshake| !handshake.is_marked),
             lost_packets: stats.map_or(0, |stats| stats.path.lost_packets),
             sent_bytes: stats.map_or(0, |stats| stats.udp_tx.bytes),
             received_bytes: stats.map_or(0, |stats| stats.udp_rx.bytes),

@@ -86,6 +86,8 @@ pub(crate) struct History {
     pub(crate) address: Option<SocketAddr>,
     /// The address at which the peer last authenticated.
     pub(crate) proven: Option<SocketAddr>,
+    /// An address at which another node has a link to the peer, until the next dial has tried it.
+    pub(crate) suggested: Option<SocketAddr>,
     /// The release of the peer's application, as reported on the last link.
     pub(crate) release: Option<u64>,
     /// The reason the last link ended or the last dial failed.
@@ -133,7 +135,9 @@ impl Peer {
             let link = action.connection().and_then(|id| self.state.connection(id));
             match (action, link) {
                 (ConnectionAction::Dial, _) => {
-                    drop(self.local.spawn((self.local.dial)(self.clone())));
+                    let dialling = (self.local.dial)(self.clone());
+                    self.local
+                        .spawn_owned(self.local.task_owner.own_boxed("dial", dialling));
                 }
                 (ConnectionAction::Drain(_), Some(link)) => {
                     self.state.unlink(&link);

@@ -5,7 +5,6 @@
 //! can therefore lose the record of a link that is a few milliseconds old. The previous record is
 //! then an ancestor of the peer, so this never causes a refusal.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -14,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::admission::{AdmissionRefusal, Lineage};
 use crate::frame::{Introduction, LastMet};
-use crate::incarnation::{self, LINEAGE_FILE, RESTORES_FILE};
+use crate::incarnation::{KeptFiles, LINEAGE_FILE, RESTORES_FILE};
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 
@@ -210,17 +209,17 @@ impl LocalNode {
             let lineage = lock(&self.restore.lineage);
             (lineage.clone(), *self.restore.state.borrow())
         };
-        let mut write = |directory: PathBuf| {
+        let mut write = |files: &KeptFiles| {
             let restores = lineage.restores_text();
             if restores != *stored_restores {
-                incarnation::replace(&directory.join(RESTORES_FILE), &restores)?;
+                files.replace(RESTORES_FILE, &restores)?;
                 *stored_restores = restores;
             }
-            incarnation::replace(&directory.join(LINEAGE_FILE), &lineage.text())
+            files.replace(LINEAGE_FILE, &lineage.text())
         };
-        let directory = lock(&self.incarnation).folder();
-        if let Ok(Some(directory)) = directory
-            && let Err(error) = write(directory)
+        let files = lock(&self.incarnation).files();
+        if let Ok(Some(files)) = files
+            && let Err(error) = write(&files)
         {
             // A full disk does not affect existing or ordinary links. But the node must not report a
             // restore that it would forget in a restart.

@@ -37,6 +37,8 @@ pub(crate) struct Counters {
     pub(crate) handshakes: AtomicU64,
     /// The number of failed dials since the last link was established.
     pub(crate) dials_failed: AtomicU32,
+    /// The number of handshakes that only checked whether the peer is at some address.
+    pub(crate) address_checks: AtomicU32,
 }
 
 impl Counters {
@@ -143,6 +145,9 @@ pub struct LastClose {
     pub code: Option<CloseCode>,
     /// A description of which side ended the connection and why.
     pub reason: String,
+    /// The fault because of which the peer has stopped, if it has
+    /// [reported one](crate::TransportHandle::set_fault).
+    pub fault: Option<String>,
     /// The time at which the connection ended.
     pub at: Instant,
 }
@@ -231,6 +236,12 @@ pub struct LinkStatus {
     /// [`TransportConfig::datagram_bytes_max`](crate::TransportConfig::datagram_bytes_max). If the
     /// two nodes have different settings, the smaller setting applies.
     pub datagram_bytes: Option<u16>,
+    /// Whether the link sends single datagrams for the time being, because it has
+    /// [lost its batches](crate::Event::BatchesLost).
+    pub avoids_batches: bool,
+    /// Whether the link's handshake was sent without ECN marks, so that the link does not use ECN. That
+    /// happens after dials have gone unanswered, and if the peer's handshake has arrived without marks.
+    pub avoids_ecn: bool,
     /// Packets lost on this link.
     pub lost_packets: u64,
     /// UDP bytes sent on this link.

@@ -25,6 +25,7 @@ pub(crate) async fn accept_loop(local: Arc<LocalNode>) {
     let Some(endpoint) = local.endpoint() else {
         return;
     };
+    local.accepting.cancelled().await;
     while let Some(incoming) = endpoint.accept().await {
         if local.is_closing() {
             incoming.refuse();
@@ -49,7 +50,8 @@ pub(crate) async fn accept_loop(local: Arc<LocalNode>) {
             (Reception::Accept, Some(place)) => {
                 let place = TakenPlace::new(&places, place);
                 let hellos = Arc::clone(&hellos);
-                drop(local.spawn(admit(Arc::clone(&local), incoming, place, hellos)));
+                let admitting = admit(Arc::clone(&local), incoming, place, hellos);
+                local.spawn_isolated(Box::pin(admitting));
             }
             // `retry` fails only for a validated address, which never reaches this arm.
             (Reception::Retry, _) => drop(incoming.retry()),

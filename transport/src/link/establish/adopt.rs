@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quinn::{RecvStream, SendStream};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Finally;
 use super::unproven::Unproven;
@@ -25,6 +25,8 @@ use crate::link::lanes::serve::accept_streams;
 use crate::link::lock::lock;
 use crate::link::peer_state::{Peer, PeerState};
 use crate::link::quic::config::{link_id, open_windows};
+use crate::link::quic::ending::fault;
+use crate::link::quic::fallback::{BATCH_CHECK_INTERVAL, Traffic};
 use crate::link::stats::LastClose;
 
 /// A connection that has been registered with its peer's state machine, but whose tasks have not
@@ -68,6 +70,7 @@ pub(crate) fn adopt(
         release: introduction.release,
         candidate,
         dialled,
+        is_marked: local.fallbacks.marks(quic.remote_address()),
         frame_bytes_max,
         request_bytes_max: frame_bytes_max.max(parts_bytes_max),
         entry_bytes_max: config
@@ -102,7 +105,7 @@ pub(crate) fn adopt(
         ended.calls.shared.pending.end(LINK_ENDED);
     });
     // From here on, `watch_end` cleans up the connection even if the handshake fails.
-    drop(local.spawn(watch_end(Arc::clone(&link), end_calls)));
+    local.spawn(watch_end(Arc::clone(&link), end_calls));
     open_windows(&link.quic, dialled, screened.version);
     local.meet_version(peer.id(), screened.version);
     local.remember_incarnation(introduction);
@@ -173,10 +176,29 @@ pub(crate) fn start(adopted: Adopted, send: SendStream, recv: RecvStream) {
             took: link.handshake.took,
         });
     }
-    drop(local.spawn(write_loop(Arc::clone(&link), send)));
-    drop(local.spawn(read_loop(Arc::clone(&link), recv)));
-    drop(local.spawn(share_loop(Arc::clone(&link))));
-    drop(local.spawn(accept_streams(link)));
+    local.spawn(write_loop(Arc::clone(&link), send));
+    local.spawn(read_loop(Arc::clone(&link), recv));
+    local.spawn(share_loop(Arc::clone(&link)));
+    local.spawn(accept_streams(link));
+}
+
+/// Makes a connection send single datagrams for a while whenever it loses its batches.
+async fn watch_batches(link: &Connection) {
+    let local = &link.peer.local;
+    let mut before = Traffic::default();
+    while local.config.segmentation_offload && !link.drains() {
+        sleep(BATCH_CHECK_INTERVAL).await;
+        let total = Traffic::of(&link.quic.stats());
+        let address = link.quic.remote_address();
+        let pause = local
+            .fallbacks
+            .check_batches(address, total.since(before), Instant::now());
+        before = total;
+        if let Some(pause) = pause {
+            let peer = link.peer.id();
+            local.events.raise(Event::BatchesLost { peer, pause });
+        }
+    }
 }
 
 /// Waits for a connection to end, then updates the peer's state and raises events.
@@ -189,7 +211,14 @@ async fn watch_end(link: Arc<Connection>, end_calls: Finally<impl FnMut() + Send
         link.close(CloseCode::Overloaded);
     };
     let (control, shared) = (&link.control.pending, &link.calls.shared.pending);
-    let guards = async { tokio::join!(control.sweep(), shared.sweep(), overload) };
+    let guards = async {
+        tokio::join!(
+            control.sweep(),
+            shared.sweep(),
+            overload,
+            watch_batches(&link)
+        )
+    };
     let error = tokio::select! {
         error = link.quic.closed() => error,
         _ = guards => return,
@@ -198,13 +227,21 @@ async fn watch_end(link: Arc<Connection>, end_calls: Finally<impl FnMut() + Send
     drop(end_calls);
     let (peer, events) = (&link.peer, &link.peer.local.events);
     let was_link = peer.state.forget(&link);
-    let (ending, reason) = link.ending(&error);
+    let (ending, mut reason) = link.ending(&error);
+    let fault = fault(&error);
+    if let Some(fault) = &fault {
+        reason = format!("{reason}, after a fault: {fault}");
+    }
     let (code, at) = (ending.code(), Instant::now());
     {
         let mut history = lock(&peer.state.history);
         history.problem = Some(reason.clone());
-        let reason = reason.clone();
-        history.close = Some(LastClose { code, reason, at });
+        history.close = Some(LastClose {
+            code,
+            reason: reason.clone(),
+            fault,
+            at,
+        });
         if was_link {
             history.lost_at = Some(at);
         }

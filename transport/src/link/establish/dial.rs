@@ -1,5 +1,5 @@
-//! Dials a peer. A dial tries each of the peer's addresses in turn, and finally the address at
-//! which the peer last authenticated.
+//! Dials a peer. A dial tries an address that another node has suggested, each of the peer's addresses in
+//! turn, and finally the address at which the peer last authenticated.
 //!
 //! A dial runs in its own task and outlives the call that triggered it. The task reports the
 //! outcome to the peer's
@@ -24,6 +24,7 @@ use crate::link::establish::handshake::dial_side;
 use crate::link::establish::unproven::{Begun, Unproven};
 use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
+use crate::link::quic::fallback::marks_dial;
 use crate::link::quic::spare_ports;
 
 /// Dials `peer` and reports the outcome to its state machine.
@@ -110,6 +111,12 @@ async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
         Ok(targets) => (targets, none("none is usable".to_owned())),
         Err(problem) => (Vec::new(), none(problem)),
     };
+    let suggested = lock(&peer.state.history).suggested.take();
+    if let Some(target) = suggested.filter(|suggested| !targets.contains(suggested))
+        && dial_one(peer, target, listed.first()).await.is_ok()
+    {
+        return Ok(());
+    }
     let proven = lock(&peer.state.history).proven;
     let last = proven.filter(|proven| !targets.contains(proven));
     let count = targets.len();
@@ -142,8 +149,7 @@ async fn dial_one(
     first: Option<&PeerAddress>,
 ) -> Result<(), HandshakeFailure> {
     let local = &peer.local;
-    let no_dial = |error: &dyn std::fmt::Display| HandshakeFailure::NoAddress(error.to_string());
-    let stops = || no_dial(&"this node is shutting down");
+    let stops = || HandshakeFailure::NoAddress("this node is shutting down".to_owned());
     // After a power cut, every node dials every other. The permits keep this within what a node
     // accepts.
     let _permit = local.dials.acquire().await.map_err(|_| stops())?;
@@ -151,15 +157,11 @@ async fn dial_one(
     let handshakes = &peer.state.counters.handshakes;
     handshakes.fetch_add(1, Ordering::Relaxed);
     let generation = lock(&peer.state.machine).next_generation();
-    let cluster = local.credentials.identity().cluster().clone();
-    let name = quicraft_identity::server_name(&cluster, peer.id());
     let endpoint = endpoint_for(peer, target).ok_or_else(stops)?;
+    let failed = peer.state.counters.dials_failed.load(Ordering::Relaxed);
+    local.fallbacks.set_marks(target, marks_dial(failed));
     let note = RefusalNote::for_address(target);
-    let client = local.quic.client(&note);
-    let client = client.map_err(|error| HandshakeFailure::NoAddress(error.0))?;
-    let connecting = endpoint
-        .connect_with(client, target, &name.to_str())
-        .map_err(|error| no_dial(&error))?;
+    let connecting = connect(peer, &endpoint, target, &note)?;
     let quic = tokio::select! {
         biased;
         connected = timeout(local.config.dial_limit, connecting) => connected
@@ -178,6 +180,22 @@ async fn dial_one(
         quic.close(CloseCode::HelloTimeout.varint(), b"");
         Err(HandshakeFailure::NoAnswer)
     })
+}
+
+/// Starts a TLS handshake with `target`. If this node rejects the certificate, `note` receives the reason.
+pub(super) fn connect(
+    peer: &Peer,
+    endpoint: &quinn::Endpoint,
+    target: SocketAddr,
+    note: &RefusalNote,
+) -> Result<quinn::Connecting, HandshakeFailure> {
+    let cluster = peer.local.credentials.identity().cluster().clone();
+    let name = quicraft_identity::server_name(&cluster, peer.id());
+    let client = peer.local.quic.client(note);
+    let client = client.map_err(|error| HandshakeFailure::NoAddress(error.0))?;
+    endpoint
+        .connect_with(client, target, &name.to_str())
+        .map_err(|error| HandshakeFailure::NoAddress(error.to_string()))
 }
 
 /// Returns the endpoint from which to dial `target`, or `None` if this node has stopped.

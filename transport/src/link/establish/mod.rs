@@ -5,6 +5,7 @@ pub(crate) mod adopt;
 pub(crate) mod dial;
 pub(crate) mod failure;
 pub(crate) mod handshake;
+mod locate;
 pub(crate) mod place;
 pub(crate) mod probe;
 pub(crate) mod unproven;

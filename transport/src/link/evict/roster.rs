@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::close::CloseCode;
 use crate::connection_state::ConnectionEvent;
 use crate::frame::FrameKind;
 use crate::link::connection::Connection;
@@ -86,7 +85,7 @@ pub(crate) async fn shut_down(local: &Arc<LocalNode>, deadline: Instant) -> (usi
         }
     }
     for connection in &connections {
-        connection.close(CloseCode::Shutdown);
+        connection.close_for_shutdown();
     }
     (calls_cut, links)
 }

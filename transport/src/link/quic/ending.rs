@@ -5,6 +5,21 @@ use quinn::ConnectionError;
 
 use crate::close::CloseCode;
 
+/// The longest description of a fault that is sent or accepted, in bytes.
+pub(crate) const FAULT_BYTES_MAX: usize = 512;
+
+/// Returns the fault that a peer has named when it shut down, without any control characters.
+pub(crate) fn fault(error: &ConnectionError) -> Option<String> {
+    let ConnectionError::ApplicationClosed(close) = error else {
+        return None;
+    };
+    if close_code(error) != Some(CloseCode::Shutdown) || close.reason.is_empty() {
+        return None;
+    }
+    let text = &close.reason[..close.reason.len().min(FAULT_BYTES_MAX)];
+    Some(String::from_utf8_lossy(text).replace(char::is_control, " "))
+}
+
 /// Returns the peer's close code, if it is one of this protocol's codes.
 pub(crate) fn close_code(error: &ConnectionError) -> Option<CloseCode> {
     match error {

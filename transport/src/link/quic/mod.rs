@@ -4,6 +4,7 @@
 pub(crate) mod config;
 pub(crate) mod congestion;
 pub(crate) mod ending;
+pub(crate) mod fallback;
 pub(crate) mod runtime;
 mod send_batch;
 pub(crate) mod socket;

@@ -21,6 +21,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 
 use super::send_batch::SendBatching;
 use crate::batch::{self, Collect};
+use crate::task::TaskOwner;
 
 /// A task spawned by quinn.
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -31,11 +32,20 @@ pub(crate) struct JoiningRuntime {
     inner: Arc<dyn Runtime>,
     /// Counts the writes of append requests and append responses across all links.
     appended: Arc<AtomicU64>,
+    owner: TaskOwner,
 }
 
 impl JoiningRuntime {
-    pub(crate) const fn new(inner: Arc<dyn Runtime>, appended: Arc<AtomicU64>) -> Self {
-        Self { inner, appended }
+    pub(crate) const fn new(
+        inner: Arc<dyn Runtime>,
+        appended: Arc<AtomicU64>,
+        owner: TaskOwner,
+    ) -> Self {
+        Self {
+            inner,
+            appended,
+            owner,
+        }
     }
 }
 
@@ -47,7 +57,7 @@ impl Runtime for JoiningRuntime {
     fn spawn(&self, task: Task) {
         let appended = Arc::clone(&self.appended);
         self.inner.spawn(Box::pin(Joined {
-            task,
+            task: Box::pin(self.owner.own_boxed("quinn", task)),
             appended,
             seen: 0,
             collecting: None,
@@ -122,7 +132,8 @@ mod tests {
             }
         };
         let writing = runtime.spawn(async move {
-            let joining = JoiningRuntime::new(Arc::new(TokioRuntime), Arc::clone(&appended));
+            let owner = TaskOwner::new(tokio::runtime::Handle::current());
+            let joining = JoiningRuntime::new(Arc::new(TokioRuntime), Arc::clone(&appended), owner);
             joining.spawn(Box::pin(task));
             for _ in 0..WRITERS {
                 let (appended, wake) = (Arc::clone(&appended), Arc::clone(&wake));

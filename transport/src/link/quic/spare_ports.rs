@@ -41,11 +41,16 @@ impl SparePorts {
         let capped = Arc::new(CappedSocket::new(
             socket,
             &local.config,
+            Arc::clone(&local.fallbacks),
             local.tasks.token(),
         ));
         local.sockets.add(&capped);
         let config = endpoint_config(&lock(&local.incarnation), &local.config);
-        let runtime = Arc::new(JoiningRuntime::new(driver, Arc::clone(&local.appended)));
+        let runtime = Arc::new(JoiningRuntime::new(
+            driver,
+            Arc::clone(&local.appended),
+            local.task_owner.clone(),
+        ));
         let endpoint = Endpoint::new_with_abstract_socket(config, None, capped, runtime).ok()?;
         let mut endpoints = lock(&self.0);
         endpoints.retain(|endpoint| endpoint.open_connections() > 0);

@@ -1,11 +1,11 @@
-//! A wrapper around quinn's UDP socket that limits batch sizes and can be closed when the node
-//! stops.
+//! A wrapper around quinn's UDP socket that limits batch sizes, applies the [fallbacks](super::fallback),
+//! and can be closed when the node stops.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use arc_swap::ArcSwapOption;
 use futures_util::future::join_all;
@@ -14,6 +14,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::fallback::{Fallbacks, is_handshake};
 use super::send_batch::{self, OpenSocket};
 use crate::TransportConfig;
 use crate::limits::{LAST_PACKETS_LIMIT, UDP_PAYLOAD_BYTES_MAX};
@@ -39,6 +40,7 @@ pub(crate) struct CappedSocket {
     pollers: Mutex<Vec<Weak<PollerSlot>>>,
     /// The maximum number of datagrams per send. The socket's own limit may be lower.
     segments_max: usize,
+    fallbacks: Arc<Fallbacks>,
 }
 
 impl CappedSocket {
@@ -47,6 +49,7 @@ impl CappedSocket {
     pub(crate) fn new(
         inner: Arc<dyn AsyncUdpSocket>,
         config: &TransportConfig,
+        fallbacks: Arc<Fallbacks>,
         held: TaskTrackerToken,
     ) -> Self {
         let segments_max = match config.segmentation_offload {
@@ -57,7 +60,29 @@ impl CappedSocket {
             open: ArcSwapOption::from_pointee(OpenSocket { inner, held }),
             pollers: Mutex::default(),
             segments_max,
+            fallbacks,
         }
+    }
+
+    /// Sends the datagrams of `transmit` one by one. After an error, quinn repeats all of them, and the
+    /// peer discards the duplicates.
+    fn send_plainly(&self, socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> io::Result<()> {
+        let destination = transmit.destination;
+        let marks = !is_handshake(transmit.contents) || self.fallbacks.marks(destination);
+        let size = transmit.segment_size.unwrap_or(transmit.contents.len());
+        transmit
+            .contents
+            .chunks(size.max(1))
+            .try_for_each(|contents| {
+                let single = Transmit {
+                    destination,
+                    ecn: transmit.ecn.filter(|_| marks),
+                    contents,
+                    segment_size: None,
+                    src_ip: transmit.src_ip,
+                };
+                send_batch::try_send(socket, &single)
+            })
     }
 
     /// Calls `ask` on the underlying socket, or returns `closed` if the socket has been closed.
@@ -96,7 +121,10 @@ impl AsyncUdpSocket for CappedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let is_plain = is_handshake(transmit.contents)
+            || transmit.segment_size.is_some() && !self.fallbacks.batches(transmit.destination);
         match &*self.open.load() {
+            Some(open) if is_plain => self.send_plainly(open, transmit),
             Some(open) => send_batch::try_send(open, transmit),
             None => Ok(()),
         }
@@ -110,7 +138,13 @@ impl AsyncUdpSocket for CappedSocket {
     ) -> Poll<io::Result<usize>> {
         let most = READ_MESSAGES_MAX.min(buffers.len()).min(meta.len());
         let (buffers, meta) = (&mut buffers[..most], &mut meta[..most]);
-        self.ask(Poll::Pending, |socket| socket.poll_recv(cx, buffers, meta))
+        let count = ready!(self.ask(Poll::Pending, |socket| socket.poll_recv(cx, buffers, meta)))?;
+        for (buffer, meta) in buffers.iter().zip(meta).take(count) {
+            if meta.len > 0 && is_handshake(buffer) {
+                self.fallbacks.set_marks(meta.addr, meta.ecn.is_some());
+            }
+        }
+        Poll::Ready(Ok(count))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -205,7 +239,7 @@ mod tests {
 
     fn capped(inner: &Arc<Offload>, config: &TransportConfig) -> CappedSocket {
         let inner: Arc<dyn AsyncUdpSocket> = Arc::<Offload>::clone(inner);
-        CappedSocket::new(inner, config, TaskTracker::new().token())
+        CappedSocket::new(inner, config, Arc::default(), TaskTracker::new().token())
     }
 
     fn config(datagram_bytes_max: u16) -> TransportConfig {
@@ -284,7 +318,12 @@ mod tests {
         let inner = Arc::new(Offload(64.into()));
         let tasks = TaskTracker::new();
         let io: Arc<dyn AsyncUdpSocket> = Arc::<Offload>::clone(&inner);
-        let socket = Arc::new(CappedSocket::new(io, &config(1_452), tasks.token()));
+        let socket = Arc::new(CappedSocket::new(
+            io,
+            &config(1_452),
+            Arc::default(),
+            tasks.token(),
+        ));
         let mut poller = Arc::clone(&socket).create_io_poller();
         socket.close();
         assert_eq!((Arc::strong_count(&inner), tasks.len()), (1, 0));

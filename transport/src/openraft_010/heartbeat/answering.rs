@@ -122,12 +122,12 @@ async fn answer(
                 let call = async move {
                     drop(asker.call(CallLane::Control, request, deadline).await);
                 };
-                drop(peer.local.spawn(call));
+                peer.local.spawn_isolated(Box::pin(call));
             }
         };
         // Protocol rule L12: an unanswered heartbeat is dropped at its deadline.
         let late = timeout_at(context.deadline, late).map(drop);
-        drop(local.spawn(late));
+        local.spawn_isolated(Box::pin(late));
     }
     Ok(reply)
 }

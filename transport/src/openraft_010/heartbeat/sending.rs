@@ -92,7 +92,7 @@ impl HeartbeatClient {
                 known.queue = Some(sender.downgrade());
                 known.sent = Arc::downgrade(&sent);
                 let sending = send_all(Arc::clone(heartbeats), peer.clone(), receiver, sent);
-                drop(peer.local.spawn(sending));
+                peer.local.spawn(sending);
                 sender
             })
         });

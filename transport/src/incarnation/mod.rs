@@ -3,16 +3,23 @@
 //!
 //! This module only manages the files. The `admission` module interprets boot IDs and epochs.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+mod error;
+mod file;
+mod kept_files;
+
+use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quicraft_identity::NodeId;
 
+pub use self::error::IncarnationError;
+use self::error::io_error;
+use self::file::{found, parse, read, replace, replace_privately};
+pub(crate) use self::kept_files::KeptFiles;
 use crate::admission::Lineage;
 use crate::chance;
-use crate::descriptors::with_reserve;
-use crate::folder_lock::{FolderLock, INCARNATION, InUse};
+use crate::folder_lock::{FolderLock, INCARNATION};
 
 const EPOCH_FILE: &str = "epoch";
 pub(crate) const LINEAGE_FILE: &str = "lineage";
@@ -20,42 +27,6 @@ pub(crate) const LINEAGE_FILE: &str = "lineage";
 pub(crate) const RESTORES_FILE: &str = "restore-times";
 const SECRET_FILE: &str = "reset.key";
 const UID_FILE: &str = "cluster.uid";
-
-/// An error from reading or writing an incarnation's data directory.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum IncarnationError {
-    /// The data directory is already in use, either by another process or by another transport in
-    /// this process.
-    #[error("{}", InUse(.0))]
-    Locked(PathBuf),
-    /// The transport has been shut down, so the directory may now belong to another incarnation.
-    #[error("the transport has been shut down and can no longer use the directory {0}")]
-    ShutDown(PathBuf),
-    /// A file has unexpected contents.
-    #[error(
-        "the file {path} holds {found:?} instead of {expected}; replace this node with one that has \
-         a new node ID and an empty directory"
-    )]
-    Malformed {
-        /// The path of the file.
-        path: PathBuf,
-        /// The contents of the file, truncated.
-        found: String,
-        /// A description of the expected contents.
-        expected: &'static str,
-    },
-    /// An I/O operation failed.
-    #[error("cannot {action} {path}")]
-    Io {
-        /// The operation that failed.
-        action: &'static str,
-        /// The path of the file or directory.
-        path: PathBuf,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
-}
 
 /// One lifetime of a node, from start to stop. Peers use it to distinguish a restart from a
 /// duplicate or an outdated copy of the node.
@@ -73,7 +44,7 @@ pub struct Incarnation {
     /// The history of this node's and its peers' incarnations, as of startup. This field is never
     /// updated, because the transport works on its own copy.
     pub(crate) lineage: Lineage,
-    folder: Option<PathBuf>,
+    files: Option<Arc<KeptFiles>>,
     /// The directory lock, held for as long as this incarnation owns the directory.
     lock: Option<FolderLock>,
 }
@@ -91,7 +62,7 @@ impl Incarnation {
             secret: chance::random(),
             cluster_uid: 0,
             lineage: Lineage::default(),
-            folder: None,
+            files: None,
             lock: None,
         }
     }
@@ -113,29 +84,33 @@ impl Incarnation {
     /// final writes failed.
     pub fn persisted(folder: &Path) -> Result<Self, IncarnationError> {
         let stopped = StoppedIncarnation::open(folder)?;
-        let (epoch, epoch_path) = (stopped.epoch, folder.join(EPOCH_FILE));
+        let epoch = stopped.epoch;
         let epoch = epoch
             .checked_add(1)
             .ok_or_else(|| IncarnationError::Malformed {
-                path: epoch_path.clone(),
+                path: folder.join(EPOCH_FILE),
                 found: epoch.to_string(),
                 expected: "an epoch below 2^64 - 1",
             })?;
         let secret = read_or_make_secret(&folder.join(SECRET_FILE))?;
-        let (boot, lineage_path) = (chance::random(), folder.join(LINEAGE_FILE));
-        let mut lineage = read_lineage(&lineage_path)?.next(epoch, boot);
-        lineage.read_restores(&read(&folder.join(RESTORES_FILE))?.unwrap_or_default());
+        let boot = chance::random();
+        let files = KeptFiles::new(stopped.folder);
+        for name in [SECRET_FILE, UID_FILE] {
+            files.read(name)?;
+        }
+        let mut lineage = read_lineage(&folder.join(LINEAGE_FILE))?.next(epoch, boot);
+        lineage.read_restores(&files.read(RESTORES_FILE)?.unwrap_or_default());
         // The epoch comes first. After a crash between the writes, an older release could otherwise
         // run this epoch with another boot ID than the stored one.
-        replace(&epoch_path, &format!("{epoch}\n"))?;
-        replace(&lineage_path, &lineage.text())?;
+        files.replace(EPOCH_FILE, &format!("{epoch}\n"))?;
+        files.replace(LINEAGE_FILE, &lineage.text())?;
         Ok(Self {
             boot,
             lineage,
             epoch,
             secret,
             cluster_uid: stopped.cluster_uid,
-            folder: Some(stopped.folder),
+            files: Some(Arc::new(files)),
             lock: Some(stopped.lock),
         })
     }
@@ -167,9 +142,9 @@ impl Incarnation {
         if self.cluster_uid == uid {
             return Ok(());
         }
-        if let Some(folder) = self.folder()? {
-            let path = folder.join(UID_FILE);
+        if let Some(files) = self.files()? {
             if self.cluster_uid != 0 {
+                let path = files.directory().join(UID_FILE);
                 let found = format!("{:032x}", self.cluster_uid);
                 let expected = "the uid of the cluster that this node is told to join";
                 return Err(IncarnationError::Malformed {
@@ -178,17 +153,17 @@ impl Incarnation {
                     expected,
                 });
             }
-            replace(&path, &format!("{uid:032x}\n"))?;
+            files.replace(UID_FILE, &format!("{uid:032x}\n"))?;
         }
         self.cluster_uid = uid;
         Ok(())
     }
 
-    /// Returns the data directory, or `None` if the incarnation is not persisted.
-    pub(crate) fn folder(&self) -> Result<Option<PathBuf>, IncarnationError> {
-        match (&self.folder, &self.lock) {
-            (Some(folder), None) => Err(IncarnationError::ShutDown(folder.clone())),
-            (folder, _) => Ok(folder.clone()),
+    /// Returns the files in the data directory, or `None` if the incarnation is not persisted.
+    pub(crate) fn files(&self) -> Result<Option<Arc<KeptFiles>>, IncarnationError> {
+        match (&self.files, &self.lock) {
+            (Some(files), None) => Err(IncarnationError::ShutDown(files.directory().to_owned())),
+            (files, _) => Ok(files.clone()),
         }
     }
 
@@ -313,36 +288,6 @@ impl StoppedIncarnation {
     }
 }
 
-fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> IncarnationError {
-    let path = path.to_path_buf();
-    move |source| IncarnationError::Io {
-        action,
-        path,
-        source,
-    }
-}
-
-/// Reads and parses a small file. Returns `None` if the file does not exist.
-fn parse<T>(
-    path: &Path,
-    expected: &'static str,
-    parse: impl FnOnce(&str) -> Option<T>,
-) -> Result<Option<T>, IncarnationError> {
-    let Some(file) = found(File::open(path), "open", path)? else {
-        return Ok(None);
-    };
-    let mut bytes = Vec::new();
-    let read = file.take(128).read_to_end(&mut bytes);
-    read.map_err(io_error("read", path))?;
-    let text = String::from_utf8_lossy(&bytes);
-    let parsed = parse(text.trim_end()).ok_or_else(|| IncarnationError::Malformed {
-        path: path.to_path_buf(),
-        found: text.chars().take(40).collect(),
-        expected,
-    });
-    parsed.map(Some)
-}
-
 /// Reads the stored history of incarnations. A missing or damaged file yields an empty history.
 /// A peer then refuses this node only if it has missed a restore that the [`RESTORES_FILE`] records.
 fn read_lineage(path: &Path) -> Result<Lineage, IncarnationError> {
@@ -357,79 +302,14 @@ fn read_lineage(path: &Path) -> Result<Lineage, IncarnationError> {
     }))
 }
 
-/// Maps a `NotFound` error to `None`, and adds the action and path to any other error.
-fn found<T>(
-    done: io::Result<T>,
-    action: &'static str,
-    path: &Path,
-) -> Result<Option<T>, IncarnationError> {
-    match done {
-        Ok(done) => Ok(Some(done)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(io_error(action, path)(error)),
-    }
-}
-
-/// Reads a file to a string. Returns `None` if the file does not exist.
-pub(crate) fn read(path: &Path) -> Result<Option<String>, IncarnationError> {
-    found(fs::read_to_string(path), "read", path)
-}
-
-/// Replaces a file atomically, so that after a crash it holds either the old or the new text.
-pub(crate) fn replace(path: &Path, text: &str) -> Result<(), IncarnationError> {
-    replace_in(path, text, |partial| with_reserve(|| File::create(partial)))
-}
-
-/// Replaces a file atomically, using `create` to create the temporary file.
-fn replace_in(
-    path: &Path,
-    text: &str,
-    create: impl FnOnce(&Path) -> io::Result<File>,
-) -> Result<(), IncarnationError> {
-    let partial = path.with_extension("partial");
-    let mut file = create(&partial).map_err(io_error("create", &partial))?;
-    let written = file.write_all(text.as_bytes());
-    written.map_err(io_error("write", &partial))?;
-    file.sync_all().map_err(io_error("sync", &partial))?;
-    fs::rename(&partial, path).map_err(io_error("rename", path))?;
-    // A directory can be synced only on systems that can open it as a file.
-    if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
-        let file = with_reserve(|| File::open(folder)).map_err(io_error("open", folder))?;
-        file.sync_all().map_err(io_error("sync", folder))?;
-    }
-    Ok(())
-}
-
 fn read_or_make_secret(path: &Path) -> Result<[u8; 32], IncarnationError> {
     let hash = |text: &str| blake3::Hash::from_hex(text).ok();
     if let Some(secret) = parse(path, "64 hexadecimal digits", hash)? {
         return Ok(*secret.as_bytes());
     }
     let secret: [u8; 32] = chance::random();
-    // A temporary file left by a crash may have the wrong permissions.
-    let partial = path.with_extension("partial");
-    found(fs::remove_file(&partial), "remove", &partial)?;
-    let text = format!("{}\n", blake3::Hash::from_bytes(secret));
-    replace_in(path, &text, create_private)?;
+    replace_privately(path, &format!("{}\n", blake3::Hash::from_bytes(secret)))?;
     Ok(secret)
-}
-
-/// Creates a file with mode 0600. Fails if the file already exists.
-#[cfg(unix)]
-fn create_private(path: &Path) -> io::Result<File> {
-    use std::os::unix::fs::OpenOptionsExt;
-    OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-}
-
-/// Creates a file that is protected by the directory's access rules. Fails if the file already
-/// exists.
-#[cfg(not(unix))]
-fn create_private(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create_new(true).open(path)
 }
 
 #[cfg(test)]

@@ -1,0 +1,100 @@
+//! Reads small files, and replaces them atomically.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use super::error::{IncarnationError, io_error};
+use crate::descriptors::with_reserve;
+
+/// Reads and parses a small file. Returns `None` if the file does not exist.
+pub(super) fn parse<T>(
+    path: &Path,
+    expected: &'static str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> Result<Option<T>, IncarnationError> {
+    let Some(file) = found(File::open(path), "open", path)? else {
+        return Ok(None);
+    };
+    let mut bytes = Vec::new();
+    let read = file.take(128).read_to_end(&mut bytes);
+    read.map_err(io_error("read", path))?;
+    let text = String::from_utf8_lossy(&bytes);
+    let parsed = parse(text.trim_end()).ok_or_else(|| IncarnationError::Malformed {
+        path: path.to_path_buf(),
+        found: text.chars().take(40).collect(),
+        expected,
+    });
+    parsed.map(Some)
+}
+
+/// Maps a `NotFound` error to `None`, and adds the action and path to any other error.
+pub(super) fn found<T>(
+    done: io::Result<T>,
+    action: &'static str,
+    path: &Path,
+) -> Result<Option<T>, IncarnationError> {
+    match done {
+        Ok(done) => Ok(Some(done)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io_error(action, path)(error)),
+    }
+}
+
+/// Reads a file to a string. Returns `None` if the file does not exist.
+pub(super) fn read(path: &Path) -> Result<Option<String>, IncarnationError> {
+    found(fs::read_to_string(path), "read", path)
+}
+
+/// Replaces a file atomically, so that after a crash it holds either the old or the new text.
+pub(super) fn replace(path: &Path, text: &str) -> Result<(), IncarnationError> {
+    replace_in(path, text, |partial| with_reserve(|| File::create(partial)))
+}
+
+/// Replaces a file atomically, using `create` to create the temporary file.
+fn replace_in(
+    path: &Path,
+    text: &str,
+    create: impl FnOnce(&Path) -> io::Result<File>,
+) -> Result<(), IncarnationError> {
+    let partial = path.with_extension("partial");
+    let mut file = create(&partial).map_err(io_error("create", &partial))?;
+    let written = file.write_all(text.as_bytes());
+    written.map_err(io_error("write", &partial))?;
+    file.sync_all().map_err(io_error("sync", &partial))?;
+    fs::rename(&partial, path).map_err(io_error("rename", path))?;
+    // A directory can be synced only on systems that can open it as a file.
+    if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
+        let file = with_reserve(|| File::open(folder)).map_err(io_error("open", folder))?;
+        file.sync_all().map_err(io_error("sync", folder))?;
+    }
+    Ok(())
+}
+
+/// Works like [`replace`], but only the file's owner can read the new file.
+pub(super) fn replace_privately(path: &Path, text: &str) -> Result<(), IncarnationError> {
+    // A temporary file left by a crash may have the wrong permissions.
+    let partial = path.with_extension("partial");
+    found(fs::remove_file(&partial), "remove", &partial)?;
+    replace_in(path, text, |partial| {
+        with_reserve(|| create_private(partial))
+    })
+}
+
+/// Creates a file with mode 0600. Fails if the file already exists.
+#[cfg(unix)]
+fn create_private(path: &Path) -> io::Result<File> {
+    use std::os::unix::fs::OpenOptionsExt;
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+}
+
+/// Creates a file that is protected by the directory's access rules. Fails if the file already
+/// exists.
+#[cfg(not(unix))]
+fn create_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).open(path)
+}
