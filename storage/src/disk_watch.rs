@@ -14,27 +14,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::copies::AllCopies;
-use crate::limits::{FILL_RATE_MAX, RESERVE_BYTES, SPACE_INTERVAL_MAX, SPACE_INTERVAL_MIN};
+use crate::limits::{
+    FILL_RATE_MAX, RESERVE_BYTES, RESERVE_INODES, SAVED_STATES_DIVISOR, SPACE_INTERVAL_MAX,
+    SPACE_INTERVAL_MIN,
+};
 use crate::lock::lock;
 use crate::progress::Meters;
-use crate::{CopyProgress, CopyStage, SnapshotErrors};
-
-/// The size and the free space of a disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct DiskSpace {
-    /// The number of bytes that this process can still write.
-    pub free: u64,
-    /// The size of the disk, in bytes.
-    pub total: u64,
-}
-
-impl DiskSpace {
-    /// Describes a disk of `total` bytes, of which `free` bytes are free.
-    pub const fn new(free: u64, total: u64) -> Self {
-        Self { free, total }
-    }
-}
+use crate::restart::RestartChecks;
+use crate::{CopyProgress, CopyStage, DiskSpace, SnapshotErrors, Usage};
 
 /// Tracks the free space of one disk, and the operations that are running on it. May be cloned to
 /// obtain another handle to the same state.
@@ -50,6 +37,7 @@ struct Shared {
     buffers: Mutex<Vec<Box<dyn Fn() -> u64 + Send>>>,
     is_low: watch::Sender<bool>,
     snapshot_errors: SnapshotErrors,
+    restart_checks: RestartChecks,
     meters: Meters,
     copies: AllCopies,
     state: Mutex<State>,
@@ -61,10 +49,10 @@ impl Shared {
         // The buffers come first, so that data which is written meanwhile is not missed.
         let buffered: u64 = lock(&self.buffers).iter().map(|bytes| bytes()).sum();
         let space = (self.measure)()?;
-        Ok(DiskSpace::new(
-            space.free.saturating_sub(buffered),
-            space.total,
-        ))
+        Ok(DiskSpace {
+            free: space.free.saturating_sub(buffered),
+            ..space
+        })
     }
 }
 
@@ -75,6 +63,8 @@ struct State {
     next_operation: u64,
     /// The latest measurement, if there is one.
     level: Option<DiskLevel>,
+    lacks_bytes: bool,
+    lacks_inodes: bool,
     /// The total size of all claims, in bytes.
     claimed: u64,
 }
@@ -87,6 +77,8 @@ pub struct DiskLevel {
     pub free: u64,
     /// The free space below which new data is refused.
     pub reserve: u64,
+    /// The use of the disk's inodes, or `None` if they have no known limit.
+    pub inodes: Option<Usage>,
 }
 
 impl DiskLevel {
@@ -94,7 +86,19 @@ impl DiskLevel {
         Self {
             free: space.free,
             reserve: reserve.unwrap_or_else(|| RESERVE_BYTES.min(space.total / 3)),
+            inodes: space.inodes,
         }
+    }
+
+    /// Returns whether less than half of the reserve of bytes or of inodes is left.
+    pub fn is_almost_full(self) -> bool {
+        self.free < self.reserve / 2 || self.has_fewer_inodes_than(|reserve| reserve / 2)
+    }
+
+    /// Returns whether the free inodes are below the number that `needed` derives from their reserve.
+    fn has_fewer_inodes_than(self, needed: impl FnOnce(u64) -> u64) -> bool {
+        self.inodes
+            .is_some_and(|inodes| inodes.free() < needed(RESERVE_INODES.min(inodes.limit / 20)))
     }
 
     /// Returns the free space that writes need. Refused writes resume only at an eighth above the
@@ -142,10 +146,7 @@ impl DiskWatch {
     /// Creates a watch for the file system that holds the directory `path`.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let path = path.into();
-        Self::measured_by(path.clone(), move || {
-            let stats = fs4::statvfs(&path)?;
-            Ok(DiskSpace::new(stats.available_space(), stats.total_space()))
-        })
+        Self::measured_by(path.clone(), move || DiskSpace::of_path(&path))
     }
 
     /// Creates a watch that gets the disk's space from `measure`, for example to apply a quota.
@@ -160,6 +161,7 @@ impl DiskWatch {
             buffers: Mutex::default(),
             is_low: watch::Sender::new(false),
             snapshot_errors: SnapshotErrors::default(),
+            restart_checks: RestartChecks::default(),
             meters: Meters::default(),
             copies: AllCopies::default(),
             state: Mutex::default(),
@@ -175,6 +177,13 @@ impl DiskWatch {
     /// this disk.
     pub fn snapshot_errors(&self) -> &SnapshotErrors {
         &self.0.snapshot_errors
+    }
+
+    /// Returns the checks of the files on this disk that a restart needs. This method is for Quicraft's other
+    /// crates.
+    #[doc(hidden)]
+    pub fn restart_checks(&self) -> &RestartChecks {
+        &self.0.restart_checks
     }
 
     /// Returns the progress of the snapshots on this disk that have been saved, sent, received or
@@ -225,6 +234,23 @@ impl DiskWatch {
         missing.filter(|&(_, bytes)| bytes > 0).collect()
     }
 
+    /// Estimates the memory in bytes that the snapshots of the [state machines](crate::Machine) on this disk
+    /// need while they are written. States with files of their own do not count.
+    pub fn memory_for_snapshots(&self) -> u64 {
+        let mut largest = 0;
+        let mut total = 0;
+        self.0.copies.for_each(&mut |_, copies| {
+            let size = copies.size();
+            if size.is_in_memory {
+                let expected = size.bytes.saturating_add(size.growth);
+                largest = expected.max(largest);
+                total += expected;
+            }
+        });
+        // Saving a state usually takes two more copies of it.
+        largest.max(total / SAVED_STATES_DIVISOR).saturating_mul(2)
+    }
+
     /// Returns the margin for the snapshot of a state.
     ///
     /// The snapshot of a durable state releases no space, so it must not make the disk low. On a disk
@@ -258,9 +284,14 @@ impl DiskWatch {
         DiskOperation { disk, number }
     }
 
-    /// Returns whether the disk is low on space, so that new data is refused.
+    /// Returns whether the disk is low on bytes or on inodes, so that new data is refused.
     pub fn is_low(&self) -> bool {
         *self.0.is_low.borrow()
+    }
+
+    /// Returns whether the disk is [low](Self::is_low) on bytes, rather than only on inodes.
+    pub fn lacks_bytes(&self) -> bool {
+        self.is_low() && lock(&self.0.state).lacks_bytes
     }
 
     /// Waits until the disk is low on space.
@@ -311,6 +342,7 @@ impl DiskWatch {
         let level = DiskLevel {
             free: free.saturating_sub(claimed.max(state.claimed)),
             reserve: state.level.map_or(0, |level| level.reserve),
+            inodes: None,
         };
         if let missing @ 1.. = level.missing_for(bytes, size, margin) {
             return Err(missing);
@@ -341,11 +373,18 @@ impl DiskWatch {
     /// This method is cancel safe.
     pub async fn update(&self, reserve: Option<u64>) -> io::Result<Duration> {
         let level = DiskLevel::new(self.measure().await?, reserve);
-        lock(&self.0.state).level = Some(level);
-        let is_low = level.free < level.needed(self.is_low());
+        let mut state = lock(&self.0.state);
+        let lacks_bytes = level.free < level.needed(state.lacks_bytes);
+        let margin = |reserve| if state.lacks_inodes { reserve / 8 } else { 0 };
+        let lacks_inodes = level.has_fewer_inodes_than(|reserve| reserve + margin(reserve));
+        state.level = Some(level);
+        state.lacks_bytes = lacks_bytes;
+        state.lacks_inodes = lacks_inodes;
+        drop(state);
+        let is_low = lacks_bytes || lacks_inodes;
         let set = |known: &mut bool| std::mem::replace(known, is_low) != is_low;
         self.0.is_low.send_if_modified(set);
-        Ok(level.interval(is_low))
+        Ok(level.interval(lacks_bytes))
     }
 
     /// Returns whether `other` is a clone of this watch.
@@ -459,6 +498,30 @@ mod tests {
         let large = DiskSpace::new(0, 1 << 40);
         assert_eq!(DiskLevel::new(large, None).reserve, RESERVE_BYTES);
         assert_eq!(DiskLevel::new(large, Some(7)).reserve, 7);
+    }
+
+    #[tokio::test]
+    async fn disk_is_low_without_its_reserve_of_inodes_unless_their_limit_is_unknown() {
+        let inodes = Arc::new(Mutex::new(Usage::default()));
+        let measured = Arc::clone(&inodes);
+        let measure = move || Ok(DiskSpace::new(2_400, 2_400).with_inodes(*lock(&measured)));
+        let disk = DiskWatch::measured_by("data", measure);
+        for (free, limit, is_low) in [
+            (0, 0, false),
+            (256, 10_000, false),
+            (255, 10_000, true),
+            (287, 10_000, true),
+            (288, 10_000, false),
+            (100, 2_000, false),
+        ] {
+            *lock(&inodes) = Usage::new(limit - free, limit);
+            disk.update(None).await.unwrap();
+            assert_eq!(
+                (disk.is_low(), disk.lacks_bytes()),
+                (is_low, false),
+                "{free} of {limit}"
+            );
+        }
     }
 
     #[tokio::test]

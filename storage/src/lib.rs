@@ -56,6 +56,7 @@
 
 mod copies;
 mod disk;
+mod disk_space;
 mod disk_watch;
 mod error;
 pub mod limits;
@@ -63,16 +64,20 @@ mod lock;
 pub mod log_store;
 mod machine;
 mod progress;
+#[doc(hidden)]
+pub mod restart;
 mod runner;
 mod shield;
 mod short_work;
 mod snapshot;
 mod snapshot_errors;
 mod storage;
+mod usage;
 
 pub use copies::Copies;
+pub use disk_space::DiskSpace;
 pub use disk_watch::LogSizes;
-pub use disk_watch::{DiskLevel, DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
+pub use disk_watch::{DiskLevel, DiskOperation, DiskWatch, SpaceClaim};
 pub use error::StorageError;
 pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDigest};
 pub use progress::{CopyProgress, CopyStage};
@@ -83,3 +88,4 @@ pub use shield::shield;
 pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;
+pub use usage::Usage;

@@ -7,6 +7,10 @@ use std::time::Duration;
 /// third of its size. The reserve holds the writes that are in flight, deletes and snapshots.
 pub const RESERVE_BYTES: u64 = 1 << 30;
 
+/// The reserve of free inodes: 256, or a twentieth of the inodes if that is less. Below it, a disk is low on
+/// space however many bytes are free.
+pub const RESERVE_INODES: u64 = 256;
+
 /// The assumed highest rate at which a disk fills, in bytes per second: 1 GiB. Free space is
 /// measured again before writes at this rate could reach the reserve.
 pub const FILL_RATE_MAX: u64 = 1 << 30;
@@ -48,9 +52,9 @@ pub const WATCHDOG_INTERVAL: Duration = Duration::from_millis(50);
 /// follower that needs the snapshot would keep the leader serializing its state.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(5);
 
-/// The interval at which the storage checks that every snapshot can still be opened: 5 s. A snapshot that
+/// The interval at which the storage checks the files that a restart would read: 10 s. A snapshot that
 /// cannot be opened is replaced with a new one.
-pub const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub const RESTART_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a snapshot and the log after it are kept for an interrupted transfer to a follower: 10
 /// minutes. The follower keeps its part of the snapshot for as long.
@@ -65,3 +69,7 @@ pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 /// The pause after which a digest that has failed is computed once more: 1 s. A failure can outvote
 /// the replica, which a brief shortage of memory or file descriptors should not do.
 pub const DIGEST_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The snapshots in progress may cover the total size of the states divided by this value. A larger
+/// snapshot runs alone.
+pub(crate) const SAVED_STATES_DIVISOR: u64 = 4;

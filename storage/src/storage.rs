@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, TryStreamExt as _};
+use futures_util::{FutureExt as _, Stream, TryStreamExt as _};
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
@@ -19,7 +19,7 @@ use crate::disk::{Anchor, Disk, create_directory};
 use crate::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
 use crate::machine::encode;
 use crate::runner::{Runner, SimulatedWork};
-use crate::snapshot::SnapshotDirectory;
+use crate::snapshot::{LOCK, SnapshotDirectory};
 use crate::{Machine, State, StorageError};
 
 /// The logs and snapshots of all groups of a node. May be cloned to obtain another handle to the
@@ -49,7 +49,7 @@ impl Storage {
         let log = LogStore::open(directory.as_ref().join("log"), options)?;
         let failed = |action| StorageError::io(action, &path);
         create_directory(&path).map_err(failed("create"))?;
-        let lock = FolderLock::take(&path, "lock").map_err(failed("lock"))?;
+        let lock = FolderLock::take(&path, LOCK).map_err(failed("lock"))?;
         let lock = lock.ok_or_else(|| LogStoreError::InUse {
             folder: path.clone(),
             holder: "a storage that has not been closed".to_owned(),
@@ -62,7 +62,7 @@ impl Storage {
             Runner::BlockingPool(Arc::default()),
             Some(lock),
         )?;
-        storage.snapshots.start_checks().map_err(failed("watch"))?;
+        storage.snapshots.add_check();
         Ok(storage)
     }
 
@@ -245,7 +245,9 @@ impl Storage {
     ///
     /// If the future is dropped, the directory may not be unlocked yet. Call this method again.
     pub async fn close(&self) -> Result<(), StorageError> {
-        self.snapshots.prepare_restart().await;
+        if self.log.failed().now_or_never().is_none() {
+            self.snapshots.prepare_restart().await;
+        }
         self.snapshots.close();
         Ok(self.log.close().await?)
     }

@@ -16,6 +16,11 @@ pub(crate) struct StateSize {
     /// The size of the files of a durable state, or of the latest snapshot of any other state.
     pub(crate) bytes: u64,
     pub(crate) is_durable: bool,
+    /// Whether the state is kept in memory, and is copied there while it is saved.
+    pub(crate) is_in_memory: bool,
+    /// The number of bytes by which the next snapshot is expected to exceed the latest one, unless the state
+    /// is durable.
+    pub(crate) growth: u64,
     /// The latest known size of a durable state's snapshot.
     sample: Option<Sample>,
     /// The time before which the state is not measured again.
@@ -40,12 +45,16 @@ impl StateSize {
     }
 
     /// Records the size of a snapshot that has been written from the state.
-    pub(crate) const fn set_written(&mut self, snapshot: u64) {
+    pub(crate) fn set_written(&mut self, snapshot: u64) {
         let files = self.bytes;
-        match self.is_durable {
-            true => self.sample = Some(Sample { snapshot, files }),
-            false => self.bytes = snapshot,
+        if self.is_durable {
+            self.sample = Some(Sample { snapshot, files });
+            return;
         }
+        // The interval between snapshots is proportional to the state's size, and so is its growth.
+        let grown = snapshot.saturating_sub(self.bytes);
+        self.growth = snapshot.min(grown.saturating_mul(2));
+        self.bytes = snapshot;
     }
 
     /// Records the size of a snapshot that has replaced the state.
@@ -120,6 +129,16 @@ mod tests {
             size.set_files(files);
             assert_eq!(size.of_snapshot(), expected);
         }
+    }
+
+    #[test]
+    fn state_is_expected_to_grow_as_it_has_until_it_stops() {
+        let mut size = StateSize::default();
+        let growths = [64, 128, 140, 140, 10].map(|snapshot| {
+            size.set_written(snapshot);
+            size.growth
+        });
+        assert_eq!(growths, [64, 128, 24, 0, 0]);
     }
 
     #[test]

@@ -128,9 +128,7 @@ impl Disk for Anchored {
     fn watch(&self) -> DiskWatch {
         let base = Arc::clone(&self.base);
         DiskWatch::measured_by(self.path(""), move || {
-            let stats = fs::fstatvfs(&base)?;
-            let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
-            Ok(DiskSpace::new(bytes(stats.f_bavail), bytes(stats.f_blocks)))
+            Ok(DiskSpace::of_stats(&fs::fstatvfs(&base)?))
         })
     }
 

@@ -88,8 +88,8 @@ pub enum LogStoreError {
         /// The log directory.
         folder: PathBuf,
     },
-    /// The directory or a segment was deleted, replaced or unmounted while the store was open, so a
-    /// restart would not find what the store writes.
+    /// The directory was deleted, replaced or unmounted while the store was open, or a segment was replaced
+    /// or could not be written again. A restart would not find what the store writes.
     #[error(
         "{} was deleted, replaced or unmounted while it was in use: put the original back, but \
          never a copy, or {REPLACE}",

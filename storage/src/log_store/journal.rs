@@ -42,6 +42,7 @@ impl Journal {
         end: usize,
         ahead: usize,
     ) -> Self {
+        current.raise_length(end as u64);
         Self {
             disk,
             next: Vec::new(),
@@ -75,6 +76,11 @@ impl Journal {
     /// Writes the buffered records. They are durable after the next [`Journal::sync`].
     pub(super) fn write(&mut self) -> Result<(), LogStoreError> {
         let end = self.end + self.next.len();
+        if end >= self.filled {
+            // This is the last chance to notice that another program has shortened the file. If the disk
+            // has failed, the write reports that.
+            drop(self.current.check_length());
+        }
         if end > self.filled {
             // Preallocate, because syncing a file that has not grown writes no file system
             // metadata.
@@ -82,11 +88,12 @@ impl Journal {
             self.next.resize(self.filled - self.end, 0);
         }
         let written = if u32::try_from(end).is_ok() {
-            self.current.file.write(self.end as u64, &self.next)
+            self.current.file().write(self.end as u64, &self.next)
         } else {
             Err(io::ErrorKind::FileTooLarge.into())
         };
         written.map_err(LogStoreError::io("write", &self.current.path))?;
+        self.current.raise_length(self.filled as u64);
         self.end = end;
         self.next.clear();
         // Do not keep the memory of one large write forever.
@@ -97,7 +104,7 @@ impl Journal {
     /// Makes everything written so far durable.
     pub(super) fn sync(&mut self) -> Result<(), LogStoreError> {
         if self.synced < self.end {
-            let synced = self.current.file.sync();
+            let synced = self.current.file().sync();
             synced.map_err(LogStoreError::io("sync", &self.current.path))?;
             self.synced = self.end;
         }
@@ -168,7 +175,7 @@ impl Journal {
             Ok(file)
         };
         let file = make().map_err(LogStoreError::io("create", &path))?;
-        let segment = Arc::new(Segment { header, path, file });
+        let segment = Arc::new(Segment::new(header, path, file));
         Ok(Self::resume(disk, segment, bytes.len(), ahead))
     }
 }

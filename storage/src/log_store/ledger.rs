@@ -105,13 +105,16 @@ impl Ledger {
     fn has_idle_segments(&self) -> bool {
         self.usage.idle(self.current()) >= IDLE_SEGMENTS
             || self.usage.has_idle_trimmed(self.current())
-            || self.watch.is_low() && self.usage.idle_bytes(self.current()) >= self.segment_bytes()
+            || self.watch.lacks_bytes()
+                && self.usage.idle_bytes(self.current()) >= self.segment_bytes()
     }
 
     fn segment_bytes(&self) -> u64 {
-        match self.watch.is_low() {
-            true => (self.options.segment_bytes / LOW_SPACE_DIVISOR).max(SEGMENT_BYTES_MIN),
-            false => self.options.segment_bytes,
+        // Smaller segments would use up the last inodes.
+        if self.watch.lacks_bytes() {
+            (self.options.segment_bytes / LOW_SPACE_DIVISOR).max(SEGMENT_BYTES_MIN)
+        } else {
+            self.options.segment_bytes
         }
     }
 
@@ -252,7 +255,15 @@ impl Ledger {
     /// live entries in `self.carry`.
     fn choose_carry(&mut self) {
         self.carry.clear();
-        if let Some(segment) = self.usage.to_carry(self.current(), self.segment_bytes()) {
+        // Reading a shortened segment would fail the store, while the node can still take a backup.
+        let is_readable = |number: &u32| {
+            let segments = lock(&self.shared.segments);
+            segments
+                .get(number)
+                .is_none_or(|segment| !segment.was_shortened())
+        };
+        let chosen = self.usage.to_carry(self.current(), self.segment_bytes());
+        if let Some(segment) = chosen.filter(is_readable) {
             for (&id, group) in &*lock(&self.shared.groups) {
                 let places = &lock(&group.state).written.places;
                 let entries = places.in_segment(segment);

@@ -59,6 +59,6 @@ pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// that extends the file takes about 50% longer.
 pub const AHEAD_BYTES_MAX: usize = 256 << 10;
 
-/// The interval at which the store checks that its files still exist: 1 s. The store fails if two
-/// checks in a row find that a file is gone.
+/// The interval at which the store checks that its files still exist: 1 s. If two checks in a row
+/// find that a segment is gone, it is written again. The store fails if its directory is gone.
 pub const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);

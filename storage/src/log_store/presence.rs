@@ -1,63 +1,131 @@
 //! Checks that the files to which the store writes are still those that a restart would find.
 //!
 //! Writing to a deleted file succeeds, so the writer cannot notice the loss. The check has its own
-//! thread and no timeout. A slow file system therefore only delays the check, and the check never
-//! delays a write.
+//! thread and no timeout. A slow file system therefore only delays the check, and the check delays a
+//! write only while it restores a deleted segment. The thread also runs the [other checks](crate::restart)
+//! of the disk's files.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 use super::error::LogStoreError;
 use super::limits::PRESENCE_INTERVAL;
-use super::segment::name;
+use super::segment::{Segment, name};
 use super::shared::{Shared, lock};
-use crate::disk::{Anchor, Location};
+use crate::DiskWatch;
+use crate::disk::{Anchor, Disk, Location};
+use crate::limits::RESTART_CHECK_INTERVAL;
+use crate::restart::{LostFile, check_access};
+use crate::runner::catch_panic;
 
 /// The checks of one store's files.
 pub(super) struct Presence {
     anchor: Anchor,
     folder: PathBuf,
     shared: Arc<Shared>,
+    watch: DiskWatch,
     /// The result of the previous check.
     last: Location,
 }
 
+/// The thread that checks a store's files. Dropping this value ends it.
+pub(super) struct PresenceThread {
+    stop: SyncSender<()>,
+    thread: JoinHandle<()>,
+}
+
+impl PresenceThread {
+    /// Ends the thread, and waits until it has written any deleted segments again.
+    pub(super) fn finish(self) {
+        drop(self.stop);
+        // The thread stores its error or its panic in `failure`.
+        drop(self.thread.join());
+    }
+}
+
 impl Presence {
-    pub(super) const fn new(anchor: Anchor, folder: PathBuf, shared: Arc<Shared>) -> Self {
+    pub(super) const fn new(
+        anchor: Anchor,
+        folder: PathBuf,
+        shared: Arc<Shared>,
+        watch: DiskWatch,
+    ) -> Self {
         Self {
             anchor,
             folder,
             shared,
+            watch,
             last: Location::Unchanged,
         }
     }
 
-    /// Checks the files until the store fails, or until the returned sender is dropped.
-    pub(super) fn start(mut self) -> io::Result<SyncSender<()>> {
+    /// Checks the files until the store fails, or until the result is dropped.
+    pub(super) fn start(mut self) -> io::Result<PresenceThread> {
         let (sender, stop) = sync_channel(0);
+        let disk = self.anchor.disk("");
+        let shared = Arc::clone(&self.shared);
+        let contents = self
+            .watch
+            .restart_checks()
+            .add(None, move || check_contents(&*disk, &shared));
         let thread = std::thread::Builder::new().name("quicraft-files".to_owned());
-        thread.spawn(move || {
-            while stop.recv_timeout(PRESENCE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if let Err(error) = self.check() {
-                    tracing::error!(target: "quicraft::log_store", "log store has failed: {error}");
-                    return drop(self.shared.failure.set(error));
-                }
+        let thread = thread.spawn(move || {
+            let ended = catch_panic(|| Ok(self.run(&stop)));
+            let ended = ended.map_err(LogStoreError::io("check", &self.folder));
+            if let Ok(Err(error)) | Err(error) = ended {
+                tracing::error!(target: "quicraft::log_store", "log store has failed: {error}");
+                drop(self.shared.failure.set(error));
             }
+            drop(contents);
         })?;
-        Ok(sender)
+        Ok(PresenceThread {
+            stop: sender,
+            thread,
+        })
     }
 
-    /// Fails if both this check and the previous one find a loss. One check is not enough, because
-    /// it takes several steps, between which a directory may be renamed or mounted again.
+    fn run(&mut self, stop: &Receiver<()>) -> Result<(), LogStoreError> {
+        let mut waited = Duration::ZERO;
+        while stop.recv_timeout(PRESENCE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            self.check()?;
+            waited += PRESENCE_INTERVAL;
+            // If the whole data directory is being deleted, no file may be written again.
+            if waited >= RESTART_CHECK_INTERVAL && self.last != Location::Lost {
+                waited = Duration::ZERO;
+                self.watch.restart_checks().run();
+            }
+        }
+        // The owner of a store that has merely been dropped may already be deleting its directory.
+        if self.shared.is_closing.load(Ordering::Acquire) && !self.is_replaced().unwrap_or(true) {
+            self.restore_segments();
+        }
+        Ok(())
+    }
+
+    /// Acts if both this check and the previous one find a loss. One check is not enough, because it takes
+    /// several steps, between which a directory may be renamed or mounted again. Deleted segments are then
+    /// written again, and any other loss is an error.
     pub(super) fn check(&mut self) -> Result<(), LogStoreError> {
         // An I/O error does not prove a loss. If the disk has failed, the next write fails too.
         let Ok((location, path)) = self.inspect() else {
             return Ok(());
         };
+        if location != Location::Lost {
+            *lock(&self.shared.unrestored) = None;
+        }
         match (std::mem::replace(&mut self.last, location), location) {
-            (Location::Lost, Location::Lost) => return Err(LogStoreError::Vanished { path }),
+            (Location::Lost, Location::Lost) => {
+                if self.is_replaced().unwrap_or(true) {
+                    return Err(LogStoreError::Vanished { path });
+                }
+                self.restore_segments();
+                self.last = Location::Unchanged;
+            }
             (Location::Unchanged | Location::Lost, Location::Moved) => tracing::warn!(
                 target: "quicraft::log_store", path = %path.display(),
                 "the log's directory or a parent has been renamed; the log and the snapshots keep \
@@ -70,15 +138,92 @@ impl Presence {
 
     /// Returns where the files are, and the path that this concerns.
     fn inspect(&self) -> io::Result<(Location, PathBuf)> {
+        match self.lost_segments()?.first() {
+            Some(segment) => Ok((Location::Lost, segment.path.clone())),
+            None => Ok((self.anchor.locate()?, self.folder.clone())),
+        }
+    }
+
+    /// Returns the segments whose names no longer lead to their open files.
+    fn lost_segments(&self) -> io::Result<Vec<Arc<Segment>>> {
+        let mut lost = Vec::new();
         let segments = lock(&self.shared.segments).clone();
         for (number, segment) in segments {
+            let is_held = self.anchor.holds(&name(number), &**segment.file())?;
             // The writer forgets a segment before it deletes the file.
-            if !self.anchor.holds(&name(number), &*segment.file)?
-                && lock(&self.shared.segments).contains_key(&number)
-            {
-                return Ok((Location::Lost, segment.path.clone()));
+            if !is_held && lock(&self.shared.segments).contains_key(&number) {
+                lost.push(segment);
             }
         }
-        Ok((self.anchor.locate()?, self.folder.clone()))
+        Ok(lost)
     }
+
+    /// Returns whether the directory is no longer in its place, or another file has taken that of a segment.
+    fn is_replaced(&self) -> io::Result<bool> {
+        if self.anchor.locate()? != Location::Unchanged {
+            return Ok(true);
+        }
+        let lost = self.lost_segments()?;
+        let names = self.anchor.disk("").names()?;
+        Ok(lost
+            .iter()
+            .any(|segment| names.contains(&name(segment.header.number))))
+    }
+
+    /// Writes the deleted segments again. The store keeps running if that fails, because the open file is the
+    /// only copy.
+    fn restore_segments(&self) {
+        for segment in self.lost_segments().unwrap_or_default() {
+            let path = segment.path.display();
+            let Err(error) = self.restore(&segment) else {
+                tracing::warn!(
+                    target: "quicraft::log_store", %path,
+                    "the file was deleted, and has been written again; keep clean-up jobs away from the data \
+                     directory"
+                );
+                continue;
+            };
+            let problem = format!("has been deleted, and cannot be written again: {error}");
+            let lost = LostFile::new(&segment.path, problem);
+            if lock(&self.shared.unrestored).replace(lost.clone()).as_ref() != Some(&lost) {
+                tracing::error!(target: "quicraft::log_store", "{lost}");
+            }
+            return;
+        }
+    }
+
+    fn restore(&self, segment: &Segment) -> io::Result<()> {
+        // An attempt that fills the disk would make the writer fail.
+        let bytes = segment.file().size()?;
+        if self.watch.level().is_some_and(|level| level.free < bytes) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        segment.restore(&*self.anchor.disk(""))
+    }
+}
+
+/// Checks that a restart could open the store's files, and that no segment has been shortened. The records are
+/// not read.
+fn check_contents(disk: &dyn Disk, shared: &Shared) -> Result<(), LostFile> {
+    let segments = lock(&shared.segments).clone();
+    for (segment, next) in segments.values().zip(segments.values().skip(1)) {
+        segment.raise_length(next.header.previous_end.into());
+    }
+    for segment in segments.values() {
+        let problem = match segment.is_complete() {
+            Ok(true) => continue,
+            Ok(false) => "has been shortened or overwritten".to_owned(),
+            Err(error) => format!("cannot be read: {error}"),
+        };
+        return Err(LostFile::new(&segment.path, problem));
+    }
+    let unrestored = lock(&shared.unrestored).clone();
+    unrestored.map_or(Ok(()), Err)?;
+    check_access(&disk.path(""))?;
+    let names = disk.names().unwrap_or_default().into_iter();
+    // Other entries, such as `lost+found`, do not belong to the store.
+    let mut files = names
+        .map(|name| disk.path(&name))
+        .filter(|path| path.is_file());
+    files.try_for_each(|path| check_access(&path))
 }

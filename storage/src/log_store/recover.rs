@@ -80,7 +80,7 @@ fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
     read.map_err(LogStoreError::io("read", &path))?;
     match Header::read(&bytes) {
         Ok(header) if header.number == number && (1..=number).contains(&header.oldest) => {
-            Ok(Arc::new(Segment { header, path, file }))
+            Ok(Arc::new(Segment::new(header, path, file)))
         }
         Err(NoHeader::Newer(found)) => Err(LogStoreError::NewerFormat { path, found }),
         Ok(_) | Err(NoHeader::Damaged) => Err(LogStoreError::Damaged {
@@ -107,9 +107,9 @@ impl Recovered {
         } = segment.header;
         let read = || -> io::Result<Bytes> {
             // No valid segment is longer than this, so any excess is ignored.
-            let size = u32::try_from(segment.file.size()?).unwrap_or(u32::MAX);
+            let size = u32::try_from(segment.file().size()?).unwrap_or(u32::MAX);
             let mut bytes = large_buffer::zeroed(to_usize(sealed.unwrap_or(u32::MAX).min(size)));
-            segment.file.read(0, &mut bytes)?;
+            segment.file().read(0, &mut bytes)?;
             Ok(Bytes::from(bytes))
         };
         let bytes = read().map_err(LogStoreError::io("read", &segment.path))?;
@@ -166,7 +166,8 @@ impl Recovered {
     }
 
     fn repair(&self, newest: &Segment) -> Result<(), LogStoreError> {
-        let Segment { path, file, .. } = newest;
+        let path = &newest.path;
+        let file = newest.file();
         let Ended { end, synced, torn } = self.ended;
         if torn > 0 {
             tracing::warn!(

@@ -18,6 +18,7 @@ use super::format::{HEAD_BYTES, to_usize};
 use super::index::{Place, Tail, Written};
 use super::segment::Segment;
 pub(super) use crate::lock::lock;
+use crate::restart::LostFile;
 
 /// The shared state of a store. See the module documentation for the lock order.
 #[derive(Debug, Default)]
@@ -30,6 +31,10 @@ pub(super) struct Shared {
     pub(super) syncs: AtomicU64,
     /// The first failed write, damaged entry or lost file. The writer stops once this is set.
     pub(super) failure: SetOnce<LogStoreError>,
+    /// A deleted segment that could not be written again.
+    pub(super) unrestored: Mutex<Option<LostFile>>,
+    /// Whether a caller waits for the store to close.
+    pub(super) is_closing: AtomicBool,
 }
 
 impl Shared {

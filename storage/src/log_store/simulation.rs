@@ -21,7 +21,7 @@ pub fn open(
     options: LogStoreOptions,
 ) -> Result<(LogStore, ManualWriter), LogStoreError> {
     options.check()?;
-    let (store, writer) = LogStore::recover(disk, options, None)?;
+    let (store, writer) = LogStore::recover(disk, options)?;
     let batch = Batch::default();
     Ok((store, ManualWriter { writer, batch }))
 }

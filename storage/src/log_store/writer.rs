@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker, ready};
 use std::thread::{self, Thread};
 
-use quicraft_transport::folder_lock::FolderLock;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, error::TryRecvError};
 
@@ -17,6 +16,7 @@ use super::ledger::Ledger;
 use super::limits::{BATCH_BYTES, BATCH_OPERATIONS};
 use super::queue::{Message, Queued, entry_bytes};
 use super::wakeup::Woken;
+use crate::runner::catch_panic;
 
 /// The state of the writer thread.
 pub(super) struct Writer {
@@ -29,8 +29,6 @@ pub(super) struct Writer {
     /// Whether the last batch was full, so that more operations may be due.
     is_behind: bool,
     completions: Completions,
-    /// The directory lock, held until after the last write.
-    _lock: Option<FolderLock>,
 }
 
 /// The operations of one write.
@@ -61,12 +59,7 @@ impl Batch {
 }
 
 impl Writer {
-    pub(super) fn new(
-        ledger: Ledger,
-        receiver: Receiver<Message>,
-        woken: Woken,
-        lock: Option<FolderLock>,
-    ) -> Self {
+    pub(super) fn new(ledger: Ledger, receiver: Receiver<Message>, woken: Woken) -> Self {
         Self {
             ledger,
             is_busy: Arc::default(),
@@ -74,13 +67,14 @@ impl Writer {
             woken,
             is_behind: false,
             completions: Completions::default(),
-            _lock: lock,
         }
     }
 
     /// Writes until a stop message arrives, all senders are dropped, or a write fails.
     pub(super) fn run(mut self) {
-        if let Err(error) = self.work() {
+        let ended = catch_panic(|| Ok(self.work()));
+        let ended = ended.map_err(LogStoreError::io("write", self.ledger.watch.path()));
+        if let Ok(Err(error)) | Err(error) = ended {
             tracing::error!(target: "quicraft::log_store", "log store stopped writing: {error}");
             drop(self.ledger.shared.failure.set(error));
         }

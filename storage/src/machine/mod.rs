@@ -9,7 +9,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::{fmt, io, mem};
 
 use bytes::BytesMut;
@@ -30,6 +30,7 @@ use self::durable::Durability;
 pub use self::state::{Checkpoint, Durable, State};
 use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX, READERS_MAX};
 use crate::lock::lock;
+use crate::restart::RestartCheck;
 use crate::runner::catch_panic;
 use crate::shield::shield;
 use crate::snapshot::Contents;
@@ -54,6 +55,8 @@ struct Shared<C: RaftTypeConfig, S> {
     snapshot_bytes: Mutex<Option<u64>>,
     /// Held while an unreadable snapshot is replaced, and during the pause after a failure.
     rebuild_turn: Arc<tokio::sync::Mutex<()>>,
+    /// The periodic check of the snapshot, if a restart would load one.
+    file_check: OnceLock<RestartCheck>,
     digests: Digests,
     apply_seconds: metrics::Histogram,
     durability: Option<Box<Durability<C>>>,
@@ -94,10 +97,12 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let position = SnapshotMetaOf::<C>::default();
         // An alert can detect the first error only if the counter has been zero before.
         metrics::counter!("quicraft_snapshot_errors_total").increment(0);
+        let may_block = state.may_block() || state.durable().is_some();
+        snapshots.copies().size().is_in_memory = !may_block;
         Self(Arc::new(Shared {
             group,
             runtime: Handle::current(),
-            may_block: state.may_block() || state.durable().is_some(),
+            may_block,
             applied: Arc::new(RwLock::with_max_readers(
                 Applied {
                     state,
@@ -112,6 +117,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             snapshot_turn: Arc::default(),
             snapshot_bytes: Mutex::new(None),
             rebuild_turn: Arc::default(),
+            file_check: OnceLock::new(),
             apply_seconds: metrics::histogram!("quicraft_apply_seconds"),
             durability,
         }))
@@ -125,7 +131,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         snapshots: Snapshots,
     ) -> Result<(Self, Option<u64>), StorageError> {
         let machine = Self::new(group, state, snapshots);
-        machine.0.snapshots.set_check(machine.file_check());
+        machine
+            .0
+            .file_check
+            .get_or_init(|| machine.add_file_check());
         let unreadable = StorageError::io("read", machine.0.snapshots.path());
         let Some((position, contents)) = machine.current().await.map_err(unreadable)? else {
             return Ok((machine, None));

@@ -8,13 +8,13 @@ use quicraft_transport::descriptors::is_exhausted;
 
 use super::{Machine, State};
 use crate::lock::lock;
-use crate::snapshot::FileCheck;
+use crate::restart::{LostFile, RestartCheck};
 
 impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// Returns whether the snapshot that a restart would load is missing or cannot be opened. Its header
     /// and its trailer are verified, but not its data. Waits for any snapshot that is being written.
     ///
-    /// A running node checks this [periodically](crate::limits::SNAPSHOT_CHECK_INTERVAL), and builds a new
+    /// A running node checks this [periodically](crate::limits::RESTART_CHECK_INTERVAL), and builds a new
     /// snapshot. Do the same just before you stop, because only the state in memory can replace the file.
     ///
     /// # Cancel safety
@@ -30,20 +30,39 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.0.snapshots.runner().run(check).await.unwrap_or(false)
     }
 
-    /// Returns the check that replaces a lost snapshot in the background.
-    pub(super) fn file_check(&self) -> FileCheck {
+    /// Adds the check that replaces a lost snapshot in the background.
+    pub(super) fn add_file_check(&self) -> RestartCheck {
         let shared = Arc::downgrade(&self.0);
-        FileCheck(Arc::new(move || {
-            let Some(machine) = shared.upgrade().map(Self) else {
-                return;
-            };
-            // The turn's holder may be replacing the file. Otherwise the next check finds the loss.
-            let turn = machine.0.snapshot_turn.try_lock().ok();
-            if let Some(error) = turn.and_then(|_turn| machine.file_error()) {
-                let _runtime = machine.0.runtime.enter();
-                machine.on_unreadable().report(&error);
-            }
-        }))
+        let check = move || {
+            shared
+                .upgrade()
+                .map_or(Ok(()), |shared| Self(shared).check_file())
+        };
+        self.0.snapshots.add_check(check)
+    }
+
+    /// Starts to replace the snapshot if it is lost. Fails if the previous attempt to write one has failed
+    /// too. This function blocks.
+    fn check_file(&self) -> Result<(), LostFile> {
+        let failure = self.0.snapshots.error();
+        // The turn's holder may be replacing the file. Otherwise the next check finds the loss.
+        let turn = self.0.snapshot_turn.try_lock().ok();
+        if turn.is_none() && failure.is_none() {
+            return Ok(());
+        }
+        let Some(error) = self.file_error() else {
+            return Ok(());
+        };
+        drop(turn);
+        let _runtime = self.0.runtime.enter();
+        self.on_unreadable().report(&error);
+        match failure {
+            Some(_) => Err(LostFile::new(
+                self.0.snapshots.path(),
+                "is lost, and cannot be written again",
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns whether a restart would load a snapshot, and the state could replace that snapshot.
@@ -53,8 +72,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             && self.failure().is_none()
     }
 
-    /// Returns the error with which a restart would fail to open the snapshot. The caller must hold the
-    /// snapshot turn. This function blocks.
+    /// Returns the error with which a restart would fail to open the snapshot. This function blocks.
     fn file_error(&self) -> Option<io::Error> {
         if !self.needs_file() {
             return None;

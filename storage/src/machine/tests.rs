@@ -222,7 +222,7 @@ async fn lost_snapshot_is_written_again_although_nothing_reads_it() {
         damage(&directory.path().join("snapshots/7.snapshot")).unwrap();
         assert!(group.machine.has_lost_snapshot().await);
 
-        group.machine.file_check().0();
+        storage.log().disk().restart_checks().run();
         drop(group.machine.0.rebuild_turn.lock().await);
         storage.close().await.unwrap();
         let reopened = Group::open(&open(directory.path())).await.unwrap();
@@ -233,7 +233,8 @@ async fn lost_snapshot_is_written_again_although_nothing_reads_it() {
 #[tokio::test]
 async fn loss_of_a_snapshot_is_not_hidden_by_an_attempt_to_replace_it() {
     let directory = stored().await;
-    let mut group = Group::open(&open(directory.path())).await.unwrap();
+    let storage = open(directory.path());
+    let mut group = Group::open(&storage).await.unwrap();
     group.apply("!").await.unwrap();
     std::fs::remove_file(directory.path().join("snapshots/7.snapshot")).unwrap();
     let turn = group.machine.0.snapshot_turn.lock().await;
@@ -246,6 +247,12 @@ async fn loss_of_a_snapshot_is_not_hidden_by_an_attempt_to_replace_it() {
     assert_eq!(group.snapshot().await, None);
     let message = group.machine.snapshot_error().unwrap().to_string();
     assert!(message.contains("a restart needs"), "{message}");
+    let checks = storage.log().disk().restart_checks();
+    checks.run();
+    let [(Some(GROUP), lost)] = &checks.losses()[..] else {
+        panic!("{checks:?}");
+    };
+    assert!(lost.path.ends_with("7.snapshot"));
 }
 
 #[tokio::test]

@@ -1,11 +1,9 @@
 //! Creates, replaces and deletes the snapshot files in a directory.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex};
 
 use quicraft_transport::GroupId;
@@ -15,15 +13,17 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::file::{Contents, FileWriter, no_room};
 use super::memory::MemoryTurns;
-use super::presence;
 use crate::disk::Disk;
 use crate::lock::lock;
 use crate::progress::Meter;
+use crate::restart::{LostFile, RestartCheck, check_access};
 use crate::runner::Runner;
 use crate::{Copies, CopyStage, DiskWatch, SpaceClaim, StorageError};
 
 const COMPLETE: &str = ".snapshot";
 const TEMPORARY: &str = ".tmp";
+/// The file that is locked while the directory is open.
+pub(crate) const LOCK: &str = "lock";
 /// The file that holds the [`StorageId`]. It exists once a durable state has been opened.
 const ID: &str = "id";
 
@@ -50,23 +50,11 @@ pub(crate) struct SnapshotDirectory {
 #[derive(Debug)]
 struct Owners {
     groups: BTreeMap<GroupId, u64>,
-    /// The checks of the groups whose states are loaded from their snapshots.
-    checks: BTreeMap<GroupId, FileCheck>,
     next: u64,
     is_closed: bool,
     lock: Option<FolderLock>,
-    /// Keeps the thread running that calls the checks.
-    checking: Option<SyncSender<()>>,
-}
-
-/// A function that starts to replace a group's snapshot if the file is lost. It blocks.
-#[derive(Clone)]
-pub(crate) struct FileCheck(pub(crate) Arc<dyn Fn() + Send + Sync>);
-
-impl fmt::Debug for FileCheck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FileCheck")
-    }
+    /// The check of the directory's own files.
+    check: Option<RestartCheck>,
 }
 
 impl SnapshotDirectory {
@@ -78,11 +66,10 @@ impl SnapshotDirectory {
     ) -> Self {
         let owners = Mutex::new(Owners {
             groups: BTreeMap::new(),
-            checks: BTreeMap::new(),
             next: 0,
             is_closed: false,
             lock,
-            checking: None,
+            check: None,
         });
         Self {
             disk,
@@ -110,47 +97,45 @@ impl SnapshotDirectory {
         self.disk.sync()
     }
 
-    /// Calls [`Self::replace_lost_files`] periodically, until the directory is closed.
-    pub(crate) fn start_checks(self: &Arc<Self>) -> io::Result<()> {
-        lock(&self.owners).checking = Some(presence::start(Arc::downgrade(self))?);
-        Ok(())
-    }
-
-    /// Writes the files again that a restart needs, if they have been deleted or damaged. This function
-    /// blocks, but does not wait for the new snapshots.
-    pub(crate) fn replace_lost_files(&self) {
-        self.replace_lost_id();
-        let checks: Vec<_> = lock(&self.owners).checks.values().cloned().collect();
-        for check in checks {
-            check.0();
-        }
+    /// Adds the directory's own files to those that are checked, until the directory is closed.
+    pub(crate) fn add_check(self: &Arc<Self>) {
+        let directory = Arc::downgrade(self);
+        let check = self.watch.restart_checks().add(None, move || {
+            let Some(directory) = directory.upgrade() else {
+                return Ok(());
+            };
+            directory.replace_lost_id()?;
+            check_access(&directory.disk.path(""))?;
+            check_access(&directory.disk.path(LOCK))
+        });
+        lock(&self.owners).check = Some(check);
     }
 
     /// Stores the ID again if its file is lost. After a restart, every durable state would otherwise seem to
     /// belong to another node. This function blocks.
-    fn replace_lost_id(&self) {
+    fn replace_lost_id(&self) -> Result<(), LostFile> {
         // The lock keeps two calls from writing the same temporary file.
         let known = lock(&self.id);
         let Some(id) = known.filter(|_| !lock(&self.owners).is_closed) else {
-            return;
+            return Ok(());
         };
         match self.read_id() {
-            Ok(stored) if stored == id => return,
-            Err(error) if is_exhausted(&error) => return,
+            Ok(stored) if stored == id => return Ok(()),
+            Err(error) if is_exhausted(&error) => return Ok(()),
             Ok(_) | Err(_) => {}
         }
         let path = self.disk.path(ID);
-        match self.store_id(id) {
-            Ok(()) => tracing::warn!(
-                target: "quicraft::storage", path = %path.display(),
-                "the file was missing or damaged, and has been written again"
-            ),
-            Err(error) => tracing::error!(
-                target: "quicraft::storage", path = %path.display(), %error,
-                "the file is missing or damaged, and cannot be written again; the node would have to \
-                 copy its durable states from other nodes after a restart"
-            ),
+        if let Err(error) = self.store_id(id) {
+            return Err(LostFile::new(
+                path,
+                format!("is lost, and cannot be written again: {error}"),
+            ));
         }
+        tracing::warn!(
+            target: "quicraft::storage", path = %path.display(),
+            "the file was missing or damaged, and has been written again"
+        );
+        Ok(())
     }
 
     fn read_id(&self) -> io::Result<StorageId> {
@@ -191,7 +176,6 @@ impl SnapshotDirectory {
         owners.next += 1;
         let owner = owners.next;
         owners.groups.insert(group, owner);
-        owners.checks.remove(&group);
         self.watch.snapshot_errors().set(group, None);
         Snapshots {
             directory: Arc::clone(self),
@@ -213,15 +197,16 @@ impl SnapshotDirectory {
         }
     }
 
-    /// Runs [`Self::replace_lost_id`] one last time, on a thread that may block.
-    pub(crate) async fn prepare_restart(self: &Arc<Self>) {
-        let this = Arc::clone(self);
-        let replace = move || {
-            this.replace_lost_id();
-            Ok(())
+    /// Runs the checks of the disk's files one last time, on a thread that may block.
+    pub(crate) async fn prepare_restart(&self) {
+        let watch = self.watch.clone();
+        let check = move || {
+            watch.restart_checks().run();
+            Ok(watch.restart_checks().losses())
         };
-        // A failure has been logged.
-        drop(self.runner.run(replace).await);
+        for (_, lost) in self.runner.run(check).await.unwrap_or_default() {
+            tracing::error!(target: "quicraft::storage", "the next start may fail, because {lost}");
+        }
     }
 
     /// Prevents all further changes, and unlocks the directory.
@@ -229,7 +214,7 @@ impl SnapshotDirectory {
         let mut owners = lock(&self.owners);
         owners.is_closed = true;
         owners.lock = None;
-        owners.checking = None;
+        owners.check = None;
     }
 }
 
@@ -315,12 +300,15 @@ impl Snapshots {
         self.is_owner(&lock(&self.directory.owners))
     }
 
-    /// Makes the directory call `check` periodically, until the group is opened again or deleted.
-    pub(crate) fn set_check(&self, check: FileCheck) {
-        let mut owners = lock(&self.directory.owners);
-        if self.is_owner(&owners) {
-            owners.checks.insert(self.group, check);
-        }
+    /// Runs `check` periodically, for as long as the result is kept.
+    pub(crate) fn add_check(
+        &self,
+        check: impl Fn() -> Result<(), LostFile> + Send + Sync + 'static,
+    ) -> RestartCheck {
+        self.directory
+            .watch
+            .restart_checks()
+            .add(Some(self.group), check)
     }
 
     pub(crate) const fn is_scratch(&self) -> bool {

@@ -9,12 +9,10 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::limits::SAVED_STATES_DIVISOR;
+
 /// The size below which a snapshot never waits.
 const SMALL_BYTES: u64 = 1 << 20;
-
-/// The snapshots in progress may cover the total size of the states divided by this value. A larger
-/// snapshot runs alone.
-const TOTAL_DIVISOR: u64 = 4;
 
 /// The number of permits that stand for the whole limit.
 const PERMITS: u32 = 1_024;
@@ -53,7 +51,7 @@ impl MemoryTurns {
 }
 
 fn permits(bytes: u64, total: u64) -> u32 {
-    let share = bytes.saturating_mul(TOTAL_DIVISOR * u64::from(PERMITS)) / total.max(1);
+    let share = bytes.saturating_mul(SAVED_STATES_DIVISOR * u64::from(PERMITS)) / total.max(1);
     u32::try_from(share).map_or(PERMITS, |it| it.clamp(1, PERMITS))
 }
 

@@ -21,11 +21,10 @@
 mod directory;
 mod file;
 mod memory;
-mod presence;
 mod transfer;
 
 pub use directory::Snapshots;
-pub(crate) use directory::{Draft, FileCheck, SnapshotDirectory, StorageId, Suspicion};
+pub(crate) use directory::{Draft, LOCK, SnapshotDirectory, StorageId, Suspicion};
 pub(crate) use file::{Contents, lacks_room};
 pub(crate) use transfer::OnUnreadable;
 pub use transfer::{IncomingSnapshot, SnapshotData};

@@ -141,7 +141,7 @@ fn a_lost_end_is_refused_after_the_process_was_killed() {
     let disk = Arc::new(Simulated::default());
     let (ledger, shared) = open(&disk, small(900)).unwrap();
     let (sender, receiver) = mpsc::channel(1);
-    let writer = Writer::new(ledger, receiver, mpsc::channel(1).1, None);
+    let writer = Writer::new(ledger, receiver, mpsc::channel(1).1);
     let writer = std::thread::spawn(move || writer.run());
     // Write a vote, then copy the disk when an empty operation in the next batch completes.
     let vote = (Kind::Vote, 0, Bytes::from_static(b"vote"));

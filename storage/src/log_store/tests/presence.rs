@@ -33,7 +33,7 @@ fn open() -> (TempDir, LogStore, Presence) {
     };
     let store = LogStore::open(&folder, options).unwrap();
     let (anchor, shared) = (Anchor::open(&folder).unwrap(), &store.inner.shared);
-    let presence = Presence::new(anchor, folder, Arc::clone(shared));
+    let presence = Presence::new(anchor, folder, Arc::clone(shared), store.disk().clone());
     (root, store, presence)
 }
 
@@ -45,7 +45,7 @@ fn rename(root: &Path, from: &str, to: &str) {
 fn second_check_fails_after_the_files_were_deleted_or_replaced() {
     let losses: [Change; 6] = [
         |root| fs::remove_dir_all(root.join("parent")).unwrap(),
-        |root| fs::remove_file(root.join(SEGMENT)).unwrap(),
+        |root| fs::remove_dir_all(root.join(LOG)).unwrap(),
         |root| {
             rename(root, SEGMENT, "original");
             fs::copy(root.join("original"), root.join(SEGMENT)).unwrap();
@@ -72,6 +72,103 @@ fn second_check_fails_after_the_files_were_deleted_or_replaced() {
         let has_vanished = matches!(checked, Err(LogStoreError::Vanished { .. }));
         assert!(has_vanished, "loss {number}: {checked:?}");
     }
+}
+
+#[tokio::test]
+async fn deleted_segments_are_written_again_and_keep_later_writes() {
+    let (root, store, mut presence) = open();
+    let mut log = store.group::<Types>(7.into()).unwrap();
+    let id = |index| log_id::<Types>(1, 1, index);
+    for round in 0..3 {
+        let entries = (0..5_000).map(|index| RaftEntry::new_blank(id(5_000 * round + index)));
+        log.blocking_append(entries).await.unwrap();
+        if round == 1 {
+            for file in fs::read_dir(root.path().join(LOG)).unwrap() {
+                fs::remove_file(file.unwrap().path()).unwrap();
+            }
+            for _ in 0..3 {
+                presence.check().unwrap();
+            }
+        }
+    }
+    drop(log);
+    store.close().await.unwrap();
+    let store = LogStore::open(root.path().join(LOG), LogStoreOptions::default()).unwrap();
+    let mut log = store.group::<Types>(7.into()).unwrap();
+    assert_eq!(
+        log.get_log_state().await.unwrap().last_log_id,
+        Some(id(14_999))
+    );
+}
+
+/// Appends `count` blank entries from the index `first` on.
+async fn append(store: &LogStore, first: u64, count: u64) {
+    let mut log = store.group::<Types>(7.into()).unwrap();
+    let blank = |index| RaftEntry::new_blank(log_id::<Types>(1, 1, index));
+    log.blocking_append((first..first + count).map(blank))
+        .await
+        .unwrap();
+}
+
+/// Returns the problems that the periodic check finds with the first segment.
+fn problems(root: &TempDir, store: &LogStore) -> Vec<String> {
+    let checks = store.disk().restart_checks();
+    checks.run();
+    let losses = checks.losses().into_iter().map(|(_, lost)| lost);
+    let of_segment = losses.filter(|lost| lost.path == root.path().join(SEGMENT));
+    of_segment.map(|lost| lost.problem).collect()
+}
+
+#[tokio::test]
+async fn shortened_segment_is_reported_even_after_later_writes_have_filled_it_up_again() {
+    for later_entries in [0, 1, 500] {
+        let (root, store, mut presence) = open();
+        append(&store, 0, 100).await;
+        assert_eq!(problems(&root, &store), [""; 0]);
+        let segment = fs::File::options()
+            .write(true)
+            .open(root.path().join(SEGMENT));
+        segment.unwrap().set_len(1_000).unwrap();
+        append(&store, 100, later_entries).await;
+        assert_eq!(
+            problems(&root, &store),
+            ["has been shortened or overwritten"]
+        );
+        for _ in 0..2 {
+            presence.check().unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn deleted_segment_is_reported_until_it_can_be_written_again() {
+    let (root, store, mut presence) = open();
+    append(&store, 0, 100).await;
+    let obstacle = root.path().join(format!("{SEGMENT}.new"));
+    fs::create_dir(&obstacle).unwrap();
+    fs::remove_file(root.path().join(SEGMENT)).unwrap();
+    for _ in 0..4 {
+        presence.check().unwrap();
+    }
+    assert!(problems(&root, &store)[0].contains("cannot be written again"));
+    fs::remove_dir(&obstacle).unwrap();
+    for _ in 0..3 {
+        presence.check().unwrap();
+    }
+    assert_eq!(problems(&root, &store), [""; 0]);
+    assert!(root.path().join(SEGMENT).exists());
+}
+
+#[tokio::test]
+async fn segment_that_is_deleted_just_before_the_store_closes_is_written_again() {
+    let (root, store, _) = open();
+    append(&store, 0, 100).await;
+    fs::remove_file(root.path().join(SEGMENT)).unwrap();
+    store.close().await.unwrap();
+    let store = LogStore::open(root.path().join(LOG), LogStoreOptions::default()).unwrap();
+    let mut log = store.group::<Types>(7.into()).unwrap();
+    let last = log.get_log_state().await.unwrap().last_log_id;
+    assert_eq!(last, Some(log_id::<Types>(1, 1, 99)));
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn all_groups_that_wait_share_one_sync() {
     }
     drop(sender);
     let before = disk.syncs();
-    let writer = Writer::new(ledger, receiver, mpsc::channel(1).1, None);
+    let writer = Writer::new(ledger, receiver, mpsc::channel(1).1);
     writer.run();
     let ends: Vec<_> = ends.try_iter().collect();
     assert_eq!(ends, vec![(true, before + 1); 16]);
@@ -118,7 +118,7 @@ fn a_store_that_failed_writes_nothing_more() {
     drop(sender);
     // The write succeeds and its sync fails.
     disk.fail_at(2);
-    let writer = Writer::new(ledger, receiver, mpsc::channel(1).1, None);
+    let writer = Writer::new(ledger, receiver, mpsc::channel(1).1);
     writer.run();
     let ends: Vec<_> = ends.try_iter().collect();
     assert_eq!(ends.len(), 4_100);
@@ -137,7 +137,7 @@ async fn work_queued_after_stop_is_refused() {
     let (sender, receiver) = mpsc::channel(2);
     let place = sender.reserve().await.unwrap();
     sender.send(Message::Stop).await.unwrap();
-    let writer = Writer::new(ledger, receiver, mpsc::channel(1).1, None);
+    let writer = Writer::new(ledger, receiver, mpsc::channel(1).1);
     let writer = std::thread::spawn(move || writer.run());
     sender.closed().await;
     let (results, ends) = std::sync::mpsc::channel();
