@@ -87,7 +87,7 @@ groups:
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftGroupStuck
-        expr: quicraft_health_reason{reason=~"starting|catching_up"} == 1 and ignoring (reason) quicraft_ready == 1
+        expr: quicraft_health_reason{reason=~"starting|cannot_open|catching_up"} == 1 and ignoring (reason) quicraft_ready == 1
         for: 10m
         labels:
           severity: warning

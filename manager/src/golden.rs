@@ -599,6 +599,18 @@ fn rows_of_repairs() -> [Row; 4] {
     ]
 }
 
+fn row_of_whereabouts() -> Row {
+    (
+        "WHEREABOUTS",
+        20,
+        (encoded(&7_u64), "07"),
+        (
+            encoded(&Some("1.2.3.4:5".to_owned())),
+            "01 09 312e322e332e343a35",
+        ),
+    )
+}
+
 fn check(rows: &[Row], source: &'static str) {
     let found = rows
         .iter()
@@ -645,12 +657,13 @@ fn every_method_of_a_group_has_golden_bytes() {
     }
 }
 
-/// Protocol rules M1, M3, M4, M6, M18, M20: every request to a node, and its response, has a fixed encoding.
+/// Protocol rules M1, M3, M4, M6, M18, M20, M22: every request to a node, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
     let mut rows = rows_of_nodes();
     rows.extend(rows_of_nodes_since_version_5());
     rows.extend(rows_of_repairs());
+    rows.push(row_of_whereabouts());
     rows.sort_by_key(|row| row.1);
     check(&rows, include_str!("requests/control.rs"));
     assert_eq!(CONTROL.get(), u64::MAX);

@@ -1,19 +1,21 @@
 //! Builds the parts of the cluster, connects them, and starts and stops their tasks.
 
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use openraft::RaftTypeConfig;
 use openraft::storage::RaftStateMachine;
 use quicraft_transport::service::Service;
 use quicraft_transport::{GroupId, Registration};
+use tokio::time::sleep;
 
 use super::controller::Controller;
 use super::inspection::comparisons::compare_periodically;
 use super::join::{MetaStartup, join, second_cluster};
 use super::members::formation::Formation;
 use super::members::own_address::announce_address;
-use super::members::removed_peers;
 use super::members::roster::RosterSync;
+use super::members::{peer_addresses, removed_peers};
 use super::operations::membership::Membership;
 use super::operations::planner::Planner;
 use super::operations::repair::RepairService;
@@ -34,6 +36,9 @@ use crate::node::monitor::Monitor;
 use crate::node::watch::Watched;
 use crate::requests::control::CONTROL;
 use crate::{GroupName, Meta};
+
+/// The longest time for which incoming connections wait until the stored members are in the roster.
+const ROSTER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Everything that the manager provides to its cluster.
 pub(crate) struct Surroundings {
@@ -128,6 +133,18 @@ impl ClusterRuntime {
         *lock(&runtime.registration) = Some(registration);
         cluster.spawn(removed_peers::ban(Arc::clone(&cluster)));
         runtime.roster.seed();
+        // The stored state may list more members than the configuration. The roster accepts connections
+        // once it has those too.
+        let wait = if startup.blank {
+            Duration::ZERO
+        } else {
+            ROSTER_WAIT_MAX
+        };
+        let transport = cluster.transport().clone();
+        cluster.spawn(async move {
+            sleep(wait).await;
+            transport.accept_connections();
+        });
         cluster.spawn(Arc::clone(&placement).run());
         cluster.spawn(removal::watch(Arc::clone(&cluster), replicas));
         cluster.spawn(Arc::clone(&runtime).run(startup, placement));
@@ -156,6 +173,8 @@ impl ClusterRuntime {
         cluster.spawn(Arc::clone(&self.roster).run(Arc::clone(group), floor));
         cluster.spawn(announce_address(shared(), membership(), former));
         cluster.spawn(announce_zone(shared()));
+        cluster.spawn(peer_addresses::search(shared()));
+        cluster.spawn(peer_addresses::verify(shared(), Arc::clone(&self.roster)));
         let controller = Controller {
             cluster: shared(),
             replicas: Arc::clone(&self.replicas),

@@ -17,7 +17,7 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft::vote::RaftVote as _;
 use openraft::{Raft, RaftTypeConfig};
-use quicraft_transport::task::{detach, spawn_blocking_on};
+use quicraft_transport::task::spawn_blocking_on;
 use quicraft_transport::{GroupId, Refusal, RefusalCode, TransportHandle};
 
 use super::LocalRaft;
@@ -149,7 +149,7 @@ impl HistoryCheck {
         let origin = Arc::clone(&local.origin);
         let contradictions = Arc::clone(&self.contradictions);
         let is_confirming = Arc::clone(&self.is_confirming);
-        detach(local.origin.handle.runtime(), async move {
+        local.origin.handle.task_owner().spawn(async move {
             let own = raft.with_raft_state(|state| state.vote_ref().clone()).await;
             if own.is_ok_and(|own| !is_outdated::<C>(&vote, &own)) {
                 origin.mark_contradicted();

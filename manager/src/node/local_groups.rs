@@ -68,7 +68,7 @@ impl LocalGroups {
             cycles: Arc::new(Cycles::new(transport.runtime().clone())),
             leaders: Arc::new(LeaderQueues::new(
                 transport.node_id().get(),
-                transport.runtime().clone(),
+                transport.task_owner().clone(),
             )),
             backlogs: Arc::new(Backlogs::new(config.backlog_bytes_max)),
             transport,

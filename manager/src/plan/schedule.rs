@@ -79,8 +79,10 @@ pub(crate) fn begin(
             // A missing replica waits for nothing. A removal is an explicit request, so a pause does
             // not hold it up either.
             let is_missing = from.is_none_or(|it| table.is_lost(it));
-            let is_wanted =
-                is_missing || !table.is_growing && (!replication.is_paused || is_repair(from));
+            // A pause holds back copies and deletions. Taking a vote in the meta group is neither.
+            let is_paused =
+                replication.is_paused && !(to.is_none() && state.meta.as_ref() == Some(group));
+            let is_wanted = is_missing || !table.is_growing && (!is_paused || is_repair(from));
             let voters = &state.groups.get(group)?.voters;
             (seen.insert(group) && is_wanted && slots.take(from, to, is_repair(from))).then(|| {
                 let voters = voters.clone();

@@ -10,9 +10,13 @@ use crate::observation::peers::{GroupVerdict, Voter, VoterState};
 /// A test of whether a group can do without the selected nodes.
 type Tolerates = fn(&GroupVerdict, &dyn Fn(u64) -> bool) -> bool;
 
-/// The promises of a drain, from the strongest to the weakest. If a disk runs low afterwards and breaks the
-/// first one, the second must still be kept.
-const PROMISES: [Tolerates; 2] = [GroupVerdict::survives, GroupVerdict::is_served_without];
+/// The promises of a drain, from the strongest to the weakest. If a lost file or a low disk breaks one
+/// afterwards, the weaker ones must still be kept.
+const PROMISES: [Tolerates; 3] = [
+    GroupVerdict::survives_restarts,
+    GroupVerdict::survives,
+    GroupVerdict::is_served_without,
+];
 
 /// Returns a drained node that a group would come to depend on, if its voters changed from those in
 /// `before` to those in `after`.
@@ -183,6 +187,16 @@ mod tests {
             assert!(!refused(low(&[2, 3]), node));
         }
         assert!(is_refused(3, &low(&[3]), Some(drain(2)), &rebuild(1)));
+    }
+
+    #[test]
+    fn drain_relies_on_no_replica_that_may_not_restart() {
+        let state = cluster(3, 3, 1).state();
+        let mut verdict = Table::default().judge(1, 1..=3);
+        verdict.voters[2].may_not_restart = true;
+        let stops = Stops::new(&state, BTreeSet::new());
+        let refused = [1, 2, 3].map(|node| stops.endangers(&drain(node), &group(), &verdict));
+        assert_eq!(refused, [true, true, false]);
     }
 
     #[test]

@@ -66,6 +66,8 @@ pub(crate) mod method {
     pub(crate) const VITALS: u16 = 18;
     /// Protocol rule M20: asks for the state of the node's replica of one group.
     pub(crate) const HOLDING: u16 = 19;
+    /// Protocol rule M22: asks for the address at which the node has a link to another node.
+    pub(crate) const WHEREABOUTS: u16 = 20;
 }
 
 /// The response to an identity request: which cluster the responding node belongs to, and what it

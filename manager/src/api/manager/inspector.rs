@@ -52,4 +52,11 @@ impl Inspector {
             active: active.iter().map(|group| group.name().clone()).collect(),
         })
     }
+
+    /// Makes the health report assume that the process may use `bytes` bytes of memory.
+    pub fn set_memory_limit(&self, bytes: u64) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.monitor.set_memory_limit(bytes);
+        }
+    }
 }

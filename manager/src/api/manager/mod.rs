@@ -43,7 +43,7 @@ use crate::node::group_table::GroupTable;
 use crate::node::leaders::{self, resign_while_unfit};
 use crate::node::local_groups::LocalGroups;
 use crate::node::many::{GroupResult, each_group};
-use crate::node::monitor::{Monitor, monitor_health};
+use crate::node::monitor::{Monitor, measure_process, monitor_health};
 use crate::node::watch::{Event, FormationReport, NodeReport, Watched};
 use crate::observation::clock::{ClusterClock, Stamper, Stamping};
 use crate::requests::forward::{GroupClient, RemoteGroup};
@@ -132,6 +132,7 @@ impl RaftManager {
         let watched: Weak<dyn Watched> = Arc::<Shared>::downgrade(&shared);
         let monitor = Arc::downgrade(&shared.monitor);
         local.watcher.start(local.config.watch_interval, watched);
+        local.watcher.spawn(measure_process(Weak::clone(&monitor)));
         local.watcher.spawn(monitor_health(monitor));
         local
             .watcher
@@ -285,7 +286,7 @@ impl RaftManager {
         S: SnapshotIo + Clone,
     {
         let (stamper, clock) = (Box::new(stamper), Arc::clone(&self.shared.clock));
-        clock.follow(|task| self.local().watcher.spawn(task));
+        clock.follow(|task| self.local().watcher.spawn_owned(task));
         let stamping = Some(Stamping { stamper, clock });
         self.start(spec, NodeIds::same(), stamping).await
     }

@@ -15,11 +15,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::{RaftManager, Shared};
-use crate::cluster::ClusterRuntime;
 use crate::cluster::inspection::broadcast::{self, Act};
 use crate::cluster::inspection::exports::Exports;
 use crate::cluster::join::admission;
 use crate::cluster::operations::repair::RepairService;
+use crate::cluster::{ClusterRuntime, whereabouts};
 use crate::data::meta::operations::FINAL_REPAIRS_SINCE;
 use crate::observation::peers::DOUBTS_SINCE;
 use crate::requests::control::{Close, method};
@@ -108,6 +108,7 @@ impl Service for ControlService {
                     }
                     encoded(&(report, &condition, &condition.doubts))
                 }
+                method::WHEREABOUTS => encoded(&whereabouts(cluster.transport(), decoded(&body)?)),
                 method::VITALS => vitals(&manager, context.version, deadline).await,
                 method::HEALTH => encoded(&manager.monitor().peer_report()),
                 other => Err(Refusal::new(

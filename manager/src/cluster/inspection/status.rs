@@ -1,11 +1,12 @@
 //! Collects the status of the cluster from all of its nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, join3};
-use quicraft_transport::NodeId;
 use quicraft_transport::close::CloseCode;
+use quicraft_transport::link::LastClose;
+use quicraft_transport::{LinkState, NodeId};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
@@ -52,16 +53,47 @@ impl Cluster {
                 .filter(|it| it.reach.report().is_none())
             {
                 node.refusal = self.refusal_of(node.node).map(str::to_owned);
-                node.is_restarting = self.is_restarting(node.node);
+                let shutdown = self.shutdown_of(node.node);
+                node.is_restarting = shutdown.as_ref().is_some_and(is_restart);
+                node.fault = shutdown.and_then(|shutdown| shutdown.fault);
             }
+            status.awaiting_addition = self.awaiting_addition();
             status
         })
     }
 
-    fn is_restarting(&self, peer: u64) -> bool {
-        let status = NodeId::new(peer).map(|it| self.transport().peer(it).status());
-        let close = status.ok().and_then(|it| it.last_close);
-        close
-            .is_some_and(|it| it.code == Some(CloseCode::Shutdown) && it.at.elapsed() < RESTART_MAX)
+    /// Returns the end of the last link to `peer`, if the peer closed it in order to stop.
+    fn shutdown_of(&self, peer: u64) -> Option<LastClose> {
+        let status = self.transport().peer(NodeId::new(peer).ok()?).status();
+        let close = status.last_close.filter(|_| status.state != LinkState::Up);
+        close.filter(|close| close.code == Some(CloseCode::Shutdown))
     }
+
+    /// Returns the configured members that are refused because the cluster does not have them.
+    fn awaiting_addition(&self) -> BTreeMap<u64, String> {
+        let state = self.meta.state();
+        let is_refused = |peer| self.refusal_of(peer) == Some(CloseCode::NotMember.label());
+        let is_waiting = |node: u64| {
+            if node == self.me() {
+                let awaited = self.progress.awaited_peers();
+                awaited.into_keys().any(is_refused)
+            } else {
+                state.uid != 0 && is_refused(node)
+            }
+        };
+        let unlisted = self
+            .spec
+            .members
+            .iter()
+            .filter(|member| !state.nodes.contains_key(&member.node));
+        unlisted
+            .filter(|member| is_waiting(member.node))
+            .filter_map(|member| Some((member.node, member.addresses.first()?.clone())))
+            .collect()
+    }
+}
+
+/// Returns whether a node that has ended its link with `shutdown` is expected to come back by itself.
+fn is_restart(shutdown: &LastClose) -> bool {
+    shutdown.fault.is_none() && shutdown.at.elapsed() < RESTART_MAX
 }

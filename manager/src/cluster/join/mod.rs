@@ -32,6 +32,10 @@ const LOST_DATA: &str = "it remembers that this node had data; check that the da
                          right one and is mounted, or else replace this node under a new ID \
                          (docs/runbook/replace-node.md)";
 
+/// The reason why a node with an empty disk waits for a peer that does not know it.
+const NOT_ADDED: &str = "it refuses this node with NOT_MEMBER; add this node there with add_node or \
+                         `quicraft add`, or give all nodes of a new cluster the same member list";
+
 /// The local state of the meta group at startup.
 pub(crate) struct MetaStartup {
     /// Whether the meta group's log and state are empty.
@@ -82,8 +86,12 @@ pub(super) async fn join(
                 }
             }
             Verdict::Wait(mut why) => {
-                for (_, why) in why.iter_mut().filter(|it| has_seen_more(cluster, *it.0)) {
-                    LOST_DATA.clone_into(why);
+                for (&peer, why) in &mut why {
+                    if is_refused_by(cluster, peer, CloseCode::StaleIncarnation) {
+                        LOST_DATA.clone_into(why);
+                    } else if is_refused_by(cluster, peer, CloseCode::NotMember) {
+                        NOT_ADDED.clone_into(why);
+                    }
                 }
                 cluster.set_phase(Phase::Asking(why));
             }
@@ -106,13 +114,13 @@ pub(super) async fn join(
     Ok((group, floor))
 }
 
-/// Returns whether `peer` refuses this node because it knows a later incarnation of it.
-fn has_seen_more(cluster: &Cluster, peer: u64) -> bool {
+/// Returns whether `peer` refuses this node with `code`.
+fn is_refused_by(cluster: &Cluster, peer: u64, code: CloseCode) -> bool {
     let refusal = NodeId::new(peer)
         .ok()
         .and_then(|it| cluster.transport().peer(it).status().last_refusal);
     !reaches(cluster.transport(), peer)
-        && refusal.is_some_and(|it| it.by_peer && it.reason == CloseCode::StaleIncarnation.label())
+        && refusal.is_some_and(|refusal| refusal.by_peer && refusal.reason == code.label())
 }
 
 /// Registers this node with the cluster, trying each peer in `via` until one reaches the leader

@@ -2,5 +2,6 @@
 
 pub(super) mod formation;
 pub(super) mod own_address;
+pub(crate) mod peer_addresses;
 pub(super) mod removed_peers;
 pub(super) mod roster;

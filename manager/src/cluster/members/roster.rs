@@ -107,6 +107,7 @@ impl RosterSync {
             if state.uid != 0 {
                 self.adopt_uid(state.uid);
                 self.admit(&state, replayed, &mut applied);
+                self.cluster.transport().accept_connections();
             }
             self.replayed
                 .store(replayed && state.uid != 0, Ordering::Release);

@@ -294,8 +294,8 @@ pub enum ClusterError {
     /// A node was not drained, because stopping it would cost some groups their majority.
     #[error(
         "stopping node {node} would leave {} without a majority; first start or repair the other \
-         voters, restore their links, free their disks and wait for other operations, or force the \
-         drain",
+         voters, restore their links and lost files, free their disks and wait for other operations, or \
+         force the drain",
         if *count == 1 { format!("group {group}") } else { format!("{count} groups, including {group},") }
     )]
     Indispensable {

@@ -27,16 +27,18 @@
 
 pub mod limits;
 mod report;
+mod resource;
 mod vitals;
 
 use sysinfo::System;
 
 pub use quicraft_storage::{
-    CopyProgress, CopyStage, DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim,
+    CopyProgress, CopyStage, DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim, Usage,
 };
 
 pub(crate) use self::report::{CONTRADICTED, named, nodes};
 pub use self::report::{Health, LowDiskSpace, Reason};
+pub use self::resource::Resource;
 pub use self::vitals::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 
 /// Returns how many file descriptors the application's client connections may use, or `None` if the

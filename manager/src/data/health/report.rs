@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quicraft_identity::internal::approximately;
+use quicraft_transport::TaskFailure;
 use serde::ser::SerializeStruct as _;
 use serde::{Serialize, Serializer};
 
-use super::DiskWatch;
 use super::limits::{DISK_STALL_MAX, GROUPS_NAMED_MAX};
+use super::{DiskWatch, Resource, Usage};
 use crate::{GroupName, NodeAt};
 
 /// The health of one node.
@@ -212,6 +213,41 @@ pub enum Reason {
         /// The groups whose replicas have stopped.
         groups: Vec<GroupName>,
     },
+    /// One of this node's background tasks has panicked. The node may still serve, but part of its work is
+    /// left undone until it restarts.
+    TaskFailed {
+        /// The first task that has panicked.
+        failure: TaskFailure,
+    },
+    /// This node's attempts to open its replicas of some groups have failed.
+    CannotOpen {
+        /// The groups whose replicas are not open.
+        groups: Vec<GroupName>,
+        /// The error of the first group.
+        error: String,
+    },
+    /// Files that the next start needs are lost, and cannot be written again. The node keeps serving from
+    /// memory, so take a backup before it stops.
+    CannotRestart {
+        /// The groups that need the files. The list is empty if the whole node needs one of them.
+        groups: Vec<GroupName>,
+        /// The first few files, each with its problem.
+        detail: String,
+    },
+    /// A resource is running out. This alone refuses no request.
+    LowResource {
+        /// The resource.
+        resource: Resource,
+        /// Its use and its limit.
+        usage: Usage,
+    },
+    /// Some members are connected to this node, but this node cannot dial them at their recorded addresses.
+    WrongAddress {
+        /// The IDs of those members, sorted.
+        nodes: Vec<u64>,
+        /// The actual and the recorded address of the first one.
+        detail: String,
+    },
 }
 
 impl Reason {
@@ -223,7 +259,7 @@ impl Reason {
             operation,
             waited,
         });
-        let low = disk.level().filter(|_| disk.is_low());
+        let low = disk.level().filter(|_| disk.lacks_bytes());
         let low = low.map(|level| Self::LowDiskSpace {
             path: disk.path().to_owned(),
             free: level.free,
@@ -233,7 +269,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(crate) const LABELS: [&str; 16] = [
+    pub(crate) const LABELS: [&str; 23] = [
         "starting",
         "stopping",
         "excluded",
@@ -250,6 +286,13 @@ impl Reason {
         "wrong_clock",
         "no_room_for_copy",
         "contradicted",
+        "task_failed",
+        "cannot_open",
+        "cannot_restart",
+        "low_inodes",
+        "low_memory",
+        "low_descriptors",
+        "wrong_address",
     ];
 
     /// Returns a short, stable name for use in metrics and logs.
@@ -271,6 +314,15 @@ impl Reason {
             Self::WrongClock { .. } => 13,
             Self::NoRoomForCopy { .. } => 14,
             Self::Contradicted { .. } => 15,
+            Self::TaskFailed { .. } => 16,
+            Self::CannotOpen { .. } => 17,
+            Self::CannotRestart { .. } => 18,
+            Self::LowResource { resource, .. } => match resource {
+                Resource::Inodes => 19,
+                Resource::Memory => 20,
+                Resource::Descriptors => 21,
+            },
+            Self::WrongAddress { .. } => 22,
         }]
     }
 
@@ -281,6 +333,8 @@ impl Reason {
             | Self::NoQuorum { groups, .. }
             | Self::CatchingUp { groups }
             | Self::Contradicted { groups }
+            | Self::CannotOpen { groups, .. }
+            | Self::CannotRestart { groups, .. }
             | Self::SnapshotFailed { groups, .. }
             | Self::NoRoomForCopy { groups, .. }
             | Self::ReplicasDiffer { groups, .. } => groups,
@@ -293,8 +347,14 @@ impl Reason {
         match self {
             Self::Starting { detail }
             | Self::Excluded { detail }
+            | Self::CannotRestart { detail, .. }
+            | Self::WrongAddress { detail, .. }
             | Self::ReplicasDiffer { detail, .. } => detail.clone(),
-            Self::GroupFailed { error, .. } | Self::SnapshotFailed { error, .. } => error.clone(),
+            Self::GroupFailed { error, .. }
+            | Self::CannotOpen { error, .. }
+            | Self::SnapshotFailed { error, .. } => error.clone(),
+            Self::TaskFailed { failure } => failure.to_string(),
+            Self::LowResource { resource, usage } => resource.amount(*usage),
             Self::WrongClock {
                 difference,
                 is_ahead,
@@ -339,6 +399,10 @@ impl Reason {
             | Self::SnapshotFailed { .. }
             | Self::WrongClock { .. }
             | Self::NoRoomForCopy { .. }
+            | Self::TaskFailed { .. }
+            | Self::CannotRestart { .. }
+            | Self::LowResource { .. }
+            | Self::WrongAddress { .. }
             | Self::Restored => false,
             Self::ReplicasDiffer { is_outvoted, .. } => *is_outvoted,
             _ => true,
@@ -346,10 +410,10 @@ impl Reason {
     }
 
     /// Returns whether this reason can make [`Health::is_live`] return `false`. That is the case for a
-    /// failed group, and for a disk that has been stalled for [`DISK_STALL_MAX`].
+    /// failed group or task, and for a disk that has been stalled for [`DISK_STALL_MAX`].
     pub fn affects_liveness(&self) -> bool {
         match self {
-            Self::GroupFailed { .. } => true,
+            Self::GroupFailed { .. } | Self::TaskFailed { .. } => true,
             Self::DiskStalled { waited, .. } => *waited >= DISK_STALL_MAX,
             _ => false,
         }
@@ -437,6 +501,31 @@ impl fmt::Display for Reason {
                 "the disk needs {} more to copy or back up {}; see docs/runbook/full-disk.md",
                 self.detail(),
                 named(groups)
+            ),
+            Self::TaskFailed { failure } => {
+                write!(
+                    f,
+                    "the background task {failure}; restart the node, and report this bug"
+                )
+            }
+            Self::CannotOpen { groups, error } => write!(
+                f,
+                "the replica of {} is not open ({error}); see docs/runbook/not-ready.md",
+                named(groups)
+            ),
+            Self::CannotRestart { detail, .. } => write!(
+                f,
+                "the node may be unable to restart, because {detail}; take a backup before it stops, and see \
+                 docs/runbook/lost-files.md"
+            ),
+            Self::LowResource { resource, .. } => write!(
+                f,
+                "the node is running out of {resource} ({}); see docs/runbook/not-ready.md",
+                self.detail()
+            ),
+            Self::WrongAddress { detail, .. } => write!(
+                f,
+                "{detail}; record the right one with `quicraft address`, or let UDP reach it there"
             ),
         }
     }

@@ -128,10 +128,22 @@ impl Vitals {
 
     /// Returns whether the node reports that `group` has a leader, or has had one a moment ago.
     pub(crate) fn serves(&self, group: &GroupName) -> bool {
-        let mut leaderless = self.symptoms.iter().filter(|it| it.reason == "no_quorum");
+        let is_unserved =
+            |symptom: &&Symptom| matches!(&*symptom.reason, "no_quorum" | "cannot_open");
+        let mut leaderless = self.symptoms.iter().filter(is_unserved);
         self.is_ready.is_some()
             && !self.has_symptom("starting")
             && leaderless.all(|it| it.groups.binary_search(group).is_err())
+    }
+
+    /// Returns whether the node reports that it could not open its replica of `group` after a restart.
+    pub(crate) fn may_not_reopen(&self, group: &GroupName) -> bool {
+        let mut losses = self
+            .symptoms
+            .iter()
+            .filter(|symptom| symptom.reason == "cannot_restart");
+        self.credential_error.is_some()
+            || losses.any(|loss| loss.groups.is_empty() || loss.groups.contains(group))
     }
 
     /// Returns the response for a link of the protocol version `version`.

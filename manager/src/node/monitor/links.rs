@@ -1,5 +1,5 @@
 //! Asks other nodes for their links, for the table. The choice of a leader needs them in more
-//! detail than the periodic probes provide.
+//! detail than the periodic probes provide. Also keeps a starting node unready until it has its own links.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +8,35 @@ use quicraft_transport::{LinkState, NodeId};
 use tokio::time::Instant;
 
 use super::{Monitor, probe};
+use crate::data::health::Reason;
+use crate::data::health::limits::LINK_WAIT_MAX;
 use crate::requests::control::{self, Links, halfway_to, method};
+use crate::requests::forward::reaches;
+use crate::{MetaState, NodeStanding};
 
 impl Monitor {
+    /// Returns the reason for a starting node to stay unready, if it has no link to a member that may be
+    /// running. Stopping the next node of a rolling restart could otherwise leave no connected majority.
+    pub(super) fn awaited_link(&self, cluster: &MetaState) -> Option<Reason> {
+        let local = self.local();
+        let nodes = cluster.nodes.keys().copied();
+        let mut members =
+            nodes.filter(|&node| cluster.standing(node) == Some(NodeStanding::Member));
+        if self.started.elapsed() >= LINK_WAIT_MAX
+            || !members.clone().any(|node| local.peers.reports_links(node))
+        {
+            return None;
+        }
+        let may_be_running = |node| {
+            let links = local.peers.links_to(node);
+            links.is_empty() || links.into_values().any(|is_linked| is_linked)
+        };
+        let node =
+            members.find(|&node| !reaches(&local.transport, node) && may_be_running(node))?;
+        let detail = format!("there is no link to node {node} yet");
+        Some(Reason::Starting { detail })
+    }
+
     /// Returns this node's links to the other nodes of its cluster.
     pub(crate) fn own_links(&self) -> Links {
         let (state, transport) = (self.local().peers.cluster(), &self.local().transport);

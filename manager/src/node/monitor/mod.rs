@@ -6,7 +6,9 @@ mod gauges;
 mod links;
 pub(crate) mod other_cluster;
 mod probe;
+mod process;
 mod quorum;
+mod resources;
 mod snapshots;
 mod tasks;
 
@@ -17,6 +19,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
+use quicraft_storage::DiskLevel;
 use quicraft_transport::GroupId;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -25,6 +28,7 @@ use self::assess::{Assessment, Assessor};
 use self::confinement::{Missed, Situation, Verdict};
 use self::gauges::HealthGauges;
 use self::probe::Response;
+use self::resources::Shortages;
 use crate::data::health::limits::{FORMATION_INTERVAL, PROBE_INTERVAL};
 use crate::data::health::{DiskWatch, Health, LowDiskSpace, Reason, Vitals};
 use crate::lock::lock;
@@ -39,6 +43,7 @@ use crate::requests::forward::link_problem;
 use crate::{Event, FormationState, GroupName, GroupSample, MetaState, NodeAt, NodeStanding};
 
 pub(crate) use self::probe::PeerReport;
+pub(crate) use self::resources::measure_process;
 pub(crate) use self::tasks::{monitor_health, watch_disk};
 
 /// The health state of one node.
@@ -46,6 +51,7 @@ pub(crate) struct Monitor {
     directory: Directory,
     clock: Arc<ClusterClock>,
     me: u64,
+    started: Instant,
     /// Whether any node is low on space, so that writes need no lock while none is.
     is_any_low: AtomicBool,
     /// Whether one of this node's disks was almost full at the last call to `spare_disk`.
@@ -77,6 +83,9 @@ struct State {
     /// When this node and all its groups were last found to be formed, unless a later check failed.
     formed_at: Option<Instant>,
     missed: Missed,
+    shortages: Shortages,
+    /// The problem with each member that cannot be dialled at its recorded address.
+    wrong_addresses: BTreeMap<u64, String>,
 }
 
 impl Monitor {
@@ -86,6 +95,7 @@ impl Monitor {
             directory,
             clock,
             me,
+            started: Instant::now(),
             is_any_low: AtomicBool::new(false),
             is_almost_full: AtomicBool::new(false),
             bypassed: watch::Sender::default(),
@@ -103,6 +113,8 @@ impl Monitor {
                 current_until: Instant::now(),
                 missed: Missed::default(),
                 formed_at: None,
+                shortages: Shortages::default(),
+                wrong_addresses: BTreeMap::new(),
             }),
         }
     }
@@ -235,6 +247,15 @@ impl Monitor {
         state.assessor.responses.insert(peer, response);
     }
 
+    /// Records the members that cannot be dialled at their recorded addresses, each with the details.
+    pub(crate) fn set_wrong_addresses(&self, problems: BTreeMap<u64, String>) {
+        lock(&self.state).wrong_addresses = problems;
+    }
+
+    pub(crate) fn set_memory_limit(&self, bytes: u64) {
+        lock(&self.state).shortages.memory_limit = Some(bytes);
+    }
+
     fn peers_to_probe(&self) -> BTreeSet<u64> {
         lock(&self.state).groups.to_probe.clone()
     }
@@ -299,6 +320,8 @@ impl Monitor {
         let disks = lock(&self.state).disks.clone();
         let (counts, of_snapshots) = (table.counts(), snapshots::reasons(local, &disks));
         let (of_node, is_out) = self.reason_of_node(samples.len() + counts.resting);
+        let awaited_link = cluster.as_deref().filter(|_| !has_served);
+        let awaited_link = awaited_link.and_then(|cluster| self.awaited_link(cluster));
         let progress = self.directory.cluster();
         let other_cluster = progress.and_then(|progress| other_cluster::update(local, &progress));
         let is_out = is_out || other_cluster.is_some();
@@ -315,8 +338,10 @@ impl Monitor {
             (None, None) => pending_groups(&self.directory, &is_exempt, is_brief),
             _ => BTreeMap::new(),
         };
-        let is_whole =
-            of_node.is_none() && other_cluster.is_none() && (!is_brief || pending.is_empty());
+        let is_whole = of_node.is_none()
+            && other_cluster.is_none()
+            && awaited_link.is_none()
+            && (!is_brief || pending.is_empty());
         let mut state = lock(&self.state);
         let is_formed = of_node.is_none() && pending.is_empty();
         state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
@@ -332,13 +357,21 @@ impl Monitor {
         let deadline = local.config.disk_deadline;
         let of_disk = |disk| Reason::of_disk(disk, deadline);
         let mut reasons: Vec<_> = state.disks.iter().flat_map(of_disk).collect();
+        let failure = local.transport.failed_task().cloned();
+        reasons.extend(failure.map(|failure| Reason::TaskFailed { failure }));
         match of_node {
             // The state of the groups is only a consequence of these reasons.
             Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
             of_node => {
                 reasons.extend(other_cluster.into_iter().chain(restored).chain(of_node));
-                reasons.extend(state.reasons_of(&groups, local));
+                reasons.extend(state.reasons_of(&groups, local, cluster.as_deref()));
+                let is_starting = reasons
+                    .iter()
+                    .any(|reason| matches!(reason, Reason::Starting { .. }));
+                reasons.extend(awaited_link.filter(|_| !is_starting));
                 reasons.extend(of_snapshots.chain(local.findings.reason()));
+                state.shortages.update_inodes(&disks);
+                reasons.extend(state.shortages.reasons().chain(state.wrong_address()));
             }
         }
         reasons.extend(self.update_low_peers(&state));
@@ -499,7 +532,19 @@ impl State {
         peers.chain(self.is_low().then_some(me)).collect()
     }
 
-    fn reasons_of(&self, groups: &Assessment, local: &LocalGroups) -> Vec<Reason> {
+    fn wrong_address(&self) -> Option<Reason> {
+        Some(Reason::WrongAddress {
+            detail: self.wrong_addresses.values().next()?.clone(),
+            nodes: self.wrong_addresses.keys().copied().collect(),
+        })
+    }
+
+    fn reasons_of(
+        &self,
+        groups: &Assessment,
+        local: &LocalGroups,
+        cluster: Option<&MetaState>,
+    ) -> Vec<Reason> {
         let transport = &local.transport;
         let mut reasons = Vec::new();
         let (contradicted, failed): (Vec<_>, Vec<_>) =
@@ -532,7 +577,18 @@ impl State {
             let groups = groups.catching_up.clone();
             reasons.push(Reason::CatchingUp { groups });
         }
-        if let Some((group, cause)) = groups.starting.first_key_value() {
+        let (unopened, starting): (Vec<_>, Vec<_>) =
+            groups.starting.iter().partition(|(name, _)| {
+                let record = cluster.and_then(|cluster| cluster.groups.get(name));
+                record.is_some_and(|record| local.peers.has_failed_to_open(record.id))
+            });
+        if let Some(&(_, error)) = unopened.first() {
+            reasons.push(Reason::CannotOpen {
+                groups: unopened.iter().map(|&(name, _)| name.clone()).collect(),
+                error: error.clone(),
+            });
+        }
+        if let Some((group, cause)) = starting.first() {
             let detail = format!("group {group}: {cause}");
             reasons.push(Reason::Starting { detail });
         }
@@ -570,8 +626,7 @@ fn can_commit_without(
 /// Returns whether less than half of the reserve is left. Until then, a node that is low on space
 /// keeps storing entries, because they may be the deletes that free its disk.
 fn is_almost_full(disk: &DiskWatch) -> bool {
-    let level = disk.level();
-    level.is_some_and(|level| level.free < level.reserve / 2)
+    disk.level().is_some_and(DiskLevel::is_almost_full)
 }
 
 /// Returns whether rebalancing is moving the replica in `sample` to the node `me`, or has moved it

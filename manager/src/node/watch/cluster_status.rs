@@ -31,6 +31,10 @@ pub struct ClusterStatus {
     /// A voter that does not work now counts as lost too. Empty if no node has a zone.
     #[serde(default)]
     pub at_risk: BTreeMap<GroupName, BTreeSet<Zone>>,
+    /// The running nodes that the cluster refuses until they are added, each with its address. This covers the
+    /// node that built this status, and the other members in its configuration.
+    #[serde(default)]
+    pub awaiting_addition: BTreeMap<u64, String>,
 }
 
 /// The status of one node.
@@ -65,6 +69,9 @@ pub struct NodeView {
     /// minutes.
     #[serde(default)]
     pub is_restarting: bool,
+    /// If the node is unreachable because it has stopped by itself, the error that it has named.
+    #[serde(default)]
+    pub fault: Option<String>,
 }
 
 /// The result of requesting a node's report.

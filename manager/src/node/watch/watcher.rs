@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
 use futures_util::{FutureExt as _, StreamExt as _};
 use quicraft_transport::TransportHandle;
+use quicraft_transport::task::OwnedTask;
 use tokio::sync::Notify;
 use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
@@ -118,10 +119,10 @@ impl Watcher {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_boxed(Box::pin(task));
+        self.spawn_owned(self.watch.transport.task_owner().own(task));
     }
 
-    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
+    pub(crate) fn spawn_owned(&self, task: OwnedTask) {
         let runtime = self.watch.transport.runtime();
         self.tasks().spawn_on(task, runtime);
     }

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use quicraft_identity::WallClock;
+use quicraft_transport::task::OwnedTask;
 use quicraft_transport::{TransportHandle, chance};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -213,7 +213,7 @@ impl ClusterClock {
     }
 
     /// Passes `spawn` the task that compares the clocks periodically, unless that task already runs.
-    pub(crate) fn follow(self: &Arc<Self>, spawn: impl FnOnce(BoxFuture<'static, ()>)) {
+    pub(crate) fn follow(self: &Arc<Self>, spawn: impl FnOnce(OwnedTask)) {
         let (clock, timeout) = (Arc::downgrade(self), self.ask_timeout);
         let follow = async move {
             let mut retry = RETRY_PAUSE;
@@ -232,7 +232,8 @@ impl ClusterClock {
                 sleep(pause).await;
             }
         };
-        self.following.call_once(|| spawn(Box::pin(follow)));
+        self.following
+            .call_once(|| spawn(self.transport.task_owner().own(follow)));
     }
 
     /// Returns a reading if this node knows the time, and has completed a comparison of the clocks

@@ -25,6 +25,7 @@ use crate::data::meta::{Meta, MetaState, NodeStanding};
 use crate::lock::lock;
 use crate::observation::compare::Findings;
 use crate::observation::timing::Probes;
+use crate::requests::control::is_outdated;
 use crate::requests::forward::reaches;
 
 /// The observations from which tables are built.
@@ -89,6 +90,31 @@ impl Peers {
     pub(crate) fn record_silence(&self, node: u64) {
         let silence = (Instant::now(), None);
         lock(&self.state).reports.insert(node, silence);
+    }
+
+    /// Returns whether each connected peer has a link to `node`, as far as it has recently reported that.
+    pub(crate) fn links_to(&self, node: u64) -> BTreeMap<u64, bool> {
+        let state = lock(&self.state);
+        let reports = state.reports.iter().filter_map(|(&peer, (at, report))| {
+            let (_, condition) = report
+                .as_ref()
+                .filter(|_| at.elapsed() <= self.config.health_grace)?;
+            Some((peer, !condition.down.contains(&node)))
+        });
+        let mut links: BTreeMap<_, _> = reports.collect();
+        drop(state);
+        links.retain(|&peer, _| self.reports_links(peer));
+        links
+    }
+
+    /// Returns whether `peer` is another node, is connected, and has a version that reports its links.
+    pub(crate) fn reports_links(&self, peer: u64) -> bool {
+        peer != self.me() && reaches(&self.transport, peer) && !is_outdated(&self.transport, peer)
+    }
+
+    /// Returns whether this node's latest attempt to open the group `id` has failed.
+    pub(crate) fn has_failed_to_open(&self, id: u64) -> bool {
+        lock(&self.state).unopened.contains(&id)
     }
 
     /// Records whether this node's latest attempt to open the group `id` has failed.

@@ -39,6 +39,10 @@ pub struct Voter {
     /// without such voters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_low_on_space: bool,
+    /// Whether the voter's node has lost files without which the replica would not survive a restart. No
+    /// drain relies on such a voter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_not_restart: bool,
 }
 
 impl Voter {
@@ -49,6 +53,7 @@ impl Voter {
             state,
             unlinked: Vec::new(),
             is_low_on_space: false,
+            may_not_restart: false,
         }
     }
 }
@@ -76,10 +81,9 @@ impl Table {
             };
             let unlinked = nodes.iter().copied().filter(|&it| self.is_cut(node, it));
             Voter {
-                node,
-                state,
                 unlinked: unlinked.collect(),
                 is_low_on_space: self.disk(node) == Disk::Low,
+                ..Voter::new(node, state)
             }
         });
         GroupVerdict {
@@ -149,6 +153,16 @@ impl GroupVerdict {
         self.electable(|voter| is_dependable(voter) && !is_lost(voter.node))
             .next()
             .is_some()
+    }
+
+    /// Works like [`survives`](Self::survives), but also does without the voters that may not restart.
+    pub(crate) fn survives_restarts(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
+        let is_fragile = |node| {
+            self.voters
+                .iter()
+                .any(|voter| voter.node == node && voter.may_not_restart)
+        };
+        self.survives(&|node| is_lost(node) || is_fragile(node))
     }
 
     /// Returns a test for the voters that count towards a majority after another voter has failed.

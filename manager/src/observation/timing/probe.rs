@@ -12,7 +12,6 @@ use futures_util::future::{BoxFuture, ready};
 use quicraft_transport::link::{CallLane, Request};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use quicraft_transport::service::{CallContext, Service};
-use quicraft_transport::task::detach;
 use quicraft_transport::{
     CallError, GroupId, NodeId, Peer, Refusal, RefusalCode, TransportHandle, chance,
 };
@@ -130,7 +129,9 @@ impl Probes {
         peers.retain(|_, probe| probe.strong_count() > 0);
         peers.insert(node.get(), Arc::downgrade(&probe));
         let probing = Arc::clone(self).probe(self.transport.peer(node), Arc::downgrade(&probe));
-        detach(self.transport.runtime(), probing);
+        self.transport
+            .task_owner()
+            .spawn(async move { _ = probing.await });
         probe
     }
 

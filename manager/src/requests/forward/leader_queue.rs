@@ -11,8 +11,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quicraft_transport::batch;
-use quicraft_transport::task::detach;
-use tokio::runtime::Handle;
+use quicraft_transport::task::TaskOwner;
 use tokio::sync::Notify;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
@@ -27,7 +26,7 @@ use crate::lock::lock;
 /// The queues of a node, by the ID of the leader.
 pub(crate) struct LeaderQueues {
     me: u64,
-    runtime: Handle,
+    tasks: TaskOwner,
     /// This lock is taken before that of a group's queue.
     queues: Mutex<HashMap<u64, LeaderQueue>>,
 }
@@ -41,13 +40,9 @@ struct LeaderQueue {
 }
 
 impl LeaderQueues {
-    pub(crate) fn new(me: u64, runtime: Handle) -> Self {
+    pub(crate) fn new(me: u64, tasks: TaskOwner) -> Self {
         let queues = Mutex::default();
-        Self {
-            me,
-            runtime,
-            queues,
-        }
+        Self { me, tasks, queues }
     }
 
     /// Adds a group's queue to the turns of `node`.
@@ -72,7 +67,7 @@ impl LeaderQueues {
             changed: Arc::clone(queue.task.insert(Arc::default())),
         };
         drop(queues);
-        detach(&self.runtime, async move { sender.run().await });
+        self.tasks.spawn(async move { sender.run().await });
     }
 }
 

@@ -56,6 +56,7 @@ pub(crate) fn assemble_with(
         groups,
         // Only a running node knows the lowest release.
         lowest_release: None,
+        awaiting_addition: BTreeMap::new(),
     }
 }
 
@@ -85,6 +86,7 @@ fn nodes(
             vitals: None,
             refusal: None,
             is_restarting: false,
+            fault: None,
         }
     };
     ids.into_iter().map(view).collect()
@@ -126,6 +128,10 @@ fn groups(
         }
         view.verdict = observations.table.judge(view.id, voters.map(|it| it.node));
         view.verdict.factor = meta.voters_wanted(name);
+        for voter in &mut view.verdict.voters {
+            let vitals = observations.vitals.get(&voter.node);
+            voter.may_not_restart = vitals.is_some_and(|vitals| vitals.may_not_reopen(name));
+        }
         let is_founded = is_known || meta.groups.get(name).is_some_and(|it| it.founded);
         view.health = health(&view, is_founded);
         view

@@ -1,0 +1,153 @@
+//! Finds members whose addresses are outdated or wrong.
+//!
+//! Two nodes that have both restarted at new addresses cannot dial each other until their names are
+//! current. Each has a link to a third node, so it asks that node where the other one is.
+//!
+//! A member with a wrong address still has all its links, because it dials its peers itself. Only a dial
+//! to that address shows that nobody could reach it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quicraft_transport::{LinkState, NodeId, Peer, PeerAddress, TransportHandle};
+use tokio::time::{Instant, sleep};
+
+use super::roster::RosterSync;
+use crate::cluster::Cluster;
+use crate::data::meta::NodeRecord;
+use crate::requests::control::{is_before, method};
+
+/// The first protocol version in which a node tells where its peers are.
+const WHEREABOUTS_SINCE: u16 = 9;
+
+/// The pause between two attempts to find the members to which there is no link.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause between two checks of the addresses that have not been confirmed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long the checks of a numeric address must fail before that is reported.
+const NUMBER_PATIENCE: Duration = Duration::from_secs(8);
+
+/// How long the checks of a name must fail before that is reported. Name servers repeat an old address for
+/// up to a minute.
+const NAME_PATIENCE: Duration = Duration::from_secs(70);
+
+/// Returns the address at which this node has a link to `node`, as the response to another node's search.
+pub(crate) fn whereabouts(transport: &TransportHandle, node: u64) -> Option<String> {
+    // Asking for an unknown peer would create its state.
+    let node = transport.roster().get(NodeId::new(node).ok()?)?.node;
+    let status = transport.peer(node).status();
+    let address = status.address.filter(|_| status.state == LinkState::Up)?;
+    Some(SocketAddr::new(address.ip().to_canonical(), address.port()).to_string())
+}
+
+/// Returns the other nodes of the cluster.
+fn peers(cluster: &Cluster) -> Vec<(Peer, NodeRecord)> {
+    let state = cluster.meta.state();
+    let records = state.admitted().map(|entry| &entry.record);
+    let others = records.filter(|record| record.node != cluster.me());
+    let peer = |record: &NodeRecord| Some(cluster.transport().peer(NodeId::new(record.node).ok()?));
+    others
+        .filter_map(|record| Some((peer(record)?, record.clone())))
+        .collect()
+}
+
+/// Asks other nodes for the addresses of the members that only they reach.
+#[expect(clippy::infinite_loop, reason = "the task ends with the cluster")]
+pub(in crate::cluster) async fn search(cluster: Arc<Cluster>) {
+    loop {
+        sleep(SEARCH_INTERVAL).await;
+        let peers = peers(&cluster).into_iter();
+        let unlinked = peers.filter(|(peer, _)| !peer.is_linked());
+        join_all(unlinked.map(|(peer, _)| search_for(&cluster, peer))).await;
+    }
+}
+
+async fn search_for(cluster: &Cluster, peer: Peer) -> Option<()> {
+    let node = peer.id().get();
+    let (witness, _) =
+        cluster
+            .peers()
+            .links_to(node)
+            .into_iter()
+            .find(|&(witness, is_linked)| {
+                is_linked && !is_before(cluster.transport(), witness, WHEREABOUTS_SINCE)
+            })?;
+    let response =
+        cluster.ask::<Option<String>>(witness, method::WHEREABOUTS, &node, cluster.ask_deadline());
+    peer.suggest_address(response.await.ok()??.parse().ok()?);
+    Some(())
+}
+
+/// The checks of one member's recorded addresses, for as long as it runs as one process.
+#[derive(Debug)]
+struct Check {
+    boot: Option<u128>,
+    addresses: Vec<PeerAddress>,
+    /// The time of the first check that has failed, or `None` if the latest one has succeeded.
+    failed_since: Option<Instant>,
+}
+
+impl Check {
+    /// Checks `addresses`, unless the `previous` check has confirmed them. Returns `None` if there is
+    /// nothing to check.
+    async fn run(peer: &Peer, addresses: Vec<PeerAddress>, previous: Option<Self>) -> Option<Self> {
+        let boot = peer.last_boot();
+        let previous = previous.filter(|check| check.boot == boot && check.addresses == addresses);
+        let failed_since = match previous {
+            Some(check) if check.failed_since.is_none() => return Some(check),
+            Some(check) => check.failed_since,
+            None if addresses.is_empty() => return None,
+            None => Some(Instant::now()),
+        };
+        let is_there = peer.is_at(&addresses).await?;
+        Some(Self {
+            boot,
+            addresses,
+            failed_since: failed_since.filter(|_| !is_there),
+        })
+    }
+
+    /// Describes the addresses of `peer`, if they have been wrong for long enough.
+    fn problem(&self, transport: &TransportHandle, peer: u64) -> Option<String> {
+        let is_number = |address: &PeerAddress| address.host().parse::<std::net::IpAddr>().is_ok();
+        let patience = if self.addresses.iter().all(is_number) {
+            NUMBER_PATIENCE
+        } else {
+            NAME_PATIENCE
+        };
+        self.failed_since
+            .filter(|since| since.elapsed() >= patience)?;
+        let recorded: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
+        Some(format!(
+            "node {peer} is connected from {}, but does not respond at its recorded address {}",
+            whereabouts(transport, peer)?,
+            recorded.join(", ")
+        ))
+    }
+}
+
+/// Checks that each connected member can be dialled at its recorded address.
+#[expect(clippy::infinite_loop, reason = "the task ends with the cluster")]
+pub(in crate::cluster) async fn verify(cluster: Arc<Cluster>, roster: Arc<RosterSync>) {
+    let mut checks = BTreeMap::<u64, Check>::new();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let running = peers(&cluster).into_iter().map(|(peer, record)| {
+            let addresses = roster.former.dialable(&cluster, &record, true);
+            let previous = checks.remove(&record.node);
+            async move { Some((record.node, Check::run(&peer, addresses, previous).await?)) }
+        });
+        checks = join_all(running).await.into_iter().flatten().collect();
+        let problem = |(&node, check): (&u64, &Check)| {
+            Some((node, check.problem(cluster.transport(), node)?))
+        };
+        cluster
+            .monitor
+            .set_wrong_addresses(checks.iter().filter_map(problem).collect());
+    }
+}
