@@ -98,6 +98,7 @@ impl Admin {
     ///
     /// This method is cancel safe.
     pub async fn serve_socket(&self, directory: &Path) -> Result<Server, ServeError> {
-        server::on_socket(directory, self.control_router()).await
+        let tasks = self.0.manager.transport().task_owner().clone();
+        server::on_socket(directory, self.control_router(), tasks).await
     }
 }

@@ -34,6 +34,10 @@ pub struct LinkStatus {
     pub bytes_sent: u64,
     /// The number of bytes received on this link.
     pub bytes_received: u64,
+    /// Whether the link sends single datagrams for the time being, because it has lost its batches.
+    pub avoids_batches: bool,
+    /// Whether the link sends no ECN marks, because marked handshakes have gone unanswered.
+    pub avoids_ecn: bool,
     /// The ID of the node that initiated the connection.
     pub dialled_by: Option<u64>,
     /// The link's ID as 32 hexadecimal digits. Both ends report the same value.
@@ -165,6 +169,8 @@ fn link_status(own: u64, link: quicraft_transport::LinkStatus) -> LinkStatus {
         release: link.release,
         bytes_sent: link.sent_bytes,
         bytes_received: link.received_bytes,
+        avoids_batches: link.avoids_batches,
+        avoids_ecn: link.avoids_ecn,
         dialled_by: link.boot.map(|_| if link.dialled { own } else { peer }),
         link_id: link.link_id.map(|id| format!("{id:032x}")),
         links: link.links,

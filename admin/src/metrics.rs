@@ -3,6 +3,7 @@
 //! Each version of the `metrics` facade has its own global recorder. This module installs the one
 //! for the version that Quicraft uses, so an application's exporter may have any other version.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
@@ -66,7 +67,8 @@ pub fn text() -> Option<String> {
 fn keep_up(recorder: &PrometheusHandle) -> ! {
     loop {
         thread::sleep(UPKEEP);
-        recorder.run_upkeep();
+        // The panic hook reports a panic, and the next round tries again.
+        drop(catch_unwind(AssertUnwindSafe(|| recorder.run_upkeep())));
     }
 }
 

@@ -68,6 +68,9 @@ pub struct Overview {
     /// Whether the latest repair is in progress, or has ended before it was done.
     #[serde(default)]
     pub has_unfinished_repair: bool,
+    /// See [`ClusterStatus::awaiting_addition`].
+    #[serde(default)]
+    pub awaiting_addition: BTreeMap<u64, String>,
     /// The cause and the groups of each finding in the `diagnosis`.
     pub concerns: Vec<Concern>,
     /// The explanation of all the above. A node of an earlier version sends none.
@@ -171,6 +174,9 @@ pub struct NodeSeen {
     /// minutes.
     #[serde(default)]
     pub is_restarting: bool,
+    /// If the node is unreachable because it has stopped by itself, the error that it has named.
+    #[serde(default)]
+    pub fault: Option<String>,
     /// Whether an operation is removing or replacing the node.
     #[serde(default)]
     pub is_departing: bool,
@@ -266,6 +272,7 @@ impl Overview {
             has_http_addresses: false,
             zones: zones(&nodes, &status, &state),
             nodes,
+            awaiting_addition: status.awaiting_addition.clone(),
             concerns: Vec::new(),
             diagnosis: None,
             operations: operations(&listed),
@@ -403,6 +410,7 @@ impl NodeSeen {
             vitals: view.vitals.clone(),
             refusal: view.refusal.clone(),
             is_restarting: view.is_restarting,
+            fault: view.fault.clone(),
             is_departing: state.operations.running.iter().any(|it| match it.intent {
                 Intent::Remove { node } | Intent::Replace { old: node, .. } => node == view.node,
                 _ => false,

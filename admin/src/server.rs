@@ -21,6 +21,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quicraft_transport::descriptors::{is_exhausted, with_reserve};
+use quicraft_transport::task::TaskOwner;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
@@ -102,19 +103,21 @@ pub(crate) fn on_port(address: SocketAddr, router: Router) -> Starting<'static> 
         let listener = listener.map_err(|source| ServeError::Port { address, source })?;
         Ok(Server {
             address: listener.local_addr().ok(),
+            // This task needs no owner, because `/healthz` fails without it.
             task: tokio::spawn(serve(listener, router, LIFETIME)).abort_handle(),
             socket: None,
         })
     })
 }
 
-pub(crate) fn on_socket(directory: &Path, router: Router) -> Starting<'_> {
+pub(crate) fn on_socket(directory: &Path, router: Router, tasks: TaskOwner) -> Starting<'_> {
     Box::pin(async move {
         let path = directory.join(SOCKET);
         match bind_socket(directory).await {
             Ok(listener) => Ok(Server {
                 // A backup or a membership change may take any time.
-                task: tokio::spawn(serve(listener, router, Duration::MAX)).abort_handle(),
+                task: tokio::spawn(tasks.own(serve(listener, router, Duration::MAX)))
+                    .abort_handle(),
                 address: None,
                 socket: Some(path),
             }),
@@ -200,7 +203,7 @@ async fn accept<L: Listener>(listener: &L) -> (L::Stream, bool) {
     }
 }
 
-async fn serve(listener: impl Listener, router: Router, lifetime: Duration) -> ! {
+async fn serve(listener: impl Listener, router: Router, lifetime: Duration) {
     let unknown = "unknown path; use /, /healthz, /readyz, /metrics or /admin/...";
     let router = router.fallback(async move || Refusal::new(StatusCode::NOT_FOUND, unknown));
     let mut http = http1::Builder::new();
@@ -271,11 +274,18 @@ mod tests {
         assert!(started.elapsed() < REQUEST_TIMEOUT);
     }
 
+    #[cfg(unix)]
+    fn task_owner() -> TaskOwner {
+        TaskOwner::new(tokio::runtime::Handle::current())
+    }
+
     #[cfg(all(target_os = "linux", feature = "client"))]
     #[tokio::test]
     async fn socket_works_in_a_directory_with_a_long_path() {
         let directory = tempfile::TempDir::with_prefix("long".repeat(50)).unwrap();
-        let _server = on_socket(directory.path(), Router::new()).await.unwrap();
+        let _server = on_socket(directory.path(), Router::new(), task_owner())
+            .await
+            .unwrap();
         let client = crate::Client::of_directory(directory.path()).unwrap();
         let error = client.backup(false).await.unwrap_err();
         assert!(error.to_string().contains("unknown path"), "{error}");
@@ -288,7 +298,7 @@ mod tests {
 
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(SOCKET);
-        let start = || on_socket(directory.path(), Router::new());
+        let start = || on_socket(directory.path(), Router::new(), task_owner());
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let server = start().await.unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);

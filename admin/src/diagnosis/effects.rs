@@ -25,11 +25,13 @@ pub(super) enum Effect {
     RefusingCertificates,
     MayNotRestart,
     Expiring,
+    RunningOut,
     Filling,
     Uncopyable,
     Growing,
     Lagging,
     Unsettled,
+    Undialable,
     Unstable,
     Unwell,
     Unused,
@@ -58,6 +60,8 @@ impl Effect {
             Self::RefusingCertificates => ["may refuse valid certificates"; 2],
             Self::MayNotRestart => ["may be unable to restart"; 2],
             Self::Expiring => ["will soon be unable to restart or reconnect"; 2],
+            Self::RunningOut => ["may soon fail"; 2],
+            Self::Undialable => ["cannot dial every member"; 2],
             Self::Filling => ["may run out of disk space"; 2],
             Self::Uncopyable => ["may be impossible to copy or back up"; 2],
             Self::Growing => [
@@ -107,12 +111,6 @@ impl Effects {
 
     pub(super) fn worst(&self) -> Option<Effect> {
         self.0.keys().next().copied()
-    }
-
-    pub(super) fn has(&self, effect: Effect, group: &GroupName) -> bool {
-        self.0
-            .get(&effect)
-            .is_some_and(|it| it.groups.contains(group))
     }
 
     pub(super) fn groups(&self) -> Vec<GroupName> {

@@ -1,6 +1,7 @@
 //! Explains an [`Overview`] to an operator: whether everything is served, what can fail next, and
 //! what to do. This module does no I/O.
 
+mod advice;
 mod causes;
 mod effects;
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod words;
 use quicraft_manager::GroupName;
 use serde::{Deserialize, Serialize};
 
+pub use self::advice::{Advice, Step};
 use self::causes::Cause;
 use self::effects::{Effect, Effects};
 use self::words::{count, sentence};
@@ -59,6 +61,9 @@ pub struct Finding {
     pub effects: Vec<String>,
     /// The action that an operator should take.
     pub remedy: String,
+    /// The same action as a value. A node of version 0.1.5 or earlier sends none.
+    #[serde(default)]
+    pub advice: Advice,
     /// The errors behind the cause, which may be long.
     pub details: Vec<String>,
     /// All groups that the cause affects, sorted by name.
@@ -121,7 +126,8 @@ impl Finding {
                 .map_or(Severity::Warning, Effect::severity),
             cause: sentence(&cause.text),
             effects: cause.effects.sentences(),
-            remedy: sentence(&cause.remedy),
+            remedy: sentence(&cause.advice.describe(&cause.nodes)),
+            advice: cause.advice,
             details: cause.details,
             groups: cause.effects.groups(),
         }

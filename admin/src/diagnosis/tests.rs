@@ -115,6 +115,181 @@ fn remedy_for_lost_nodes_depends_on_what_has_lost_its_majority() {
 }
 
 #[test]
+fn node_that_is_expected_back_comes_before_any_step_that_loses_writes() {
+    let remedy_for_dead = |down| {
+        let diagnosis = diagnose(5, down, |id, node| node["is_restarting"] = json!(id == 5));
+        let mut findings = diagnosis.findings.into_iter();
+        let dead = findings.find(|finding| finding.cause.contains("not responding"));
+        dead.unwrap().remedy
+    };
+    assert_eq!(
+        remedy_for_dead(&[4, 5]),
+        "Start it or check the network; if it is lost for good, first follow the advice for node 5; then run \
+         `quicraft replace 4 NEW-ID HOST:PORT`."
+    );
+    let remedy = remedy_for_dead(&[3, 4, 5]);
+    assert!(
+        remedy.ends_with("advice for node 5; then run `quicraft repair 3 4`."),
+        "{remedy}"
+    );
+}
+
+#[test]
+fn repair_names_every_node_that_may_be_lost() {
+    let diagnosis = diagnose(5, &[4, 5], |id, node| {
+        if id == 5 {
+            node["fault"] = json!("cannot write 1.log; replace this node");
+        }
+    });
+    let [dead, failed] = &diagnosis.findings[..] else {
+        panic!("{diagnosis:?}");
+    };
+    assert_eq!(
+        failed.cause,
+        "Node 5 has stopped after a fault: cannot write 1.log; replace this node."
+    );
+    for finding in [dead, failed] {
+        assert!(
+            finding
+                .remedy
+                .ends_with("if nodes 4 and 5 are lost for good, run `quicraft repair 4 5`.")
+        );
+    }
+}
+
+#[test]
+fn restore_is_finished_only_if_a_group_is_down_although_all_nodes_respond() {
+    let step = |down, states| {
+        let diagnosis = diagnose_with(
+            1,
+            down,
+            with_symptom(&[2, 3], "restored"),
+            with_voters(states),
+        );
+        let mut findings = diagnosis.findings.into_iter();
+        findings
+            .find(|finding| finding.cause.contains("restored"))
+            .unwrap()
+            .advice
+            .step
+    };
+    assert!(matches!(
+        step(&[], &["working", "behind", "behind"]),
+        Step::Other { .. }
+    ));
+    assert_eq!(
+        step(&[], &["storing"; 3]),
+        Step::FinishRestore { on: [2, 3].into() }
+    );
+    assert_eq!(
+        step(&[1], &["down", "storing", "storing"]),
+        Step::Await { nodes: [1].into() }
+    );
+}
+
+/// Returns the advice of the finding whose cause contains `text`.
+fn advice_for(diagnosis: &Diagnosis, text: &str) -> Advice {
+    let finding = diagnosis
+        .findings
+        .iter()
+        .find(|finding| finding.cause.contains(text));
+    finding.unwrap().advice.clone()
+}
+
+#[test]
+fn replica_that_can_be_fixed_comes_before_any_step_that_loses_writes() {
+    let fix = Step::Fix { nodes: [2].into() };
+    let voters = with_voters(&["storing", "down", "down"]);
+    let diagnosis = diagnose_with(1, &[3], with_symptom(&[2], "cannot_open"), voters);
+    let repair = Step::Repair { nodes: [3].into() };
+    assert_eq!(
+        advice_for(&diagnosis, "not responding").if_lost,
+        [fix.clone(), repair]
+    );
+
+    let symptoms = |id, node: &mut Value| {
+        with_symptom(&[2], "cannot_open")(id, node);
+        with_symptom(&[3], "restored")(id, node);
+    };
+    let diagnosis = diagnose_with(
+        1,
+        &[],
+        symptoms,
+        with_voters(&["storing", "down", "storing"]),
+    );
+    assert_eq!(advice_for(&diagnosis, "restored").step, fix);
+}
+
+#[test]
+fn restored_nodes_are_admitted_everywhere_before_their_restore_is_finished() {
+    let change = |id, node: &mut Value| {
+        with_symptom(&[2, 3], "restored")(id, node);
+        if id == 3 {
+            node["unlinked"] = json!([2]);
+        }
+    };
+    let diagnosis = diagnose_with(1, &[], change, with_voters(&["storing"; 3]));
+    let forget = Step::Forget {
+        nodes: [2].into(),
+        on: [3].into(),
+    };
+    assert_eq!(advice_for(&diagnosis, "restored").step, forget);
+}
+
+#[test]
+fn advice_for_a_dead_node_expects_an_outdated_one_back() {
+    let diagnosis = diagnose(5, &[4, 5], |id, node| {
+        if id == 4 {
+            node["refusal"] = json!("STALE_INCARNATION");
+        }
+    });
+    let advice = advice_for(&diagnosis, "not responding");
+    assert_eq!(advice.lost, [5].into());
+    assert_eq!(
+        advice.if_lost,
+        [
+            Step::Await { nodes: [4].into() },
+            Step::Replace { nodes: [5].into() }
+        ]
+    );
+    let repair = Step::Repair {
+        nodes: [4, 5].into(),
+    };
+    assert_eq!(
+        advice_for(&diagnosis, "older data directory").if_lost,
+        [repair]
+    );
+}
+
+#[test]
+fn status_is_not_ok_while_a_node_is_unready_or_reports_anything() {
+    let unready = diagnose(5, &[], |id, node| {
+        with_symptom(&[2], "no_quorum")(id, node);
+        node["vitals"]["is_ready"] = json!(id != 2);
+    });
+    assert_eq!(
+        unready.headline,
+        "All 6 groups are served, but node 2 is not ready."
+    );
+    for reason in [
+        "task_failed",
+        "cannot_restart",
+        "low_memory",
+        "low_inodes",
+        "of_a_later_version",
+    ] {
+        let diagnosis = diagnose(5, &[], with_symptom(&[2], reason));
+        assert_eq!(diagnosis.severity, Severity::Warning, "{reason}");
+    }
+}
+
+#[test]
+fn step_of_a_later_version_can_be_decoded() {
+    let step: Step = serde_json::from_value(json!({ "action": "dance", "nodes": [1] })).unwrap();
+    assert_eq!(step, Step::Unknown);
+}
+
+#[test]
 fn node_among_the_members_of_another_cluster_is_the_only_one_to_blame() {
     let diagnosis = diagnose(5, &[2, 3, 4, 5], |id, node| {
         with_symptom(&[1], "other_cluster")(id, node);
@@ -156,7 +331,7 @@ fn peers_that_refuse_this_node_as_outdated_do_not_count_as_lost() {
         (&*finding.cause, &*finding.remedy),
         (
             "Node 1 has missed the restore of nodes 2 and 3.",
-            "Run `quicraft forget` for them on node 1; see docs/restore-node.md."
+            "Run `quicraft forget 2` and `quicraft forget 3` on node 1; see docs/restore-node.md."
         )
     );
 
@@ -172,7 +347,7 @@ fn peers_that_refuse_this_node_as_outdated_do_not_count_as_lost() {
         (&*finding.cause, &*finding.remedy),
         (
             "Nodes 3, 4 and 5 refuse node 1, whose data is outdated.",
-            "Replace node 1, or run `quicraft forget 1` on nodes 3, 4 and 5; see docs/restore-node.md."
+            "Run `quicraft forget 1` on nodes 3, 4 and 5; see docs/restore-node.md."
         )
     );
 }

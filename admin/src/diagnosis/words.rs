@@ -8,6 +8,9 @@ const NODES_NAMED_MAX: usize = 5;
 /// The longest quotation of an error, in characters.
 const QUOTE_MAX: usize = 110;
 
+/// The longest quotation of an error that the operator must see in full, in characters.
+const FULL_QUOTE_MAX: usize = 600;
+
 pub(super) fn count(number: usize, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }
@@ -45,10 +48,19 @@ pub(super) fn nodes_do(ids: &BTreeSet<u64>, one: &str, many: &str) -> String {
 /// Shortens an error from a node to the start of its first clause, so that it fits into a sentence.
 pub(super) fn quote(text: &str) -> String {
     let clause = text.split_once("; ").map_or(text, |it| it.0);
-    let clause = Vec::from_iter(clause.split_whitespace()).join(" ");
-    match clause.char_indices().nth(QUOTE_MAX) {
-        Some((end, _)) => format!("{}...", clause.split_at(end).0),
-        None => clause,
+    on_one_line(clause, QUOTE_MAX)
+}
+
+/// Works like [`quote`], but keeps all clauses. Use this if the error is the only clue to the remedy.
+pub(super) fn in_full(text: &str) -> String {
+    on_one_line(text, FULL_QUOTE_MAX)
+}
+
+fn on_one_line(text: &str, chars_max: usize) -> String {
+    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    match line.char_indices().nth(chars_max) {
+        Some((end, _)) => format!("{}...", line.split_at(end).0),
+        None => line,
     }
 }
 

@@ -53,14 +53,15 @@ impl Events {
         let kept = Arc::default();
         let links = manager.transport().events();
         let mut following = JoinSet::new();
-        following.spawn(keep(
+        let tasks = manager.transport().task_owner();
+        following.spawn(tasks.own(keep(
             manager.events(),
             of_groups::describe,
             Arc::clone(&kept),
-        ));
+        )));
         let mut describer = of_links::Describer::default();
         let describe = move |event: &_| describer.describe(event);
-        following.spawn(keep(links, describe, Arc::clone(&kept)));
+        following.spawn(tasks.own(keep(links, describe, Arc::clone(&kept))));
         Self {
             kept,
             run: format!("{:032x}", manager.transport().boot()),

@@ -67,6 +67,12 @@ fn describe(event: &Event) -> Option<Told> {
         Event::DialFailed { peer, reason, .. } => {
             (Detail, format!("node {peer} cannot be reached: {reason}"))
         }
+        Event::BatchesLost { peer, pause } => {
+            let what = format!(
+                "the link to node {peer} loses batches, and sends single datagrams for {pause:?}"
+            );
+            (Detail, what)
+        }
         Event::DuplicateNode { peer, newcomer } => {
             let what = format!("another process at {newcomer} claims to be node {peer}");
             (Alarm, what)

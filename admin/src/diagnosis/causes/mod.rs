@@ -2,6 +2,8 @@
 
 mod credentials;
 mod nodes;
+mod outage;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +12,20 @@ use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
 use self::nodes::{
     broken_links, distant_nodes, other_cluster, silent_nodes, symptoms, wrong_clocks,
 };
+use self::outage::{Outage, revived};
 use super::effects::{Effect, Effects};
 use super::words::quote;
+use super::{Advice, Step};
 use crate::overview::{GroupSeen, NodeSeen, Overview};
 
 #[derive(Debug, Default)]
 pub(super) struct Cause {
     pub(super) text: String,
-    pub(super) remedy: String,
+    pub(super) advice: Advice,
     pub(super) details: Vec<String>,
     pub(super) effects: Effects,
     /// The nodes whose replicas may be down for this reason.
-    nodes: BTreeSet<u64>,
+    pub(super) nodes: BTreeSet<u64>,
     /// The only groups that the cause concerns, unless the set is empty.
     groups: BTreeSet<GroupName>,
     /// Whether the nodes may be lost for good, so that the remedy depends on the effects.
@@ -32,9 +36,13 @@ pub(super) struct Cause {
 
 impl Cause {
     fn new(text: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::with_step(text, Step::other(remedy))
+    }
+
+    fn with_step(text: impl Into<String>, step: Step) -> Self {
         Self {
             text: text.into(),
-            remedy: remedy.into(),
+            advice: step.into(),
             ..Self::default()
         }
     }
@@ -60,7 +68,11 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
         return vec![cause];
     }
     let mut causes = silent_nodes(overview);
-    causes.extend(symptoms(overview));
+    let outage = Outage::new(overview, &causes);
+    for cause in causes.iter_mut().filter(|cause| cause.may_be_lost) {
+        outage.add_steps_if_lost(&mut cause.advice, &cause.nodes);
+    }
+    causes.extend(symptoms(overview, &outage));
     causes.extend(broken_links(overview));
     let mut unexplained = BTreeMap::new();
     for group in &overview.groups {
@@ -84,11 +96,9 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
             cause.effects.add_group(effect, &group.name);
         }
     }
-    for cause in causes.iter_mut().filter(|it| it.may_be_lost) {
-        cause.remedy += &remedy_for_loss(overview, cause);
-    }
     causes.extend(unexplained.into_values().chain(credentials::find(overview)));
     causes.extend(wrong_clocks(overview).chain(distant_nodes(overview)));
+    causes.extend(warnings::find(overview).chain(warnings::awaiting_addition(overview)));
     // Only an overview from an earlier version has concerns before it is diagnosed.
     for concern in overview
         .concerns
@@ -105,22 +115,21 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
             ..cause
         });
     }
+    if causes.is_empty() {
+        causes.extend(warnings::unready(overview));
+    }
     causes
 }
 
 /// Returns whether a group would be served if all nodes responded.
 fn needs_silent_nodes(overview: &Overview, verdict: &GroupVerdict) -> bool {
-    let mut revived = verdict.clone();
-    let responds = |node| {
-        overview
+    let is_silent = |id| {
+        !overview
             .nodes
             .iter()
-            .any(|it| it.node == node && it.silent.is_none())
+            .any(|node| node.node == id && node.silent.is_none())
     };
-    for voter in revived.voters.iter_mut().filter(|it| !responds(it.node)) {
-        *voter = Voter::new(voter.node, VoterState::Working);
-    }
-    revived.is_served()
+    revived(verdict, is_silent).is_served()
 }
 
 fn effect_on(overview: &Overview, group: &GroupSeen, verdict: &GroupVerdict) -> Option<Effect> {
@@ -188,26 +197,6 @@ fn default_cause(
             "a change of members has not finished",
             "wait for the cluster to finish it; `quicraft groups` shows the current members",
         ),
-    }
-}
-
-/// Returns the advice for nodes that will not come back.
-fn remedy_for_loss(overview: &Overview, cause: &Cause) -> String {
-    let ids = Vec::from_iter(cause.nodes.iter().map(u64::to_string));
-    let mut lost = overview
-        .nodes
-        .iter()
-        .filter(|it| cause.nodes.contains(&it.node));
-    match (cause.effects.worst(), &ids[..]) {
-        _ if cause.effects.has(Effect::Unavailable, &GroupName::meta()) => {
-            "follow docs/runbook/lost-majority.md".to_owned()
-        }
-        (Some(Effect::Unavailable), _) => format!("run `quicraft repair {}`", ids.join(" ")),
-        _ if lost.any(|it| it.is_departing) => {
-            "follow the removal with `quicraft operations`".to_owned()
-        }
-        (_, [id]) => format!("run `quicraft replace {id} NEW-ID HOST:PORT`"),
-        _ => "run `quicraft replace` for each".to_owned(),
     }
 }
 

@@ -6,89 +6,150 @@ use quicraft_manager::health::Symptom;
 use quicraft_manager::{THIS_NODE_IS_STALE, handshake_advice};
 use quicraft_transport::close::CloseCode;
 
+use super::outage::Outage;
+use super::warnings::is_warning;
 use super::{Cause, nodes_by};
+use crate::diagnosis::Step;
 use crate::diagnosis::effects::Effect;
-use crate::diagnosis::words::{join, nodes, nodes_do, quote};
-use crate::overview::{NodeSeen, Overview};
+use crate::diagnosis::words::{in_full, join, nodes, nodes_do, quote};
+use crate::overview::{GroupSeen, NodeSeen, Overview};
 
 /// The number of broken links that a cause names.
 const LINKS_NAMED_MAX: usize = 3;
 
-/// The label of the only symptom that never explains the trouble of a group.
+/// The label of the symptom that is explained for each node separately.
 const WRONG_CLOCK: &str = "wrong_clock";
 
 /// The label of the symptom of a node that refuses all requests.
 const OTHER_CLUSTER: &str = "other_cluster";
 
-const RESTORED_REMEDY: &str = "once the peers have admitted the node, wait; if a group still has no \
-    majority, start all other nodes and run `quicraft finish-restore` on the restored node, which \
-    loses the writes that no connected voter holds";
+/// The reason why a node does not respond, as far as the reporting node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Silence<'a> {
+    Unexplained,
+    /// The node has stopped by itself with this error.
+    Fault(&'a str),
+    /// A handshake has been refused with this label.
+    Refused(&'a str),
+    ShutDown,
+    NeverJoined,
+}
 
-pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
-    let me = overview.node;
-    let mut own = overview.nodes.iter().filter(|node| node.node == me);
-    let is_restored = own.any(|node| node.has_symptom("restored"));
-    let kinds = nodes_by(overview, |it| {
-        let is_joining = it.standing.as_deref() == Some("joining");
-        let is_silent = it.silent.is_some() && (!it.is_hidden || it.refusal.is_some());
-        is_silent.then_some((is_joining, it.is_restarting, it.refusal.as_deref()))
-    });
-    let causes = kinds.into_iter().map(|((is_joining, is_restarting, refusal), ids)| {
-        let (it, is) = if ids.len() == 1 {
-            ("it", "it is")
-        } else {
-            ("them", "they are")
-        };
-        let is_stale = refusal == Some(CloseCode::StaleIncarnation.label());
-        let cause = match refusal {
-            _ if is_stale => Cause::new(
-                nodes_do(&ids, "has", "have") + " come back with an empty or older data directory",
-                "see `quicraft forget` if the data is a copy; if it is lost, ",
+impl<'a> Silence<'a> {
+    fn of(node: &'a NodeSeen) -> Option<Self> {
+        node.silent.as_ref()?;
+        Some(match (&node.refusal, &node.fault) {
+            (Some(label), _) => Self::Refused(label),
+            _ if node.is_hidden => return None,
+            (None, Some(fault)) => Self::Fault(fault),
+            _ if node.standing.as_deref() == Some("joining") => Self::NeverJoined,
+            _ if node.is_restarting => Self::ShutDown,
+            _ => Self::Unexplained,
+        })
+    }
+
+    /// Returns whether a node that is silent for this reason may be lost for good.
+    fn may_be_lost(self) -> bool {
+        matches!(self, Self::Unexplained | Self::Fault(_))
+            || self == Self::Refused(CloseCode::StaleIncarnation.label())
+    }
+
+    /// Returns the cause for the nodes `ids`, which are silent for this reason.
+    fn explain(self, overview: &Overview, ids: &BTreeSet<u64>) -> Cause {
+        let are = nodes_do(ids, "is", "are");
+        let have = nodes_do(ids, "has", "have");
+        let them = if ids.len() == 1 { "it" } else { "them" };
+        match self {
+            Self::Unexplained => Cause::with_step(
+                format!("{are} not responding"),
+                Step::Reconnect { nodes: ids.clone() },
             ),
-            Some(THIS_NODE_IS_STALE) if !is_restored => Cause::new(
-                nodes_do(&ids, "has", "have") + &format!(" missed the restore of node {me}"),
+            Self::Fault(fault) => Cause::new(
+                format!("{have} stopped after a fault: {}", in_full(fault)),
+                format!("fix the cause, and start {them} again"),
+            ),
+            Self::Refused(label) => refused(overview, ids, label),
+            Self::ShutDown => Cause::with_step(
+                format!("{have} shut down, and not restarted yet"),
+                Step::Start { nodes: ids.clone() },
+            ),
+            Self::NeverJoined => Cause::new(
+                format!("{are} being added, but not responding"),
                 format!(
-                    "run `quicraft forget {me}` on {}; see docs/restore-node.md",
-                    nodes(&ids)
+                    "start {them} at the recorded address, or undo the addition with `quicraft remove`"
                 ),
             ),
-            Some(THIS_NODE_IS_STALE) => Cause::new(
-                nodes_do(&ids, "refuses", "refuse") + &format!(" node {me}, whose data is outdated"),
-                format!(
-                    "replace node {me}, or run `quicraft forget {me}` on {}; see docs/restore-node.md",
-                    nodes(&ids)
-                ),
-            ),
-            Some(code) if code == CloseCode::MissedRestore.label() => Cause::new(
-                format!("node {me} has missed the restore of {}", nodes(&ids)),
-                format!("run `quicraft forget` for {it} on node {me}; see docs/restore-node.md"),
-            ),
-            Some(code) => failed_handshake(me, &ids, code),
-            None if is_joining => Cause::new(
-                nodes_do(&ids, "is", "are") + " being added, but not responding",
-                format!("start {it} at the recorded address, or undo the addition with `quicraft remove`"),
-            ),
-            None if is_restarting => Cause::new(
-                nodes_do(&ids, "has", "have") + " shut down, and not restarted yet",
-                format!("start {it} again"),
-            ),
-            None => Cause::new(
-                nodes_do(&ids, "is", "are") + " not responding",
-                format!("start {it} or check the network; if {is} lost for good, "),
-            ),
-        };
-        let silent = overview.nodes.iter().filter(|it| ids.contains(&it.node));
-        let details =
-            silent.filter_map(|it| Some(format!("node {}: {}", it.node, it.silent.as_ref()?)));
-        Cause {
-            details: details.collect(),
-            may_be_lost: is_stale || refusal.is_none() && !is_joining && !is_restarting,
-            is_silence: true,
-            nodes: ids.clone(),
-            ..cause.affecting(Effect::Unready, &ids)
         }
-    });
+    }
+}
+
+/// Returns one cause for each reason why some nodes do not respond.
+pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
+    let causes = nodes_by(overview, Silence::of)
+        .into_iter()
+        .map(|(silence, ids)| {
+            let silent = overview
+                .nodes
+                .iter()
+                .filter(|node| ids.contains(&node.node));
+            let details = silent
+                .filter_map(|node| Some(format!("node {}: {}", node.node, node.silent.as_ref()?)));
+            Cause {
+                details: details.collect(),
+                may_be_lost: silence.may_be_lost(),
+                is_silence: true,
+                nodes: ids.clone(),
+                ..silence
+                    .explain(overview, &ids)
+                    .affecting(Effect::Unready, &ids)
+            }
+        });
     causes.collect()
+}
+
+/// Returns the cause for the nodes `ids`, which refuse the reporting node or are refused by it with `label`.
+fn refused(overview: &Overview, ids: &BTreeSet<u64>, label: &str) -> Cause {
+    let me = overview.node;
+    let have = nodes_do(ids, "has", "have");
+    let responding = || overview.nodes.iter().filter(|node| node.silent.is_none());
+    if label == CloseCode::StaleIncarnation.label() {
+        let step = Step::Forget {
+            nodes: ids.clone(),
+            on: responding().map(|node| node.node).collect(),
+        };
+        return Cause::with_step(
+            format!("{have} come back with an empty or older data directory"),
+            step,
+        );
+    }
+    if label == CloseCode::MissedRestore.label() {
+        let step = Step::Forget {
+            nodes: ids.clone(),
+            on: [me].into(),
+        };
+        return Cause::with_step(
+            format!("node {me} has missed the restore of {}", nodes(ids)),
+            step,
+        );
+    }
+    if label != THIS_NODE_IS_STALE {
+        return failed_handshake(me, ids, label);
+    }
+    let text = if responding().any(|node| node.node == me && node.has_symptom("restored")) {
+        format!(
+            "{} node {me}, whose data is outdated",
+            nodes_do(ids, "refuses", "refuse")
+        )
+    } else {
+        format!("{have} missed the restore of node {me}")
+    };
+    Cause::with_step(
+        text,
+        Step::Forget {
+            nodes: [me].into(),
+            on: ids.clone(),
+        },
+    )
 }
 
 /// Returns the cause for the nodes `ids`, whose handshakes with the node `me` fail with `code`.
@@ -127,15 +188,16 @@ fn outnumbered(ids: &BTreeSet<u64>) -> String {
 }
 
 /// Returns the problems that the nodes report about themselves.
-pub(super) fn symptoms(overview: &Overview) -> Vec<Cause> {
+pub(super) fn symptoms(overview: &Overview, outage: &Outage<'_>) -> Vec<Cause> {
     let mut by_reason = BTreeMap::<&str, Vec<(&NodeSeen, &Symptom)>>::new();
     for node in &overview.nodes {
         let has_bad_disk = node.has_symptom("low_disk_space") || node.has_symptom("disk_stalled");
-        // These only follow from other problems.
+        // These only follow from other problems, or are explained elsewhere.
         let is_effect = |it: &Symptom| match &*it.reason {
             "no_quorum" | "peers_low_on_space" => true,
             "catching_up" => has_bad_disk,
-            _ => false,
+            "starting" => overview.awaiting_addition.contains_key(&node.node),
+            label => is_warning(label),
         };
         let symptoms = node.vitals.iter().flat_map(|it| &it.symptoms);
         for symptom in symptoms.filter(|it| !is_effect(it) && it.reason != WRONG_CLOCK) {
@@ -149,21 +211,26 @@ pub(super) fn symptoms(overview: &Overview) -> Vec<Cause> {
         let ids = BTreeSet::from_iter(reports.iter().map(|it| it.0.node));
         let groups = BTreeSet::from_iter(reports.iter().flat_map(|it| it.1.groups.iter().cloned()));
         let details = reports.iter().filter(|it| !it.1.detail.is_empty());
-        let first = details.clone().next().map(|it| quote(&it.1.detail));
-        let (mut cause, effect) = explain(reason, &ids, &first.unwrap_or_default());
+        let first = details
+            .clone()
+            .next()
+            .map_or("", |(_, symptom)| &symptom.detail);
+        let (mut cause, effect) = match reason {
+            "restored" => (restored(&ids, outage), Effect::Unwell),
+            _ => explain(reason, &ids, first),
+        };
         match groups.is_empty() {
             true => cause = cause.affecting(effect, &ids),
             false => groups
                 .iter()
                 .for_each(|it| cause.effects.add_group(effect, it)),
         }
-        if reason == "low_disk_space" {
-            for group in &overview.groups {
-                let verdict = group.verdict();
-                if verdict.is_served() && !verdict.can_commit_without(&|it| ids.contains(&it)) {
-                    cause.effects.add_group(Effect::RefusingData, &group.name);
-                }
-            }
+        for group in overview
+            .groups
+            .iter()
+            .filter(|group| refuses_data(group, reason, &ids))
+        {
+            cause.effects.add_group(Effect::RefusingData, &group.name);
         }
         let details = details.map(|(node, it)| format!("node {}: {}", node.node, it.detail));
         Cause {
@@ -176,8 +243,37 @@ pub(super) fn symptoms(overview: &Overview) -> Vec<Cause> {
     causes.collect()
 }
 
-/// Returns the cause for a health reason of the nodes `ids`, and its direct effect.
-fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
+/// Returns whether `group` refuses new data, because the nodes `ids` have the health reason `reason`.
+fn refuses_data(group: &GroupSeen, reason: &str, ids: &BTreeSet<u64>) -> bool {
+    if !matches!(reason, "low_disk_space" | "low_inodes") {
+        return false;
+    }
+    let verdict = group.verdict();
+    // A node warns of its inodes long before it refuses data.
+    let is_below_reserve = |node| {
+        verdict
+            .voters
+            .iter()
+            .any(|voter| voter.node == node && voter.is_low_on_space)
+    };
+    let is_full =
+        |node| ids.contains(&node) && (reason == "low_disk_space" || is_below_reserve(node));
+    verdict.is_served() && !verdict.can_commit_without(&is_full)
+}
+
+fn restored(ids: &BTreeSet<u64>, outage: &Outage<'_>) -> Cause {
+    let text = nodes_do(ids, "has", "have") + " been restored from a copy, and may not vote yet";
+    Cause {
+        text,
+        advice: outage.advice_for_restored(),
+        ..Cause::default()
+    }
+}
+
+/// Returns the cause for a health reason of the nodes `ids`, and its direct effect. `error` is the detail
+/// that the first of them reports.
+fn explain(reason: &str, ids: &BTreeSet<u64>, error: &str) -> (Cause, Effect) {
+    let detail = quote(error);
     let named = nodes(ids);
     let (are, have) = (nodes_do(ids, "is", "are"), nodes_do(ids, "has", "have"));
     let (text, remedy, effect) = match reason {
@@ -190,6 +286,16 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
             format!("{are} low on disk space"),
             "delete data or enlarge the disk; see docs/runbook/full-disk.md",
             Effect::Filling,
+        ),
+        "low_inodes" => (
+            format!("{are} running out of inodes: {detail} are in use"),
+            "delete the small files of other programs from the disk; see docs/runbook/full-disk.md",
+            Effect::Filling,
+        ),
+        "cannot_open" => (
+            format!("replicas cannot be opened on {named}: {}", in_full(error)),
+            "fix the cause and restart the node, or run `quicraft rebuild` if the group has a leader",
+            Effect::Degraded,
         ),
         "group_failed" => (
             format!("replicas have failed on {named}: {detail}"),
@@ -225,13 +331,8 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, detail: &str) -> (Cause, Effect) {
         ),
         "starting" => (
             format!("{are} starting: {detail}"),
-            "wait; if this lasts, see docs/runbook/not-ready.md",
+            "correct any setting that this names, or else wait; if this lasts, see docs/runbook/not-ready.md",
             Effect::Unready,
-        ),
-        "restored" => (
-            format!("{have} been restored from a copy, and may not vote yet"),
-            RESTORED_REMEDY,
-            Effect::Unwell,
         ),
         "stopping" => (
             format!("{are} stopping"),

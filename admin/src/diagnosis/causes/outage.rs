@@ -1,0 +1,232 @@
+//! Chooses the way out of an outage from the state of all nodes, and not from each cause alone.
+//!
+//! A step that loses writes is advised only if the groups would lack a majority even after every node that
+//! is expected back has returned. If fixing a running node would do instead, that comes first.
+
+use std::collections::BTreeSet;
+
+use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
+use quicraft_transport::close::CloseCode;
+
+use super::Cause;
+use crate::diagnosis::{Advice, Step};
+use crate::overview::{GroupSeen, NodeSeen, Overview};
+
+/// The nodes that do not take part in the cluster at the moment.
+#[derive(Clone)]
+pub(super) struct Outage<'a> {
+    overview: &'a Overview,
+    /// The nodes that may be lost for good.
+    doubtful: BTreeSet<u64>,
+    /// The nodes that are being restarted, or that run and are only refused.
+    returning: BTreeSet<u64>,
+    /// The nodes that are connected, but do not vote because they were restored.
+    restored: BTreeSet<u64>,
+    /// The nodes that respond, but have replicas that do not work until an operator has fixed them.
+    broken: BTreeSet<u64>,
+}
+
+/// The health reasons of the [broken](Outage::broken) nodes.
+const BREAKAGES: [&str; 3] = ["cannot_open", "group_failed", "disk_stalled"];
+
+/// Returns `verdict` as it would be if the replicas on `nodes` worked.
+pub(super) fn revived(verdict: &GroupVerdict, nodes: impl Fn(u64) -> bool) -> GroupVerdict {
+    let mut verdict = verdict.clone();
+    for voter in &mut verdict.voters {
+        if nodes(voter.node) {
+            *voter = Voter::new(voter.node, VoterState::Working);
+        }
+        voter.unlinked.retain(|&peer| !nodes(peer));
+    }
+    verdict
+}
+
+impl<'a> Outage<'a> {
+    /// Describes the outage that has the causes `silences`.
+    pub(super) fn new(overview: &'a Overview, silences: &[Cause]) -> Self {
+        let nodes_of = |may_be_lost| {
+            let causes = silences
+                .iter()
+                .filter(move |cause| cause.may_be_lost == may_be_lost);
+            causes.flat_map(|cause| cause.nodes.iter().copied())
+        };
+        let with_symptom = |reason| {
+            let nodes = overview.nodes.iter();
+            nodes
+                .filter(move |node| node.has_symptom(reason))
+                .map(|node| node.node)
+        };
+        let restored: BTreeSet<_> = with_symptom("restored").collect();
+        // A node that is still opening its replicas has not shown yet what it holds.
+        let opening = with_symptom("starting").filter(|&node| lacks_replica(overview, node));
+        Self {
+            overview,
+            doubtful: nodes_of(true).collect(),
+            returning: nodes_of(false)
+                .chain(opening)
+                .chain(with_symptom("stopping"))
+                .collect(),
+            restored,
+            broken: BREAKAGES.into_iter().flat_map(with_symptom).collect(),
+        }
+    }
+
+    fn unserved(&self) -> impl Iterator<Item = &'a GroupSeen> + use<'a> {
+        self.overview
+            .groups
+            .iter()
+            .filter(|group| !group.is_served())
+    }
+
+    /// Returns whether only the doubtful nodes could give `group` its majority back.
+    fn depends_on_doubtful(&self, group: &GroupSeen) -> bool {
+        let expected = revived(&group.verdict(), |node| self.returning.contains(&node));
+        !expected.can_commit()
+            && revived(&expected, |node| self.doubtful.contains(&node)).is_served()
+    }
+
+    /// Returns the broken nodes that vote in a group that is down.
+    fn needed_broken(&self) -> BTreeSet<u64> {
+        let voters = self
+            .unserved()
+            .flat_map(|group| group.verdict().voters.clone());
+        let down = voters.filter(|voter| voter.state == VoterState::Down);
+        &down.map(|voter| voter.node).collect() & &self.broken
+    }
+
+    /// Returns whether `group` needs a restored voter even after the expected nodes have returned.
+    fn depends_on_restored(&self, group: &GroupSeen) -> bool {
+        let expected = revived(&group.verdict(), |node| self.returning.contains(&node));
+        let is_restored = |node| self.restored.contains(&node);
+        expected.voters.iter().any(|voter| is_restored(voter.node))
+            && !expected.can_commit_without(&is_restored)
+    }
+
+    /// Returns the same outage, in which the nodes with outdated data return unless they are among `nodes`.
+    /// Such a node is running, and has its own finding for the case that its data is lost.
+    fn expecting_outdated_except(&self, nodes: &BTreeSet<u64>) -> Self {
+        let mut outage = self.clone();
+        for node in &self.overview.nodes {
+            if node.refusal.as_deref() == Some(CloseCode::StaleIncarnation.label())
+                && !nodes.contains(&node.node)
+                && outage.doubtful.remove(&node.node)
+            {
+                outage.returning.insert(node.node);
+            }
+        }
+        outage
+    }
+
+    /// Adds the steps for the case that the `nodes` of one cause are lost for good.
+    pub(super) fn add_steps_if_lost(&self, advice: &mut Advice, nodes: &BTreeSet<u64>) {
+        self.expecting_outdated_except(nodes)
+            .add_steps(advice, nodes);
+    }
+
+    fn add_steps(&self, advice: &mut Advice, nodes: &BTreeSet<u64>) {
+        let lost_groups = || {
+            self.unserved()
+                .filter(|group| self.depends_on_doubtful(group))
+        };
+        let is_departing = |node: &NodeSeen| node.is_departing && nodes.contains(&node.node);
+        let is_down = self.unserved().next().is_some();
+        let last = if lost_groups().any(|group| group.name == GroupName::meta()) {
+            Step::Recover
+        } else if lost_groups().next().is_some() {
+            Step::Repair {
+                nodes: self.doubtful.clone(),
+            }
+        } else if self.overview.nodes.iter().any(is_departing) {
+            Step::other("follow the removal with `quicraft operations`")
+        } else {
+            Step::Replace {
+                nodes: nodes.clone(),
+            }
+        };
+        // While a group is down, every step depends on all the nodes that might still bring it back.
+        advice.lost = if is_down {
+            self.doubtful.clone()
+        } else {
+            nodes.clone()
+        };
+        if is_down && !self.returning.is_empty() {
+            advice.if_lost.push(Step::Await {
+                nodes: self.returning.clone(),
+            });
+        }
+        let broken = self.needed_broken();
+        if !broken.is_empty() {
+            advice.if_lost.push(Step::Fix { nodes: broken });
+        }
+        if self.unserved().any(|group| self.depends_on_restored(group)) && last != Step::Recover {
+            advice.if_lost.push(Step::FinishRestore {
+                on: self.restored.clone(),
+            });
+        }
+        advice.if_lost.push(last);
+    }
+
+    /// Returns the advice for the nodes that have been restored.
+    pub(super) fn advice_for_restored(&self) -> Advice {
+        if let Some(step) = self.readmission() {
+            return step.into();
+        }
+        if self.unserved().next().is_none() {
+            let text = "wait until the node has caught up; if a peer still refuses it, run `quicraft forget` there";
+            return Step::other(text).into();
+        }
+        for absent in [&self.returning, &self.doubtful] {
+            let nodes = absent - &self.restored;
+            if !nodes.is_empty() {
+                return Step::Await { nodes }.into();
+            }
+        }
+        let finish = Step::FinishRestore {
+            on: self.restored.clone(),
+        };
+        let broken = self.needed_broken();
+        if broken.is_empty() {
+            return finish.into();
+        }
+        Advice {
+            step: Step::Fix {
+                nodes: broken.clone(),
+            },
+            lost: broken,
+            if_lost: vec![finish],
+        }
+    }
+
+    /// Returns the step that lets a restored node in on the responding nodes that have no link to it.
+    fn readmission(&self) -> Option<Step> {
+        let responding = || {
+            self.overview
+                .nodes
+                .iter()
+                .filter(|node| node.silent.is_none())
+        };
+        let mut restored = responding().filter(|node| self.restored.contains(&node.node));
+        restored.find_map(|restored| {
+            let is_unlinked = |peer: &&NodeSeen| {
+                peer.unlinked.contains(&restored.node) || restored.unlinked.contains(&peer.node)
+            };
+            let on: BTreeSet<_> = responding()
+                .filter(is_unlinked)
+                .map(|peer| peer.node)
+                .collect();
+            (!on.is_empty()).then(|| Step::Forget {
+                nodes: [restored.node].into(),
+                on,
+            })
+        })
+    }
+}
+
+/// Returns whether `node` is a voter of a group in which its replica does not run.
+fn lacks_replica(overview: &Overview, node: u64) -> bool {
+    overview.groups.iter().any(|group| {
+        let verdict = group.verdict();
+        let mut impaired = verdict.impaired();
+        impaired.any(|voter| voter.node == node && voter.state == VoterState::Down)
+    })
+}
