@@ -19,7 +19,9 @@ async fn node_keeps_its_files_and_probes_when_clients_use_up_its_descriptors() {
         retry quicraft transfer notes/0 1
         curl -sS --fail -X PUT --data hello 'http://127.0.0.1:8002/notes/n[1-20]'
         quicraft backup --out backup
-        retry quicraft status --check
+        warns() { quicraft status > status; grep 'Node 1 is running out of file descriptors' status; }
+        has_no_other_problem() { warns && [ "$(grep -c '^- ' status)" = 1 ]; }
+        retry has_no_other_problem
         kill -0 $node
         if grep 'ERROR quicraft\|panicked' node-1/log; then exit 1; fi
     "#;

@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quicraft_identity::NodeIdentity;
-use quicraft_storage::Storage;
 use quicraft_storage::log_store::LogStoreOptions;
-use quicraft_transport::StoppedIncarnation;
+use quicraft_storage::restart::{LostFile, RestartCheck, check_access};
+use quicraft_storage::{DiskWatch, Storage};
+use quicraft_transport::folder_lock::INCARNATION;
+use quicraft_transport::{IncarnationError, StoppedIncarnation, TransportHandle};
 
 use crate::Error;
 use crate::error::Problem;
@@ -57,6 +59,32 @@ impl DataDirectory {
             make_private(&directory).map_err(Error::io("create", &directory))?;
         }
         Ok(storage)
+    }
+
+    /// Makes `disk` check the files in the incarnation's directory, and write lost ones again. That is safe,
+    /// because [`open`](Self::open) refuses a member without its log. This function blocks.
+    pub(super) fn add_check(
+        &self,
+        disk: &DiskWatch,
+        transport: TransportHandle,
+    ) -> Result<RestartCheck, Error> {
+        // The transport restores only the files that it has read or written.
+        transport.kept(OWNER)?;
+        let directory = self.incarnation();
+        Ok(disk
+            .restart_checks()
+            .add(None, move || match transport.restore_files() {
+                Ok(()) => check_access(&directory)
+                    .and_then(|()| check_access(&directory.join(INCARNATION))),
+                Err(IncarnationError::Changed(path)) => {
+                    Err(LostFile::new(path, "has been changed by another program"))
+                }
+                Err(IncarnationError::Io { path, source, .. }) => Err(LostFile::new(
+                    path,
+                    format!("is lost, and cannot be written again: {source}"),
+                )),
+                Err(_) => Ok(()),
+            }))
     }
 }
 

@@ -7,7 +7,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join, join_all};
 use quicraft_manager::RaftManager;
 use quicraft_storage::StorageError;
-use quicraft_transport::Transport;
+use quicraft_storage::restart::RestartCheck;
+use quicraft_transport::{Transport, TransportHandle};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +26,8 @@ pub(super) struct Parts {
     pub(super) transport: Option<Transport>,
     pub(super) manager: RaftManager,
     pub(super) host: Arc<Host>,
+    /// The periodic check of the files in the incarnation's directory, unless a simulator owns those.
+    pub(super) file_check: Option<RestartCheck>,
     /// The files from which the credentials were loaded, if there are any.
     #[cfg(feature = "admin")]
     pub(super) credential_files: Option<quicraft_identity::CredentialFiles>,
@@ -35,12 +38,14 @@ pub(super) struct Parts {
 /// Controls the task that owns a node's parts. Dropping this value shuts the node down.
 pub(super) struct Lifecycle {
     stop: CancellationToken,
+    transport: TransportHandle,
     stopped: Shared<BoxFuture<'static, Result<(), Error>>>,
 }
 
 impl Lifecycle {
     pub(super) fn start(parts: Parts) -> Self {
         let stop = CancellationToken::new();
+        let transport = parts.manager.transport().clone();
         let requested = stop.clone().cancelled_owned();
         let task = tokio::spawn(async move {
             requested.await;
@@ -49,6 +54,7 @@ impl Lifecycle {
         let stopped = task.map(|joined| joined.map_err(|it| Error::new(ErrorKind::Stopped, it))?);
         Self {
             stop,
+            transport,
             stopped: stopped.boxed().shared(),
         }
     }
@@ -60,11 +66,16 @@ impl Lifecycle {
         fatal: impl Future<Output = Error> + Send + 'static,
     ) {
         let stop = self.stop.clone();
-        tokio::spawn(async move {
+        let transport = self.transport.clone();
+        self.transport.task_owner().spawn(async move {
             // A shutdown itself makes `fatal` return.
             let error = stop.run_until_cancelled(fatal).await;
             if let Some(error) = error.filter(|_| !stop.is_cancelled()) {
                 host.report(&error);
+                // A node that an operator has removed has no fault.
+                if error.kind() != ErrorKind::Stopped {
+                    transport.set_fault(&format!("{error:#}"));
+                }
                 drop(host.stopped.set(error));
                 stop.cancel();
             }
@@ -73,6 +84,7 @@ impl Lifecycle {
 
     /// Runs `work` until the node shuts down.
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let work = self.transport.task_owner().own(work);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(work));
     }
 
@@ -117,6 +129,7 @@ impl Parts {
         #[cfg(feature = "admin")]
         drop(self.tools);
         let closed = self.host.storage.close().await;
+        drop(self.file_check);
         if let Some(transport) = self.transport {
             transport.shutdown(CLOSE_TIMEOUT).await;
         }

@@ -362,6 +362,12 @@ impl Node {
         Ok(set.await?)
     }
 
+    /// Returns the watch of this node's disk. This method is for Quicraft's own tests and is not a stable API.
+    #[doc(hidden)]
+    pub fn disk(&self) -> &quicraft_storage::DiskWatch {
+        self.host().storage.log().disk()
+    }
+
     /// Returns the manager that runs this node's Raft groups.
     pub fn manager(&self) -> &RaftManager {
         &self.0.manager

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quicraft_manager::{Group, GroupName};
 use quicraft_storage::LogSizes;
+use quicraft_storage::restart::RestartCheck;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -29,6 +30,8 @@ pub(crate) struct Replica {
     pub(crate) waiters: Arc<Waiters>,
     /// The task that does the replica's background work, and reports a failure.
     pub(crate) _task: AbortOnDropHandle<()>,
+    /// The periodic check of the files of a durable state.
+    pub(super) _file_check: Option<RestartCheck>,
 }
 
 impl Replica {

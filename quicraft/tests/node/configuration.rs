@@ -11,10 +11,10 @@ use crate::file_state::FileState;
 use crate::{Counters, assert_error, cluster, count, counters, increment, shard};
 
 /// A directory with the certificates of nodes 1 and 2.
-struct Site(TempDir, Authority);
+pub(crate) struct Site(pub(crate) TempDir, Authority);
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let authority = Authority::new(ClusterName::new("site.test").unwrap()).unwrap();
         for (id, name) in [(1, "node-1"), (2, "node-2")] {
@@ -32,7 +32,7 @@ impl Site {
     }
 
     /// Returns the settings of a node that forms a cluster on its own.
-    fn node(&self, id: u64) -> NodeBuilder {
+    pub(crate) fn node(&self, id: u64) -> NodeBuilder {
         counters(Node::builder(self.0.path().join("data")))
             .credentials(self.0.path().join(format!("node-{id}")))
             .members([(id, "127.0.0.1:7001")])

@@ -17,6 +17,8 @@ mod isolation;
 mod job_queue;
 mod jobs;
 mod limits;
+#[cfg(unix)]
+mod lost_files;
 #[path = "../../examples/notes.rs"]
 #[expect(dead_code, reason = "the example has its own entry point")]
 mod notes;
@@ -33,6 +35,8 @@ mod sql;
 #[expect(dead_code, reason = "the example has its own entry point")]
 mod sqlite;
 mod stalled_callers;
+mod status;
+mod tasks;
 mod time;
 mod waiting;
 mod waiting_queries;
@@ -40,6 +44,8 @@ mod waiting_queries;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quicraft::admin::diagnosis::{Diagnosis, Severity};
+use quicraft::admin::overview::Overview;
 use quicraft::manager::{GroupAction, GroupName};
 use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, Shard, StateMachine, StreamingStateMachine};
@@ -151,4 +157,25 @@ async fn eventually(condition: impl Fn() -> bool) {
         assert!(Instant::now() < deadline, "the condition does not hold");
         sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Waits until the status that `node` serves meets `condition`, and returns it.
+async fn diagnosis_when(node: &Node, condition: impl Fn(&Diagnosis) -> bool) -> Diagnosis {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let overview = Overview::collect(node.manager(), Instant::now() + Duration::from_secs(5));
+        let diagnosis = Diagnosis::of(&overview.await.unwrap());
+        if condition(&diagnosis) {
+            return diagnosis;
+        }
+        assert!(Instant::now() < deadline, "{diagnosis:#?}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Returns whether `diagnosis` is not OK, and has `text` in the cause or the details of a finding.
+fn warns_of(diagnosis: &Diagnosis, text: &str) -> bool {
+    let findings = diagnosis.findings.iter();
+    let mut texts = findings.flat_map(|finding| finding.details.iter().chain([&finding.cause]));
+    diagnosis.severity != Severity::Ok && texts.any(|part| part.contains(text))
 }
