@@ -26,6 +26,24 @@ pub enum RiskyAction {
     Repair(Repair),
     /// Does nothing until the absent node returns or is replaced.
     Wait,
+    /// Does exactly what the status advises, until the status is OK.
+    Obey(Casualties),
+}
+
+/// The nodes that an [obedient](RiskyAction::Obey) operator has to bring back, as disjoint bit sets.
+///
+/// The crashed, stopped and lost nodes together must be at most two, so that each shard keeps a running
+/// replica. The lost nodes must be a minority.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Casualties {
+    /// The nodes that have crashed, and can be started again.
+    pub crashed: u64,
+    /// The nodes that have been shut down gracefully.
+    pub stopped: u64,
+    /// The nodes that have been started on their latest copies.
+    pub restored: u64,
+    /// The nodes that are lost for good.
+    pub lost: u64,
 }
 
 /// A restore of any number of nodes.

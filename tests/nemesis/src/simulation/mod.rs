@@ -31,7 +31,7 @@ mod view;
 
 pub use self::impairment::Impairment;
 pub use self::large::grow_and_lose_a_zone;
-pub use self::mistake::{Absence, Mistake, Repair, Restore, RiskyAction, StateDamage};
+pub use self::mistake::{Absence, Casualties, Mistake, Repair, Restore, RiskyAction, StateDamage};
 pub use self::play::Simulation;
 pub use self::report::Report;
 pub use self::schedule::{Disaster, Fault, LastingFault, Outage, Place, Remedy, Schedule, Step};

@@ -2,7 +2,7 @@
 
 use quicraft_nemesis::cluster::{Durability, Features, Preset};
 use quicraft_nemesis::simulation::{
-    Absence, Kind, Mistake, Repair, Report, Restore, RiskyAction, StateDamage, Step,
+    Absence, Casualties, Kind, Mistake, Repair, Report, Restore, RiskyAction, StateDamage, Step,
 };
 
 use crate::scenarios::{case, launcher};
@@ -129,4 +129,51 @@ fn backup_from_before_a_repair_does_not_displace_the_survivor_of_the_next() {
     let report = play(5, with_factor(), &steps);
     assert_eq!(count(&report, "careless repairs"), 2);
     assert_eq!(count(&report, "permitted losses"), 1);
+}
+
+/// Plays a run in which the operator follows the status. Node 3 is copied first.
+fn obey(nodes: u64, features: Features, casualties: Casualties) -> Report {
+    let mistake = Mistake {
+        action: RiskyAction::Obey(casualties),
+        absence: None,
+        damage: None,
+    };
+    let steps = [(0, Step::CopyNode(3)), (2, Step::Mistake(mistake))];
+    let report = play(nodes, features, &steps);
+    assert_eq!(count(&report, "statuses obeyed"), 1);
+    report
+}
+
+#[test]
+fn advice_for_a_lost_and_a_stopped_node_loses_nothing() {
+    let casualties = Casualties {
+        lost: 0b001,
+        stopped: 0b010,
+        ..Casualties::default()
+    };
+    let report = obey(3, Features::default(), casualties);
+    assert_eq!(count(&report, "replaced"), 1);
+}
+
+#[test]
+fn advice_for_a_restored_and_a_crashed_node_loses_nothing() {
+    let casualties = Casualties {
+        crashed: 0b001,
+        restored: 0b100,
+        ..Casualties::default()
+    };
+    let report = obey(3, Features::default(), casualties);
+    assert_eq!(count(&report, "nodes restored"), 1);
+    assert_eq!(count(&report, "permitted losses"), 0);
+}
+
+#[test]
+fn advice_for_a_restored_and_a_lost_node_keeps_the_writes_of_the_third() {
+    let casualties = Casualties {
+        lost: 0b001,
+        restored: 0b100,
+        ..Casualties::default()
+    };
+    let report = obey(3, Features::default(), casualties);
+    assert_eq!(count(&report, "replaced"), 1);
 }

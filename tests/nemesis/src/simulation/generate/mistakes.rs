@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use super::Generator;
-use crate::simulation::mistake::{Absence, Mistake, Repair, Restore, RiskyAction, StateDamage};
+use crate::simulation::mistake::{
+    Absence, Casualties, Mistake, Repair, Restore, RiskyAction, StateDamage,
+};
 use crate::simulation::schedule::Step;
 
 /// The number of mistakes in a run. The later ones meet the copies and backups from before the
@@ -47,6 +49,39 @@ impl Generator {
             self.step(period * (number + 1), Step::Mistake(mistake));
             self.close_fault();
         }
+        self.obedience(period * MISTAKES);
+    }
+
+    /// Takes nodes away in several ways at once, soon after the time `from`. An obedient operator then has to
+    /// bring the cluster back.
+    fn obedience(&mut self, from: Duration) {
+        let can_repair = self.features.has_repair && self.nodes >= 5;
+        let lost = self.rng.random_range(0..=if can_repair { 2 } else { 1 });
+        let crashed = self.rng.random_range(0..=2 - lost);
+        let stopped = self.rng.random_range(0..=2 - lost - crashed);
+        let restored = self.rng.random_range(0..=2);
+
+        let mut nodes: Vec<_> = (1..=self.nodes).collect();
+        nodes.shuffle(&mut self.rng);
+        let mut nodes = nodes.into_iter();
+        let mut take = |count| nodes.by_ref().take(count).map(|node| 1 << (node - 1)).sum();
+        let casualties = Casualties {
+            lost: take(lost),
+            crashed: take(crashed),
+            stopped: take(stopped),
+            restored: take(restored),
+        };
+        let copied = (1..=self.nodes).filter(|node| casualties.restored & (1 << (node - 1)) != 0);
+        for (position, node) in (1..).zip(copied) {
+            self.step(from + COPY_INTERVAL * position, Step::CopyNode(node));
+        }
+        let mistake = Mistake {
+            action: RiskyAction::Obey(casualties),
+            absence: None,
+            damage: None,
+        };
+        self.step(from + COPY_INTERVAL * 5, Step::Mistake(mistake));
+        self.close_fault();
     }
 
     pub(super) fn copy_node(&mut self) {
@@ -120,6 +155,7 @@ impl Generator {
         let is_damaged = match action {
             RiskyAction::Wait | RiskyAction::SetFactor(_) => self.rng.random_ratio(7, 8),
             RiskyAction::Restore(_) | RiskyAction::Repair(_) => self.rng.random_ratio(1, 3),
+            RiskyAction::Obey(_) => false,
         };
         let damage = is_damaged.then(|| StateDamage {
             group: self.rng.random_range(0..self.groups),

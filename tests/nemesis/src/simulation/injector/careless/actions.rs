@@ -25,7 +25,7 @@ const BACKUP_ATTEMPTS: u32 = 4;
 
 impl Incident<'_> {
     /// Returns the nodes that currently stand for those in a bit set of bootstrap nodes.
-    fn nodes_in(&self, set: u64) -> BTreeSet<u64> {
+    pub(super) fn nodes_in(&self, set: u64) -> BTreeSet<u64> {
         let cluster = &self.injector.cluster;
         let chosen = (1..=cluster.plan().nodes).filter(|node| set & (1 << (node - 1)) != 0);
         chosen.map(|node| cluster.current(node)).collect()
@@ -97,10 +97,7 @@ impl Incident<'_> {
         }
     }
 
-    /// Starts the nodes on their copies, and follows `docs/restore-node.md` without waiting for them to
-    /// catch up.
-    pub(super) async fn restore(&mut self, restore: Restore) -> Result<(), Violated> {
-        self.probe().await?;
+    pub(super) fn start_on_copies(&mut self) {
         for (&node, &copy) in &self.restored {
             self.trace
                 .record(format_args!("node {node} is restored from copy {copy}"));
@@ -109,6 +106,13 @@ impl Incident<'_> {
             self.injector.start(node);
             self.injector.repairs.count("nodes restored");
         }
+    }
+
+    /// Starts the nodes on their copies, and follows `docs/restore-node.md` without waiting for them to
+    /// catch up.
+    pub(super) async fn restore(&mut self, restore: Restore) -> Result<(), Violated> {
+        self.probe().await?;
+        self.start_on_copies();
         let finished = self.nodes_in(restore.finished);
         self.probe_for(2 * REACTION).await?;
         if restore.is_hasty {

@@ -5,11 +5,13 @@
 //!
 //! - `circumstances`: the damaged replica and the absent node.
 //! - `actions`: restores, repairs and changes of the factor.
+//! - `obedience`: the steps that the status advises.
 //! - `remedies`: the operator's reactions to what the cluster reports.
 //! - `probes`: the rounds of writes and reads.
 
 mod actions;
 mod circumstances;
+mod obedience;
 mod probes;
 mod remedies;
 
@@ -123,6 +125,7 @@ impl<'a> Incident<'a> {
         match mistake.action {
             RiskyAction::Restore(restore) => incident.choose_copies(restore),
             RiskyAction::Repair(repair) => incident.choose_lost_nodes(repair),
+            RiskyAction::Obey(casualties) => incident.choose_casualties(casualties),
             RiskyAction::SetFactor(_) | RiskyAction::Wait => {}
         }
         incident
@@ -152,6 +155,7 @@ impl<'a> Incident<'a> {
             RiskyAction::SetFactor(factor) => self.set_factor(factor.into()).await?,
             RiskyAction::Repair(repair) => self.repair(repair).await?,
             RiskyAction::Wait => self.probe_for(Duration::ZERO).await?,
+            RiskyAction::Obey(casualties) => self.obey(casualties).await?,
         }
         let contents = self.apply_remedies().await?;
         let promise = if self.may_lose_writes() {
