@@ -56,6 +56,11 @@ pub struct Conditions {
     pub competing_flow: bool,
     /// The largest datagram that the path carries. Default: [`MAX_DATAGRAM_BYTES`].
     pub mtu: usize,
+    /// Whether a send with segmentation offload is accepted and then lost, as with a faulty driver.
+    /// Default: `false`.
+    pub loses_batches: bool,
+    /// Whether datagrams with an ECN mark are lost, as at some firewalls. Default: `false`.
+    pub loses_marked: bool,
 }
 
 impl Default for Conditions {
@@ -73,6 +78,8 @@ impl Default for Conditions {
             queue_bytes: None,
             competing_flow: false,
             mtu: MAX_DATAGRAM_BYTES,
+            loses_batches: false,
+            loses_marked: false,
         }
     }
 }

@@ -131,6 +131,16 @@ impl State {
             counters.too_large += 1;
             return false;
         }
+        let conditions = self.paths.conditions(source.ip(), to.ip());
+        let is_batch = transmit
+            .segment_size
+            .is_some_and(|size| size < transmit.contents.len());
+        if (conditions.loses_batches && is_batch)
+            || (conditions.loses_marked && transmit.ecn.is_some())
+        {
+            self.count_unsent(source, to, transmit.contents.len()).lost += 1;
+            return false;
+        }
         let due_before = self.next_due();
         // Copy the batch once. Its datagrams are slices of that copy.
         let mut rest = Bytes::copy_from_slice(transmit.contents);

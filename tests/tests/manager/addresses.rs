@@ -1,5 +1,8 @@
 //! Nodes find each other after they have moved to new addresses, or missed a membership change.
 
+use quicraft_manager::health::Reason;
+use quicraft_manager::health::limits::LINK_WAIT_MAX;
+
 use super::*;
 
 /// Waits until every running node has recorded the current address of every node.
@@ -191,4 +194,85 @@ async fn node_without_a_leader_refuses_removed_and_unknown_nodes() {
     let standing = cluster.node(3).transport.roster().standing(node_id(4));
     assert_eq!(standing.bars(), Some(CloseCode::Removed));
     assert_eq!(refusal(&cluster, 3, 5), Some("NOT_MEMBER"));
+}
+
+/// Returns the labels of the reasons in the health report of `node`.
+fn reasons(cluster: &ManagedCluster, node: u64) -> Vec<&'static str> {
+    let health = cluster.manager(node).health();
+    health.reasons.iter().map(Reason::label).collect()
+}
+
+/// Protocol rule M22: neither of two nodes that have moved can dial the other, so they ask a third one.
+#[tokio::test(start_paused = true)]
+async fn moved_nodes_find_each_other_through_a_peer_while_their_names_are_cached() {
+    let mut cluster = ManagedCluster::new(ManagedSpec::new(1..=3, 1));
+    cluster.uses_names = true;
+    cluster.begin_all(&[1, 2, 3]).await;
+    cluster.all_formed().await;
+    cluster.names.freeze();
+    for node in [1, 2] {
+        cluster.crash(node);
+        cluster.move_to(node, node + 10);
+        cluster.begin(node).await;
+        let (_, took) = timed(async { until!(cluster.manager(node).health().is_ready()) }).await;
+        assert_below(took, 10 * SECOND);
+    }
+    cluster.crash(3);
+    sleep(ELECTIONS).await;
+    cluster.try_write(1, "served").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_node_is_unready_for_a_limited_time_while_it_lacks_a_link() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    for group in [meta_name(), orders(0)] {
+        cluster.transfer(3, &group, 3).await;
+    }
+    cluster.cut(1, 2);
+    cluster.restart(1).await;
+    sleep(LINK_WAIT_MAX - 5 * SECOND).await;
+    let report = cluster.manager(1).health();
+    assert!(!report.is_ready());
+    assert_says(&report.reasons[0], "no link to node 2");
+    sleep(10 * SECOND).await;
+    assert!(cluster.manager(1).health().is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_node_does_not_wait_for_a_member_that_nobody_reaches() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.crash(2);
+    sleep(ELECTIONS).await;
+    cluster.restart(1).await;
+    let (_, took) = timed(async { until!(cluster.manager(1).health().is_ready()) }).await;
+    assert_below(took, 10 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_with_a_wrong_address_is_reported_until_the_address_is_corrected() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    sleep(30 * SECOND).await;
+    assert_eq!(reasons(&cluster, 1), [""; 0]);
+
+    cluster.begin(4).await;
+    let mistyped = NodeRecord::new(4, [format!("{}:9", cluster.ip(4))]);
+    let (manager, options) = (cluster.manager(1), change());
+    manager
+        .add_node(mistyped, GroupSelection::All, &options)
+        .await
+        .unwrap();
+    sleep(30 * SECOND).await;
+    assert_eq!(reasons(&cluster, 1), ["wrong_address"]);
+    let report = manager.health();
+    assert!(report.is_ready());
+    assert_says(
+        &report.reasons[0],
+        &format!("recorded address {}:9", cluster.ip(4)),
+    );
+
+    manager
+        .change_address(4, cluster.record(4).addresses, &change())
+        .await
+        .unwrap();
+    until!(reasons(&cluster, 1).is_empty());
 }

@@ -18,6 +18,7 @@ mod dialling;
 mod directory;
 mod duplicates;
 mod ends;
+mod filtering_paths;
 mod flood;
 mod forgery;
 mod fuzz;

@@ -157,3 +157,61 @@ fn kv_does_not_need_the_drills() {
         assert_none(uses.map(|(line, _)| source.at(line, "kv must build without the drills")));
     }
 }
+
+/// The number of places in each file that spawn a task directly. Such a task ends with one request, batch or
+/// snapshot, or its result is awaited, or it has been given an owner before.
+const SHORT_TASKS: [(&str, usize); 25] = [
+    ("admin/src/routes/backup.rs", 1),
+    ("manager/src/cluster/inspection/exports.rs", 1),
+    ("manager/src/group/leases.rs", 1),
+    ("manager/src/group/machine_tracker.rs", 1),
+    ("manager/src/group/operations.rs", 1),
+    ("manager/src/group/parked.rs", 1),
+    ("manager/src/group/writes/cycle.rs", 2),
+    ("manager/src/requests/forward/call.rs", 1),
+    ("manager/src/requests/forward/group_queue.rs", 1),
+    ("manager/src/requests/forward/request.rs", 1),
+    ("quicraft/src/node/lifecycle.rs", 2),
+    ("quicraft/src/shard/client.rs", 1),
+    ("quicraft/src/shard/queries/subscriber.rs", 1),
+    ("quicraft/src/shard/session.rs", 1),
+    ("quicraft/src/shard/supervisor.rs", 1),
+    ("storage/src/log_store/completions.rs", 1),
+    ("storage/src/log_store/wakeup.rs", 1),
+    ("storage/src/machine/build.rs", 1),
+    ("storage/src/machine/digest.rs", 1),
+    ("storage/src/machine/durable.rs", 2),
+    ("storage/src/machine/lending.rs", 1),
+    ("storage/src/short_work.rs", 2),
+    ("transport/src/link/lanes/call/client.rs", 1),
+    ("transport/src/task.rs", 3),
+    ("transport/src/task_owner.rs", 1),
+];
+
+/// The drill in `quicraft/tests/node/tasks.rs` covers exactly the tasks that have an owner.
+#[test]
+fn only_short_tasks_are_spawned_without_an_owner() {
+    let is_unowned = |code: &str| {
+        let spawns = [
+            "tokio::spawn(",
+            "detach(",
+            "runtime.spawn(",
+            "runtime().spawn(",
+            "C::spawn(",
+        ];
+        spawns.iter().any(|spawn| code.contains(spawn)) && !code.contains(".own(")
+    };
+    let mut wrong = Vec::new();
+    for source in files_in(&LIBRARIES) {
+        let found = source.code().filter(|(_, code)| is_unowned(code)).count();
+        let listed = SHORT_TASKS.iter().find(|(path, _)| *path == source.path);
+        let allowed = listed.map_or(0, |&(_, count)| count);
+        if found != allowed {
+            wrong.push(format!(
+                "{}: {found} tasks have no owner, and {allowed} are listed as short; use `TaskOwner`",
+                source.path
+            ));
+        }
+    }
+    assert_none(wrong);
+}

@@ -26,6 +26,10 @@ pub enum Impairment {
     ShortQueue(u8),
     /// Sets the maximum datagram size in bytes.
     Mtu(u16),
+    /// Drops every send that uses segmentation offload.
+    LostBatches,
+    /// Drops every datagram that has an ECN mark.
+    LostMarks,
 }
 
 impl Impairment {
@@ -56,6 +60,8 @@ impl Impairment {
                 conditions.queue_bytes = Some(u64::from(kilobytes) * 1_000);
             }
             Self::Mtu(bytes) => conditions.mtu = usize::from(bytes),
+            Self::LostBatches => conditions.loses_batches = true,
+            Self::LostMarks => conditions.loses_marked = true,
         }
     }
 }

@@ -326,6 +326,8 @@ mod tests {
             Impairment::Bandwidth(1),
             Impairment::ShortQueue(1),
             Impairment::Mtu(1),
+            Impairment::LostBatches,
+            Impairment::LostMarks,
         ];
         let schedules =
             (1..=400).map(|seed| SimulationSpec::of(Kind::of(seed), seed).schedule(seed));

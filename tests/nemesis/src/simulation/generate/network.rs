@@ -6,6 +6,16 @@ use super::Generator;
 use crate::simulation::impairment::Impairment;
 use crate::simulation::schedule::Step;
 
+/// The impairments that drop only certain kinds of datagram. QUIC requires 1,200 bytes, and jumbo frames
+/// carry 8,952.
+const FILTERS: [Impairment; 5] = [
+    Impairment::Mtu(1_200),
+    Impairment::Mtu(1_452),
+    Impairment::Mtu(8_952),
+    Impairment::LostBatches,
+    Impairment::LostMarks,
+];
+
 impl Generator {
     pub(super) fn partition(&mut self) {
         let lasts = self.milliseconds(100, 6_000);
@@ -43,8 +53,7 @@ impl Generator {
             5 => Impairment::Corruption(rng.random_range(1..=20)),
             6 => Impairment::Bandwidth(rng.random_range(1..=20)),
             7 => Impairment::ShortQueue(rng.random_range(3..=60)),
-            // QUIC requires 1,200 bytes, and jumbo frames carry 8,952.
-            _ => Impairment::Mtu([1_200, 1_452, 8_952][rng.random_range(0..3)]),
+            _ => FILTERS[rng.random_range(0..FILTERS.len())],
         };
         let pairs: Vec<_> = if rng.random_bool(0.5) {
             let nodes = 1..=self.nodes;
