@@ -295,7 +295,11 @@ impl Simulation {
             if self.spec.kind == Kind::Commands {
                 observer.check_old_releases(&injector.cluster);
             }
-            if Instant::now() >= end {
+            // A slow step may last beyond the end, which must not cost the run its last mistake.
+            let is_due_mistake = |&(at, step): &(Duration, Step)| {
+                matches!(step, Step::Mistake(_)) && begin + at < end
+            };
+            if Instant::now() >= end && !steps.iter().any(is_due_mistake) {
                 return None;
             }
         }

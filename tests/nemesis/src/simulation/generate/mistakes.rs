@@ -52,9 +52,9 @@ impl Generator {
         self.obedience(period * MISTAKES);
     }
 
-    /// Takes nodes away in several ways at once, soon after the time `from`. An obedient operator then has to
+    /// Takes nodes away in several ways at once, after the mistake at the time `at`. An obedient operator then has to
     /// bring the cluster back.
-    fn obedience(&mut self, from: Duration) {
+    fn obedience(&mut self, at: Duration) {
         let can_repair = self.features.has_repair && self.nodes >= 5;
         let lost = self.rng.random_range(0..=if can_repair { 2 } else { 1 });
         let crashed = self.rng.random_range(0..=2 - lost);
@@ -72,15 +72,15 @@ impl Generator {
             restored: take(restored),
         };
         let copied = (1..=self.nodes).filter(|node| casualties.restored & (1 << (node - 1)) != 0);
-        for (position, node) in (1..).zip(copied) {
-            self.step(from + COPY_INTERVAL * position, Step::CopyNode(node));
+        for node in copied {
+            self.step(at, Step::CopyNode(node));
         }
         let mistake = Mistake {
             action: RiskyAction::Obey(casualties),
             absence: None,
             damage: None,
         };
-        self.step(from + COPY_INTERVAL * 5, Step::Mistake(mistake));
+        self.step(at, Step::Mistake(mistake));
         self.close_fault();
     }
 
