@@ -59,7 +59,12 @@ impl Generator {
         let lost = self.rng.random_range(0..=if can_repair { 2 } else { 1 });
         let crashed = self.rng.random_range(0..=2 - lost);
         let stopped = self.rng.random_range(0..=2 - lost - crashed);
-        let restored = self.rng.random_range(0..=2);
+        // Two restored nodes may admit each other, so only a third one that is running can detect them.
+        let running = self.nodes as usize - lost - crashed - stopped;
+        let restored = self
+            .rng
+            .random_range(0..=2)
+            .min(if running > 2 { 2 } else { 1 });
 
         let mut nodes: Vec<_> = (1..=self.nodes).collect();
         nodes.shuffle(&mut self.rng);

@@ -16,7 +16,7 @@ use rand::seq::{IteratorRandom as _, SliceRandom as _};
 use tokio::time::Instant;
 
 use super::{Incident, Violated};
-use crate::cluster::Tail;
+use crate::cluster::{Next, Tail};
 use crate::simulation::injector::STOP;
 use crate::simulation::injector::disaster::REACTION;
 use crate::simulation::injector::members::CHANGE_TIMEOUT;
@@ -200,8 +200,15 @@ impl Incident<'_> {
 
     async fn replace_as_advised(&mut self, by: u64, old: u64, step: &Step) -> Result<(), Violated> {
         if self.is_current(old) {
-            self.injector.renumber(old);
+            let new = self.injector.renumber(old);
             self.injector.repairs.count("replaced");
+            // An operator installs the release that the cluster runs.
+            let version = self.injector.cluster.version(by);
+            if self.injector.cluster.version(new) != version {
+                self.injector.cluster.crash(new, Tail::Kept);
+                self.injector.cluster.prepare(new, Next::Version(version));
+                self.injector.start(new);
+            }
         }
         let cluster = &self.injector.cluster;
         let record = cluster.record(cluster.current(old));
