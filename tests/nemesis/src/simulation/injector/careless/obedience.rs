@@ -27,9 +27,14 @@ const ADVICE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time that the status waits for a node's report.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Returns whether `advice` has steps of its own for the case that the nodes `lost` are lost for good.
+fn has_steps_for(advice: &Advice, lost: &BTreeSet<u64>) -> bool {
+    !advice.if_lost.is_empty() && advice.lost.is_subset(lost)
+}
+
 /// Returns the steps that `advice` gives for the case that exactly the nodes `lost` are lost for good.
 fn steps_of<'a>(advice: &'a Advice, lost: &BTreeSet<u64>) -> &'a [Step] {
-    if !advice.if_lost.is_empty() && advice.lost.is_subset(lost) {
+    if has_steps_for(advice, lost) {
         &advice.if_lost
     } else {
         std::slice::from_ref(&advice.step)
@@ -125,6 +130,10 @@ impl Incident<'_> {
     /// Takes the steps of any one finding that gives the operator something to do.
     async fn follow(&mut self, by: u64, mut diagnosis: Diagnosis) -> Result<(), Violated> {
         diagnosis.findings.shuffle(self.injector.habits.get_mut());
+        // A harmless step would hide a premature one for the lost nodes, so those steps come first.
+        diagnosis
+            .findings
+            .sort_by_key(|finding| !has_steps_for(&finding.advice, &self.lost));
         for finding in &diagnosis.findings {
             let mut has_acted = false;
             for step in steps_of(&finding.advice, &self.lost) {
