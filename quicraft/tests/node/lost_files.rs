@@ -167,7 +167,7 @@ async fn damage_is_reported_or_harmless(kind: &str, damage: Damage, nodes: &[u64
             let error = error.to_string();
             let is_named = |path: &PathBuf| error.contains(path.to_str().unwrap());
             assert!(
-                kind == "raft/log" && damaged.iter().any(is_named),
+                Path::new("raft/log").starts_with(kind) && damaged.iter().any(is_named),
                 "{kind}: {error}"
             );
             return;
