@@ -203,6 +203,9 @@ async fn damage_every_kind(damages: &[Damage], nodes: &[u64]) {
     let cases = kinds
         .iter()
         .flat_map(|kind| damages.iter().map(move |&damage| (kind, damage)));
+    // SQLite maps this file into memory, so emptying it would kill the whole test process.
+    let cases =
+        cases.filter(|(kind, damage)| !(kind.ends_with("-shm") && matches!(damage, Damage::Empty)));
     let run = |(kind, damage): (&String, Damage)| {
         let kind = kind.clone();
         async move { damage_is_reported_or_harmless(&kind, damage, nodes).await }
