@@ -1,12 +1,12 @@
 //! Notices that another program has deleted, emptied or protected the files of a durable state.
 //!
 //! Only the application knows which of its files it needs, and it may delete or empty any of them itself. A
-//! file therefore counts as lost only in ways that a database does not cause:
+//! file therefore counts as lost only in ways that a database rarely causes:
 //!
 //! - It has been deleted while it is still open, which only Linux shows.
 //! - It has been deleted or emptied, and no file with any data is left.
-//! - It has been emptied, although no other file has been written since the previous check. A file that is
-//!   named after another one is exempt, because SQLite empties `db-wal` in that way.
+//! - It has been emptied, although no other file has been written since the previous check. SQLite's truncating
+//!   checkpoint can look the same, and is then reported until the next write.
 //! - Its owner may not read it.
 //!
 //! The files are never opened, because closing one would release the application's POSIX locks on it.
@@ -102,10 +102,7 @@ impl History {
             .iter()
             .filter(|(path, facts)| facts.bytes > 0 && !has_data(path))
         {
-            let is_companion = listing
-                .keys()
-                .any(|other| has_data(other) && is_named_after(path, other));
-            let is_emptied = listing.contains_key(path) && !was_written && !is_companion;
+            let is_emptied = listing.contains_key(path) && !was_written;
             let suspicion = if is_emptied {
                 Suspicion::Emptied
             } else {
@@ -121,11 +118,6 @@ impl History {
             None => Ok(()),
         }
     }
-}
-
-fn is_named_after(path: &Path, other: &Path) -> bool {
-    let name = path.as_os_str().as_encoded_bytes();
-    name.starts_with(other.as_os_str().as_encoded_bytes())
 }
 
 /// Lists the files under `directory`. A directory that is missing counts as empty.
@@ -222,13 +214,6 @@ mod tests {
         );
         assert_eq!(lost_after(&[&[("db", 5)], &[], &[("db", 5)]], ""), None);
         assert_eq!(lost_after(&[&[], &[]], ""), None);
-        assert_eq!(
-            lost_after(
-                &[&[("db", 5), ("db-wal", 5)], &[("db", 5), ("db-wal", 0)]],
-                ""
-            ),
-            None
-        );
     }
 
     #[test]
