@@ -354,7 +354,7 @@ impl Transport {
         let tasks_ended = timeout_at(joined, local.tasks.wait()).await.is_ok();
         if tasks_ended {
             // Nothing writes to the data directory any more, even if handles remain.
-            crate::link::lock(&local.incarnation).release();
+            crate::lock::lock(&local.incarnation).release();
         }
         ShutdownReport {
             calls_cut,

@@ -147,6 +147,7 @@ mod incarnation;
 pub mod large_buffer;
 pub mod limits;
 pub mod link;
+mod lock;
 pub mod openraft_010;
 #[cfg(feature = "openraft-09-network")]
 pub mod openraft_09;

@@ -42,7 +42,8 @@ pub const REPLICATED_ENTRY_BYTES_MAX: usize = 64 * MIB;
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 4 * KIB;
 
 /// The size of the frames in which a large append request is sent. If the lane's budget is used up,
-/// the append of another group waits for one such frame of each large request.
+/// a small append of another group waits for one turn of each large request. That is one such frame,
+/// unless other groups send larger requests too.
 pub(crate) const PART_BYTES: usize = 256 * KIB;
 
 /// Maximum size of a handshake message (4 KiB), enough for the cluster name, the fixed fields and

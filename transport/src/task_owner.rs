@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
@@ -130,7 +130,7 @@ impl TaskOwner {
     /// Returns the drills of the tasks that have not ended.
     fn drills(&self) -> Option<std::sync::MutexGuard<'_, Vec<Drill>>> {
         let drills = self.0.drills.as_ref()?;
-        let mut drills = drills.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drills = crate::lock::lock(drills);
         drills.retain(|drill| !drill.trigger.is_closed());
         Some(drills)
     }

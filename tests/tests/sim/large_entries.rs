@@ -1,6 +1,9 @@
 //! Log entries that are larger than a frame (protocol rule L13), and those above the limit.
 
 use quicraft_transport::openraft_010::CodecError;
+use quicraft_transport::service::{
+    AppendStreamReplies, AppendStreamRequests, CallContext, Service,
+};
 use quicraft_transport::{Lane, Versions};
 
 use crate::*;
@@ -81,6 +84,92 @@ async fn large_entry_delays_neither_heartbeats_nor_another_group() {
     assert_eq!(applied(&cluster, 1).await, [20 * MIB]);
     assert_eq!(cluster.terms(&[1, 2]), terms);
     assert_below(took.quantile(1.0), 3 * ROUND_TRIP);
+}
+
+/// Responds to each append request with its length, after storing it on a disk that all groups share.
+#[derive(Clone, Default)]
+struct SharedDisk(Arc<tokio::sync::Mutex<()>>);
+
+impl Service for SharedDisk {
+    fn append_stream(
+        &self,
+        _: CallContext,
+        requests: AppendStreamRequests,
+    ) -> Result<AppendStreamReplies, Refusal> {
+        let disk = self.clone();
+        let responses = requests.then(move |request| {
+            let disk = disk.clone();
+            async move {
+                let _turn = disk.0.lock().await;
+                sleep(SECOND.mul_f64(request.len() as f64 / (10 * MIB) as f64)).await;
+                Ok(Bytes::from(request.len().to_string()))
+            }
+        });
+        Ok(responses.boxed())
+    }
+}
+
+/// Serves the groups from 100 to 120 on node 2, and returns the link to that node from node 1.
+async fn shared_disk() -> (SimCluster, Peer, Vec<Registration>) {
+    let cluster = SimCluster::start(SimSpec::new(2, 1, 2 * MS)).await;
+    cluster.leader(1).await;
+    let disk = Arc::new(SharedDisk::default());
+    let register = |group| {
+        let transport = &cluster.node(2).transport;
+        transport.register(GroupId::new(group), Arc::clone(&disk) as _)
+    };
+    let registrations = (100..=120).map(|group| register(group).unwrap()).collect();
+    let peer = cluster.node(1).peer(2);
+    (cluster, peer, registrations)
+}
+
+/// The request exceeds the bytes that a stream may have in flight.
+#[tokio::test(start_paused = true)]
+async fn large_request_is_sent_although_its_response_is_not_awaited_yet() {
+    let (_cluster, peer, _registrations) = shared_disk().await;
+    let (mut sender, mut receiver) = peer.append_stream(GroupId::new(100), 1, 5 * SECOND);
+    for size in [KIB, 17 * MIB, KIB] {
+        sender.send(vec![7; size].into()).await.unwrap();
+        assert_eq!(receiver.next().await.unwrap().unwrap(), size.to_string());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_call_returns_its_response_or_the_refusal() {
+    let (_cluster, peer, _registrations) = shared_disk().await;
+    for size in [KIB, 9 * MIB, 17 * MIB] {
+        let call =
+            |group| peer.call_large(GroupId::new(group), 1, vec![7; size].into(), 5 * SECOND);
+        assert_eq!(call(100).await.unwrap(), size.to_string());
+        assert_matches!(
+            call(99).await,
+            Err(CallError::Refused { refusal, .. }) if refusal.code == RefusalCode::UnknownGroup
+        );
+    }
+}
+
+/// One round of the other groups takes 8 s, which is longer than the stall limit.
+#[tokio::test(start_paused = true)]
+async fn large_request_gets_its_share_among_the_appends_of_other_groups() {
+    let (_cluster, peer, _registrations) = shared_disk().await;
+    let call = async |group, body: &Bytes| {
+        let response = peer.call_large(GroupId::new(group), 1, body.clone(), 5 * SECOND);
+        response.await.unwrap();
+    };
+    let batch = &Bytes::from(vec![7; 4 * MIB]);
+    let others = (101..=120).map(async |group| {
+        for _ in 0..6 {
+            call(group, batch).await;
+        }
+    });
+    let large = async {
+        sleep(SECOND).await;
+        timed(call(100, &vec![7; 9 * MIB].into())).await.1
+    };
+    tokio::select! {
+        _ = join_all(others) => panic!("the large request has waited for all other traffic"),
+        took = large => assert_below(took, 30 * SECOND),
+    }
 }
 
 /// The followers do not read the second entry while they store the first.

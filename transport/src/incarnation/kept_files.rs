@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::error::{IncarnationError, io_error};
 use super::file::{read, replace, replace_privately};
 use crate::descriptors::with_reserve;
+use crate::lock::lock;
 
 /// The text of a file, or `None` if it does not exist. The lock is held while the file is used.
 type Known = Arc<Mutex<Option<String>>>;
@@ -31,10 +32,6 @@ enum Condition {
     Lost,
     /// The file has another text.
     Changed,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl KeptFiles {

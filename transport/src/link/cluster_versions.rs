@@ -9,8 +9,8 @@ use quicraft_identity::NodeId;
 
 use crate::admission::{AdmissionRefusal, Standing, check_required_version, lowest_release};
 use crate::event::Event;
-use crate::link::lock::lock;
 use crate::link::node::LocalNode;
+use crate::lock::lock;
 
 impl LocalNode {
     /// Returns the lowest release among the nodes in the roster, or `None` if it is unknown.

@@ -32,11 +32,12 @@ use crate::link::io::call_queue::CallQueue;
 use crate::link::io::partial_frames::PartialFrames;
 use crate::link::io::stream::{FrameReader, write_frames};
 use crate::link::io::turns::APPEND_STREAMS_FEW;
+use crate::link::lanes::append::parts::Turns;
 use crate::link::lanes::call::state::Calls;
-use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
 use crate::link::quic::ending::{FAULT_BYTES_MAX, close_code, describe};
 use crate::link::stats::Counters;
+use crate::lock::lock;
 
 /// The first protocol version in which a node that stops names its fault.
 const FAULTS_SINCE: u16 = 9;
@@ -51,6 +52,7 @@ pub(crate) struct Connection {
     pub(crate) calls: Calls,
     pub(crate) append_budget: Budget,
     pub(crate) append_growth: Growth,
+    pub(crate) append_turns: Turns,
     pub(crate) append_streams: Arc<Semaphore>,
     /// Limits the total size of the append requests in flight that span frames.
     pub(crate) large_budget: Budget,
@@ -126,6 +128,7 @@ impl Connection {
             calls: Calls::new(),
             append_budget: Budget::new(APPEND_BUDGET_BYTES),
             append_growth: Growth::default(),
+            append_turns: Turns::default(),
             append_streams: Arc::new(Semaphore::new(APPEND_STREAMS_MAX)),
             call_budget: Budget::new(CALL_BUDGET_BYTES),
             reply_budget: Budget::new(REPLY_BUDGET_BYTES),

@@ -7,7 +7,7 @@ use quicraft_identity::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::link::lock::lock;
+use crate::lock::lock;
 
 /// The maximum number of nodes that are remembered. Applications only need to tell one from several.
 const NODES_MAX: usize = 16;

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use crate::PeerAddress;
 use crate::limits::RESOLVE_LIMIT;
-use crate::link::lock::lock;
 use crate::link::node::LocalNode;
+use crate::lock::lock;
 
 /// The time after which a lookup is abandoned. glibc needs at most half of it with its default settings.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(60);

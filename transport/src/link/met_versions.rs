@@ -9,7 +9,7 @@ use quicraft_identity::NodeId;
 use crate::Incarnation;
 use crate::frame::Versions;
 use crate::incarnation::KeptFiles;
-use crate::link::lock::lock;
+use crate::lock::lock;
 
 /// The name of the file in the incarnation's directory.
 const FILE: &str = "versions";

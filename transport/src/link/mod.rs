@@ -16,7 +16,6 @@ mod expected_by;
 mod failure;
 mod io;
 mod lanes;
-mod lock;
 mod lookups;
 mod met_versions;
 mod node;
@@ -36,7 +35,6 @@ pub(crate) use lanes::answer::unknown_group;
 pub use lanes::append::sender::{AppendStreamReceiver, AppendStreamSender};
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 pub(crate) use lanes::snapshot::chunks::{Chunks, ReadChunks};
-pub(crate) use lock::lock;
 pub(crate) use node::{LocalNode, NodeSetup};
 pub use peer::{CallLane, LinkNeed};
 pub use peer_state::Peer;

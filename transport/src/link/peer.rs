@@ -17,7 +17,6 @@ use super::failure::Failure;
 use super::lanes::append::sender::{AppendStreamReceiver, AppendStreamSender};
 use super::lanes::snapshot::chunks::ReadChunks;
 use super::lanes::{append, call, control, snapshot};
-use super::lock::lock;
 use super::peer_state::Peer;
 use super::request::Request;
 use super::stats::LinkStatus;
@@ -25,6 +24,7 @@ use crate::GroupId;
 use crate::error::{CallError, UnreachableReason};
 use crate::frame::has_parts;
 use crate::limits::WAIT_MAX;
+use crate::lock::lock;
 
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 use futures_util::FutureExt;
@@ -81,6 +81,43 @@ impl Peer {
             CallLane::Call => call::client::call(link, request, deadline).await,
         };
         answer.map_err(|failure| self.error(group, failure, deadline - started))
+    }
+
+    /// Sends one request of up to [`Peer::request_bytes_max`] bytes on the Append lane, and waits for its
+    /// response. The peer receives it in [`Service::append_stream`](crate::service::Service::append_stream).
+    ///
+    /// Use this for a request that may exceed the limit of [`Peer::call`]. The response may have
+    /// [`Peer::frame_bytes_max`] bytes. The call has no deadline, but fails if it makes no progress for
+    /// `stall_limit` (at most one day).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`CallError`], whose variant indicates whether and when to retry.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future resets the stream, but the peer may still have run the request.
+    pub async fn call_large(
+        &self,
+        group: GroupId,
+        method: u16,
+        body: Bytes,
+        stall_limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        let (mut sender, mut receiver) = self.append_stream(group, method, stall_limit);
+        if let Err(error) = sender.send(body).await {
+            drop(sender);
+            // A peer that refuses a request early also makes the write fail, and its refusal says more.
+            if matches!(error, CallError::Cut { .. })
+                && let Some(Err(refused @ CallError::Refused { .. })) = receiver.next().await
+            {
+                return Err(refused);
+            }
+            return Err(error);
+        }
+        // The receiver always has a result for a request that was sent.
+        let response = receiver.next().await;
+        response.unwrap_or_else(|| Err(self.error(group, Failure::Timeout, stall_limit)))
     }
 
     /// Creates an ordered stream of requests on the Append lane. Returns one half for sending

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use crate::admission::{AdmissionRefusal, Lineage};
 use crate::frame::{Introduction, LastMet};
 use crate::incarnation::{KeptFiles, LINEAGE_FILE, RESTORES_FILE};
-use crate::link::lock::lock;
 use crate::link::node::LocalNode;
+use crate::lock::lock;
 
 /// Whether this node has learned from its peers that it runs on an older copy of its data
 /// directory, such as a restored backup.

@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use super::host_value::EntryDecoder;
 use super::line::form_of;
 use crate::frame::has_ambiguous_bytes;
-use crate::link::lock;
+use crate::lock::lock;
 use crate::service::CallContext;
 use crate::{NodeId, Refusal, RefusalCode};
 

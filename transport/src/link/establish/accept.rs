@@ -14,9 +14,9 @@ use super::unproven::{Begun, Unproven};
 use crate::admission::{Hellos, Knock, Places, Reception};
 use crate::close::CloseCode;
 use crate::event::Event;
-use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::quic::ending::describe;
+use crate::lock::lock;
 
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_loop(local: Arc<LocalNode>) {

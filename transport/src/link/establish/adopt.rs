@@ -22,12 +22,12 @@ use crate::link::io::call_queue::LINK_ENDED;
 use crate::link::lanes::call::shared_stream::share_loop;
 use crate::link::lanes::control::{read_loop, write_loop};
 use crate::link::lanes::serve::accept_streams;
-use crate::link::lock::lock;
 use crate::link::peer_state::{Peer, PeerState};
 use crate::link::quic::config::{link_id, open_windows};
 use crate::link::quic::ending::fault;
 use crate::link::quic::fallback::{BATCH_CHECK_INTERVAL, Traffic};
 use crate::link::stats::LastClose;
+use crate::lock::lock;
 
 /// A connection that has been registered with its peer's state machine, but whose tasks have not
 /// started yet. The connection is either the new link or is already draining.

@@ -22,10 +22,10 @@ use crate::limits::{DIAL_TARGETS_MAX, PROBE_LIMIT_MAX};
 use crate::link::establish::failure::HandshakeFailure;
 use crate::link::establish::handshake::dial_side;
 use crate::link::establish::unproven::{Begun, Unproven};
-use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
 use crate::link::quic::fallback::marks_dial;
 use crate::link::quic::spare_ports;
+use crate::lock::lock;
 
 /// Dials `peer` and reports the outcome to its state machine.
 pub(crate) async fn dial(peer: Peer) {

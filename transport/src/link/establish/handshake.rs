@@ -24,9 +24,9 @@ use crate::frame::{
     Introduction, Welcome, handshake_length,
 };
 use crate::limits::PROBE_LIMIT_MAX;
-use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
+use crate::lock::lock;
 
 /// Builds the information about this node that is sent in a `Hello` or `Welcome`. The codec and
 /// Raft message version are chosen for the given protocol version.

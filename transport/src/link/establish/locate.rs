@@ -9,11 +9,11 @@ use tokio::time::timeout;
 use super::dial::connect;
 use crate::PeerAddress;
 use crate::close::CloseCode;
-use crate::link::lock::lock;
 use crate::link::lookups::look_up;
 use crate::link::peer_state::Peer;
 use crate::link::quic::config::peer_certificate;
 use crate::link::quic::fallback::marks_dial;
+use crate::lock::lock;
 
 impl Peer {
     /// Makes the next dial try `address` first, because another node has a link to the peer there. The

@@ -9,7 +9,7 @@ use quinn_proto::ConnectionId;
 use quinn_proto::transport_parameters::TransportParameters;
 
 use crate::admission::{Place, Places};
-use crate::link::lock::lock;
+use crate::lock::lock;
 
 /// An occupied handshake slot. It is released by `give_back` or when the last reference is dropped.
 #[derive(Debug)]

@@ -17,8 +17,8 @@ use crate::close::CloseCode;
 use crate::limits::{PROBE_LIMIT_MAX, PROBE_LIMIT_MIN};
 use crate::link::connection::Connection;
 use crate::link::lanes::control;
-use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
+use crate::lock::lock;
 
 /// Returns the probe timeout: eight round trips, clamped to `PROBE_LIMIT_MIN..=PROBE_LIMIT_MAX`.
 pub(crate) fn probe_limit(rtt: Duration) -> Duration {

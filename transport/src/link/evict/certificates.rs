@@ -20,9 +20,9 @@ use crate::connection_state::ConnectionEvent;
 use crate::event::Event;
 use crate::limits::{CERTIFICATE_METRICS_INTERVAL, CERTIFICATE_SWEEP, RENEWAL_SPREAD};
 use crate::link::connection::Connection;
-use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
+use crate::lock::lock;
 
 /// A version stamp for this node's trust roots and CRLs. While the stamp is unchanged, a
 /// certificate that was trusted stays trusted until the certificate itself expires.

@@ -9,9 +9,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::connection_state::ConnectionEvent;
 use crate::frame::FrameKind;
 use crate::link::connection::Connection;
-use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
+use crate::lock::lock;
 
 /// Applies roster changes to all peers until this node stops.
 pub(crate) async fn roster_loop(local: Arc<LocalNode>) {

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::limits::{BUDGET_GROWTH_BYTES_MAX, BUDGET_GROWTH_INTERVAL};
 use crate::link::io::last_progress::LastProgress;
-use crate::link::lock::lock;
+use crate::lock::lock;
 
 /// A limit on the bytes in flight on a lane.
 #[derive(Clone, Debug)]

@@ -16,8 +16,8 @@ use crate::frame::{Frame, Lane};
 use crate::link::io::budget::BudgetShare;
 use crate::link::io::stream::write_frames;
 use crate::link::io::turns::Turns;
-use crate::link::lock::lock;
 use crate::link::stats::Counters;
+use crate::lock::lock;
 use crate::task::yield_once;
 
 /// The maximum capacity, in frames, that an empty queue keeps allocated.

@@ -18,7 +18,7 @@ use quinn::ConnectionStats;
 use tokio::time::Instant;
 
 use crate::limits::BATCH_PAUSE_MIN;
-use crate::link::lock::lock;
+use crate::lock::lock;
 
 /// The interval at which a link compares its batches with its losses.
 pub(crate) const BATCH_CHECK_INTERVAL: Duration = Duration::from_millis(500);

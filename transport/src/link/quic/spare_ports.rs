@@ -13,8 +13,8 @@ use super::config::endpoint_config;
 use super::runtime::JoiningRuntime;
 use super::socket;
 use super::udp::CappedSocket;
-use crate::link::lock::lock;
 use crate::link::node::LocalNode;
+use crate::lock::lock;
 
 /// One in this many consecutive failed dials uses a spare port. The others use the listening port,
 /// which a firewall may require.

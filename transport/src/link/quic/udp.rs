@@ -18,7 +18,7 @@ use super::fallback::{Fallbacks, is_handshake};
 use super::send_batch::{self, OpenSocket};
 use crate::TransportConfig;
 use crate::limits::{LAST_PACKETS_LIMIT, UDP_PAYLOAD_BYTES_MAX};
-use crate::link::lock::lock;
+use crate::lock::lock;
 
 /// The maximum number of messages to receive in one socket read.
 ///

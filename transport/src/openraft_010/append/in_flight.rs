@@ -17,7 +17,7 @@ use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::LogIdOf;
 
-use crate::link::lock;
+use crate::lock::lock;
 use crate::openraft_010::wire::AppendFrame;
 
 /// Describes an append frame that has been sent. When the response arrives, it is validated against

@@ -19,7 +19,7 @@ use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use tokio::sync::watch;
 
 use crate::GroupId;
-use crate::link::lock;
+use crate::lock::lock;
 
 type Metrics<C> = WatchReceiverOf<C, RaftDataMetrics<C>>;
 

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use tokio::time::Instant;
 
-use crate::link::lock;
+use crate::lock::lock;
 use crate::raft_limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
 
 /// Counts the append requests with entries that all groups of a node receive.

@@ -20,7 +20,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 
 use self::sending::{Heartbeat, SentFrames};
-use crate::link::{LocalNode, lock};
+use crate::link::LocalNode;
+use crate::lock::lock;
 use crate::raft_limits::HEARTBEATS_ANSWERED_MAX;
 use crate::{GroupId, NodeId};
 

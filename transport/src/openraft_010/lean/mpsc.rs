@@ -11,7 +11,7 @@ use openraft::rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, Tr
 use tokio::sync::Semaphore;
 use tokio::task::coop::poll_proceed;
 
-use crate::link::lock;
+use crate::lock::lock;
 
 /// The number of slots that an empty queue may keep after a burst.
 const KEPT_MAX: usize = 32;

@@ -16,7 +16,7 @@ use super::digest::digest;
 use super::encoding::Encoding;
 use super::entry::EntryEncoding;
 use super::{ValueEncoder, probe};
-use crate::link::lock;
+use crate::lock::lock;
 use crate::raft_common::codec::CodecError;
 
 /// The verified entries of one `Raft`.

@@ -9,7 +9,7 @@
 //! all of its pending entries. Therefore, after a stream times out for lack of progress, its
 //! follower is sent one entry at a time until it responds.
 
-mod parts;
+pub(crate) mod parts;
 mod receive_progress;
 pub(crate) mod receiver;
 pub(crate) mod sender;

@@ -1,8 +1,9 @@
 //! Append requests that are too large for one frame (protocol rule L13).
 //!
-//! Such a request is sent as small `Part` frames, and ends with a `Call` frame. Each part takes its own
-//! turn in the lane's budget and returns it once the peer has read the part, so other groups never wait
-//! for the whole request. A second budget limits the requests that the peer has to hold in memory.
+//! Such a request is sent as small `Part` frames, and ends with a `Call` frame. The parts take
+//! [turns](Turns) in the lane's budget, and each returns its share once the peer has read it, so other
+//! groups never wait for the whole request. A second budget limits the requests that the peer has to hold
+//! in memory.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -10,10 +11,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use crate::limits::FRAME_BODY_BYTES_MAX;
 use crate::link::io::budget::BudgetShare;
-use crate::link::lock::lock;
+use crate::lock::lock;
 use crate::{Refusal, RefusalCode};
 
 /// Returns the time, in addition to `stall_limit`, that a peer gets to decode and store a request of
@@ -22,6 +24,40 @@ pub(super) fn extra_time(size: usize, stall_limit: Duration) -> Duration {
     let frames = u32::try_from(size / FRAME_BODY_BYTES_MAX).unwrap_or(u32::MAX);
     stall_limit.saturating_mul(frames)
 }
+
+/// How long the size of another request determines that of a turn.
+const TURN_MEMORY: Duration = Duration::from_secs(5);
+
+/// Decides how many parts a large request sends for each wait in the queue of the lane's budget.
+///
+/// The queue serves requests in order, whatever their size. One part for each turn delays small requests
+/// least, but among requests of several megabytes it would be a tiny share of the link. A turn is
+/// therefore as large as the requests that it competes with.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    /// The size of the latest request that was sent in one frame but is larger than a part, and the
+    /// time of its turn.
+    latest: Mutex<Option<(usize, Instant)>>,
+}
+
+impl Turns {
+    /// Records that a request of `bytes` bytes has had its turn.
+    pub(super) fn record(&self, bytes: usize) {
+        *lock(&self.latest) = Some((bytes, Instant::now()));
+    }
+
+    /// Returns the number of parts in the next turn of a request that has `bytes_left` bytes left.
+    pub(super) fn parts(&self, part_bytes: usize, bytes_left: usize) -> usize {
+        let bytes = match *lock(&self.latest) {
+            Some((bytes, at)) if at.elapsed() < TURN_MEMORY => bytes.min(FRAME_BODY_BYTES_MAX),
+            _ => part_bytes,
+        };
+        bytes.min(bytes_left).div_ceil(part_bytes)
+    }
+}
+
+/// A part's shares of its stream's budget and of the lane's budget.
+type Shares = [Option<BudgetShare>; 2];
 
 /// The budgets that the sender holds for one large request.
 #[derive(Debug)]
@@ -34,7 +70,7 @@ pub(super) struct SentParts {
 #[derive(Debug, Default)]
 struct Unread {
     /// The offset in the stream at which each part ends, and the part's shares of the budgets.
-    parts: VecDeque<(u64, [BudgetShare; 2])>,
+    parts: VecDeque<(u64, Shares)>,
     has_last: bool,
 }
 
@@ -48,7 +84,7 @@ impl SentParts {
     }
 
     /// Holds `shares` until the peer has read the stream up to the offset `end`.
-    pub(super) fn push(&self, end: u64, shares: [BudgetShare; 2], is_last: bool) {
+    pub(super) fn push(&self, end: u64, shares: Shares, is_last: bool) {
         let mut unread = lock(&self.unread);
         unread.parts.push_back((end, shares));
         unread.has_last = is_last;
@@ -107,7 +143,7 @@ mod tests {
         let (budget, whole) = (Budget::new(100), Budget::new(100));
         let parts = SentParts::new(30, whole.try_take(30).unwrap());
         let push = |end, is_last| {
-            parts.push(end, [5, 5].map(|it| budget.try_take(it).unwrap()), is_last);
+            parts.push(end, [5, 5].map(|bytes| budget.try_take(bytes)), is_last);
         };
         push(10, false);
         assert_eq!((parts.release(9), budget.left()), (false, 90));
@@ -117,6 +153,17 @@ mod tests {
         assert_eq!((parts.release(29), budget.left()), (false, 90));
         assert_eq!((parts.release(30), budget.left()), (true, 100));
         assert_eq!((parts.release(31), whole.left()), (false, 70));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn turn_is_as_large_as_the_recent_requests_of_other_groups() {
+        let turns = Turns::default();
+        assert_eq!(turns.parts(10, 1_000), 1);
+        turns.record(95);
+        assert_eq!(turns.parts(10, 1_000), 10);
+        assert_eq!(turns.parts(10, 21), 3);
+        tokio::time::advance(TURN_MEMORY).await;
+        assert_eq!(turns.parts(10, 1_000), 1);
     }
 
     #[test]

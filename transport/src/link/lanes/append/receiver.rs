@@ -28,7 +28,7 @@ use crate::link::lanes::answer::{answer_frame, context, fitting, panicked, unkno
 use crate::link::lanes::answer::{report_unreadable, stop_code, unregistered_during};
 use crate::link::lanes::append::parts::ReceivedParts;
 use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
-use crate::link::lock::lock;
+use crate::lock::lock;
 use crate::service::{AppendStreamReplies, AppendStreamRequests};
 use crate::{Refusal, batch};
 

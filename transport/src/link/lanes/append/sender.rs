@@ -51,6 +51,12 @@ impl Session {
         self.peer.error(self.group, failure, self.stall_limit)
     }
 
+    /// Records that the peer has made progress on this append stream, and thereby on the lane.
+    fn note_progress(&self, link: &Connection) {
+        self.moved.note();
+        link.append_budget.note_movement();
+    }
+
     fn check_size(&self, size: usize, limit: usize) -> Result<(), CallError> {
         match size > limit {
             true => Err(self.failed(Failure::TooLarge { size, limit })),
@@ -88,7 +94,7 @@ enum HeldBytes {
     Frame {
         _shares: [BudgetShare; 2],
     },
-    Parts(Arc<SentParts>),
+    Parts(Box<SentParts>),
 }
 
 /// The half of a stream on which responses arrive.
@@ -188,8 +194,9 @@ impl AppendStreamSender {
     /// requests to complete. A request may have up to [`Peer::request_bytes_max`] bytes. If it is larger
     /// than a frame, it is sent in several.
     ///
-    /// Poll the [`AppendStreamReceiver`] concurrently, because a request completes only when its
-    /// response is read.
+    /// If earlier requests are in flight, poll the [`AppendStreamReceiver`] concurrently, because a
+    /// request completes only when its response is read. For a single request, use
+    /// [`Peer::call_large`].
     ///
     /// Waiting for earlier requests times out only if this stream makes no progress for its stall
     /// limit. All append streams on a link also share a limit on bytes in flight. While the request
@@ -215,11 +222,22 @@ impl AppendStreamSender {
         let link = &in_flight.0;
         link.counters().called(Lane::Append);
         if size > link.handshake.frame_bytes_max {
-            return Box::pin(self.send_parts(body, slot, in_flight, open)).await;
+            drop(open);
+            return Box::pin(self.send_parts(body, slot, in_flight)).await;
         }
         let _shares = self.budget(link, size).await?;
-        let bytes = HeldBytes::Frame { _shares };
-        let mut open = self.begin(slot, bytes, in_flight, open).await?;
+        if size > PART_BYTES {
+            link.append_turns.record(size);
+        }
+        let (mut open, answers) = match open {
+            Some(open) => (open, None),
+            None => {
+                let (open, answers) = self.open(link).await?;
+                (open, Some(answers))
+            }
+        };
+        self.expect_response(slot, HeldBytes::Frame { _shares }, in_flight, answers)?;
+        open.send.whole = false;
         let frame = self.frame(FrameKind::Call, body, &open);
         self.write(&mut open, frame).await?;
         self.finish(open);
@@ -230,51 +248,104 @@ impl AppendStreamSender {
     ///
     /// Protocol rule L13: the request is the only one in flight on its stream. The peer does not read
     /// while it stores a large request, so the next one would hold the lane's budget for that long.
+    ///
+    /// The request gets a new QUIC stream, whose receiving half stays here until all parts have been
+    /// written. The parts therefore do not depend on the receiver being polled, and the wait for the
+    /// response does not include the waits for the lane.
     async fn send_parts(
         &mut self,
         mut body: Bytes,
         mut slot: BudgetShare,
         in_flight: InFlight,
-        open: Option<OpenStream>,
     ) -> Result<(), CallError> {
         let other_slots = self.window.take(SESSION_REQUESTS_MAX - 1);
         slot.merge(self.session.wait(other_slots).await?);
-        let (link, size) = (Arc::clone(&in_flight.0), body.len());
-        let parts = Arc::new(SentParts::new(size, self.large_budget(&link, size).await?));
+        let link = Arc::clone(&in_flight.0);
+        let parts = SentParts::new(body.len(), self.large_budget(&link, body.len()).await?);
         let part_bytes = PART_BYTES.min(link.handshake.frame_bytes_max);
-        let mut shares = self.budget(&link, part_bytes).await?;
-        let bytes = HeldBytes::Parts(Arc::clone(&parts));
-        let mut open = self.begin(slot, bytes, in_flight, open).await?;
-        loop {
+        let next_turn = |body: &Bytes| {
+            let parts = link.append_turns.parts(part_bytes, body.len());
+            parts * part_bytes
+        };
+
+        let mut turn = self.budget(&link, next_turn(&body)).await?;
+        let (mut open, mut answers) = self.open(&link).await?;
+        open.send.whole = false;
+        let written = loop {
             let part = body.split_to(part_bytes.min(body.len()));
             let frame = self.frame(FrameKind::Part, part, &open);
             let end = open.offered.load(Ordering::Acquire);
+            let shares = turn.each_mut().map(|share| share.split(part_bytes));
             parts.push(end, shares, body.is_empty());
-            self.write(&mut open, frame).await?;
-            if body.is_empty() {
-                break;
+            if let Err(error) = self.write(&mut open, frame).await {
+                break Err(error);
             }
-            shares = self.budget(&link, part_bytes).await?;
-        }
-        let frame = self.frame(FrameKind::Call, Bytes::new(), &open);
-        self.write(&mut open, frame).await?;
+            if body.is_empty() {
+                let frame = self.frame(FrameKind::Call, Bytes::new(), &open);
+                break self.write(&mut open, frame).await;
+            }
+            if turn[0].num_permits() == 0 {
+                turn = tokio::select! {
+                    biased;
+                    failure = self.follow_parts(&link, &parts, &mut answers) => {
+                        return Err(self.session.failed(failure));
+                    }
+                    turn = self.budget(&link, next_turn(&body)) => turn?,
+                };
+            }
+        };
+        // After a failed write, the receiver may still find the peer's refusal.
+        self.expect_response(
+            slot,
+            HeldBytes::Parts(Box::new(parts)),
+            in_flight,
+            Some(answers),
+        )?;
+        written?;
         self.finish(open);
         Ok(())
     }
 
-    /// Makes the receiver expect a response to the next request, and returns the QUIC stream for it.
-    /// That stream is reset if it is dropped before [`Self::finish`].
-    async fn begin(
+    /// Releases the `parts` that the peer has read, until the stream fails.
+    ///
+    /// This method is cancel safe.
+    async fn follow_parts(
+        &self,
+        link: &Connection,
+        parts: &SentParts,
+        answers: &mut Answers,
+    ) -> Failure {
+        loop {
+            let frame = match answers.reader.step().await {
+                Ok(Step::Frame(frame)) => frame,
+                Ok(Step::Piece) => continue,
+                Ok(Step::End) => return link.cut(&"the peer ended the session"),
+                Err(error) => return link.cut(&error),
+            };
+            link.counters().received_frame(&frame);
+            if frame.header.kind != FrameKind::Progress {
+                return match (frame.header.kind, answer_in(frame)) {
+                    (FrameKind::Refusal, Err(refusal)) => Failure::Refused(refusal),
+                    _ => link.cut(&"the peer answered out of order"),
+                };
+            }
+            if answers.take(frame.header.id) {
+                self.session.note_progress(link);
+                link.large_budget.note_movement();
+                parts.release(answers.taken);
+            }
+        }
+    }
+
+    /// Makes the receiver expect a response to the current request. `answers` is the receiving half of
+    /// the QUIC stream, if that stream is new.
+    fn expect_response(
         &self,
         slot: BudgetShare,
         bytes: HeldBytes,
         in_flight: InFlight,
-        open: Option<OpenStream>,
-    ) -> Result<OpenStream, CallError> {
-        let (mut open, answers) = match open {
-            Some(open) => (open, None),
-            None => self.open(&in_flight.0).await?,
-        };
+        answers: Option<Answers>,
+    ) -> Result<(), CallError> {
         let ticket = Ticket {
             id: self.next_id,
             sent_at: Instant::now(),
@@ -290,8 +361,7 @@ impl AppendStreamSender {
             let reason = "the session's receiver is gone".to_owned();
             return Err(self.session.failed(Failure::Cut { end, reason }));
         }
-        open.send.whole = false;
-        Ok(open)
+        Ok(())
     }
 
     /// Creates a frame of the current request. Its bytes are counted before they are written, so that
@@ -314,7 +384,8 @@ impl AppendStreamSender {
         written.map_err(|error| self.session.failed(link.cut(&error)))
     }
 
-    /// Keeps the stream for the next request, once the current one has been written.
+    /// Keeps the stream for the next request, once the current one has been written. A stream that is
+    /// dropped in the middle of a request is reset.
     fn finish(&mut self, mut open: OpenStream) {
         open.send.whole = true;
         self.stream = Some(open);
@@ -384,10 +455,7 @@ impl AppendStreamSender {
     ///
     /// Protocol rule L5: the peer waits only 2 s for the first header on a new stream. Acquiring
     /// byte budget can take longer than that, so the request must already hold its budget.
-    async fn open(
-        &self,
-        link: &Arc<Connection>,
-    ) -> Result<(OpenStream, Option<Answers>), CallError> {
+    async fn open(&self, link: &Arc<Connection>) -> Result<(OpenStream, Answers), CallError> {
         let failed = |failure| self.session.failed(failure);
         let Ok(slot) = Arc::clone(&link.append_streams).try_acquire_owned() else {
             let full = link.lane_full(Lane::Append, APPEND_STREAMS_MAX, "streams");
@@ -410,7 +478,7 @@ impl AppendStreamSender {
             link: Arc::clone(link),
             _slot: slot,
         };
-        Ok((open, Some(answers)))
+        Ok((open, answers))
     }
 
     /// Closes the underlying QUIC stream if no request is in flight. The next request opens a new
@@ -465,10 +533,6 @@ impl AppendStreamReceiver {
             return None;
         };
         let (link, moved) = (&ticket.in_flight.0, &self.session.moved);
-        let note_movement = || {
-            moved.note();
-            link.append_budget.note_movement();
-        };
         let answer = loop {
             if let HeldBytes::Parts(parts) = &ticket.bytes {
                 link.large_budget.note_movement();
@@ -481,7 +545,7 @@ impl AppendStreamReceiver {
                 Ok(Ok(Step::Frame(frame))) => frame,
                 // Part of a large response has arrived, which counts as progress.
                 Ok(Ok(Step::Piece)) => {
-                    note_movement();
+                    self.session.note_progress(link);
                     continue;
                 }
                 Ok(Ok(Step::End)) => break Err(link.cut(&"the peer ended the session")),
@@ -490,7 +554,9 @@ impl AppendStreamReceiver {
             };
             link.counters().received_frame(&frame);
             match frame.header.kind {
-                FrameKind::Progress if answers.take(frame.header.id) => note_movement(),
+                FrameKind::Progress if answers.take(frame.header.id) => {
+                    self.session.note_progress(link)
+                }
                 FrameKind::Progress => {}
                 FrameKind::Refusal => break answer_in(frame).map_err(Failure::Refused),
                 FrameKind::Reply if frame.header.id == ticket.id => break Ok(frame.body),

@@ -27,8 +27,8 @@ use crate::link::io::stream::write_frames;
 use crate::link::lanes::answer::{answer_in, answers_call};
 use crate::link::lanes::call::state::CallStream;
 use crate::link::lanes::queued_call::queued_call;
-use crate::link::lock::lock;
 use crate::link::request::Request;
+use crate::lock::lock;
 
 /// Makes one call on the Call lane.
 pub(crate) async fn call(

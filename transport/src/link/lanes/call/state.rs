@@ -18,7 +18,7 @@ use crate::link::io::budget::Budget;
 use crate::link::io::call_queue::CallQueue;
 use crate::link::io::call_slots::CallSlots;
 use crate::link::io::stream::{FrameReader, WriteStream};
-use crate::link::lock::lock;
+use crate::lock::lock;
 
 /// A stream that carries one call at a time. If dropped during a call, it is reset and stopped.
 #[derive(Debug)]

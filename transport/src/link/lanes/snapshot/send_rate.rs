@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_TURN_BYTES};
-use crate::link::lock::lock;
+use crate::lock::lock;
 
 /// A rate limiter for snapshot bytes. It allows no bursts, and stores only the earliest time at
 /// which the next chunk may be sent.

@@ -1,4 +1,4 @@
-//! Mutex locking for the link code. Locks are held briefly and never across an await.
+//! Mutex locking. Locks are held briefly and never across an await.
 //!
 //! When locks are nested, lock the peer's state machine first. Adopting a connection accesses the
 //! roster and the connection list while holding that lock.
