@@ -18,6 +18,8 @@ use super::change::MembershipChanger;
 use super::first_copy::for_version;
 use super::forwarded::Forwarded;
 use super::leader::LeaderState;
+use super::outputs::{Outputs, Reserved};
+use super::queries::Incoming;
 use super::reads::Reader;
 use super::transfer::Transfer;
 use super::writes::{Cycles, Writer};
@@ -35,6 +37,7 @@ pub(super) struct RequestHandler<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) reader: Reader<C, SM>,
     membership: MembershipChanger<C, SM>,
     queries: Option<Queries>,
+    outputs: Arc<Outputs>,
     pub(super) forwarded: Forwarded<C, SM>,
 }
 
@@ -51,6 +54,7 @@ where
         stamping: Option<Stamping<C::D>>,
         queries: Option<Queries>,
         cycles: Arc<Cycles>,
+        outputs: Arc<Outputs>,
     ) -> Arc<Self> {
         let writer = Arc::new(Writer::new(Arc::clone(raft), cycles, stamping));
         Arc::new(Self {
@@ -63,15 +67,17 @@ where
                 keep_nodes,
             },
             queries,
+            outputs,
         })
     }
 
     /// Handles an encoded request for the group's leader and returns the encoded response.
-    /// `version` is the caller's protocol version. Futures for rare requests are boxed, to keep the
+    /// `from` is the calling node, and `version` its protocol version. Futures for rare requests are boxed, to keep the
     /// future of every proposal small.
     pub(super) async fn handle(
         self: Arc<Self>,
         method: u16,
+        from: u64,
         version: u16,
         body: Bytes,
         deadline: Instant,
@@ -129,20 +135,31 @@ where
                 let response = self.raft.participant.serve_peer(&step, version, deadline);
                 encoded(&response.boxed().await)
             }
-            method::QUERY => {
-                let text = "this node does not serve queries";
-                let queries = self.queries.as_ref();
-                let queries =
-                    queries.ok_or_else(|| Refusal::new(RefusalCode::UnknownMethod, text))?;
-                let response = queries.serve(&self.raft, &self.reader, body, deadline);
-                Answer::from(response.boxed().await).encode()
-            }
+            method::QUERY => return self.query(body, from, deadline).boxed().await,
             other => {
                 let text = format!("method {other} is not served here");
                 return Err(Refusal::new(RefusalCode::UnknownMethod, text));
             }
         };
-        response.map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
+        response.map_err(unencodable)
+    }
+
+    async fn query(&self, query: Bytes, from: u64, deadline: Instant) -> Result<Bytes, Refusal> {
+        let Some(queries) = &self.queries else {
+            let text = "this node does not serve queries";
+            return Err(Refusal::new(RefusalCode::UnknownMethod, text));
+        };
+        let incoming = Incoming {
+            query,
+            from,
+            deadline,
+            outputs: &self.outputs,
+        };
+        let (answer, reserved) = match queries.serve(&self.raft, &self.reader, incoming).await {
+            Ok((output, reserved)) => (Answer::Done(output), reserved),
+            Err(error) => (Answer::from(Err(error)), Reserved::default()),
+        };
+        Ok(reserved.attach(answer.encode().map_err(unencodable)?))
     }
 
     async fn compare(&self, deadline: Instant) -> Result<Comparison, MemberError> {
@@ -191,6 +208,10 @@ fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
     RaftCodec::decode(body).map_err(undecodable)
 }
 
+fn unencodable(error: CodecError) -> Refusal {
+    Refusal::new(RefusalCode::Internal, error.in_full())
+}
+
 pub(super) fn undecodable(error: CodecError) -> Refusal {
     Refusal::new(RefusalCode::Undecodable, error.in_full())
 }
@@ -223,6 +244,7 @@ where
         body: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        Box::pin(self.handle(method, PROTOCOL_VERSION, body, deadline))
+        let me = self.raft.origin.me();
+        Box::pin(self.handle(method, me, PROTOCOL_VERSION, body, deadline))
     }
 }

@@ -2,20 +2,47 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use openraft::metrics::Metric;
 use openraft::storage::RaftStateMachine;
 use openraft::{RaftTypeConfig, ReadPolicy};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
+use super::outputs::{Outputs, Reserved};
 use super::reads::Reader;
 use crate::requests::forward::MemberError;
 
-type Respond = dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync;
+type Responding = BoxFuture<'static, Result<Bytes, NotServed>>;
+type Respond = dyn Fn(Bytes, Instant) -> Responding + Send + Sync;
+
+/// The leader gives up on a query when one part in this many of its time is left, or [`MARGIN_MAX`] if that
+/// is less. The caller then learns in time that the leader works, and does not look for another.
+const MARGIN_DIVISOR: u32 = 10;
+const MARGIN_MAX: Duration = Duration::from_millis(200);
+
+/// The reason why a query has no response.
+#[doc(hidden)]
+#[derive(Debug)]
+#[expect(clippy::exhaustive_enums, reason = "only Quicraft's crates use it")]
+pub enum NotServed {
+    /// The query cannot finish before its deadline.
+    Overloaded,
+    /// The caller should repeat the query, for this reason.
+    NotNow(String),
+}
+
+/// A query that has reached this node.
+pub(super) struct Incoming<'a> {
+    pub(super) query: Bytes,
+    pub(super) from: u64,
+    pub(super) deadline: Instant,
+    pub(super) outputs: &'a Outputs,
+}
 
 /// A function that responds to [queries](crate::GroupClient::query) from a group's local state
 /// machine. Set it as [`GroupSpec::queries`](crate::GroupSpec::queries).
@@ -33,22 +60,46 @@ impl Queries {
     /// acknowledged before the query. The bytes come from a peer, so they may be invalid.
     ///
     /// After an error, the caller repeats the query until its deadline. To refuse a query, return
-    /// a response that says so.
+    /// a response that says so. The function may also be called twice for one query, if a large response
+    /// has had to wait for the link.
     pub fn new<F>(respond: impl Fn(Bytes) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<Bytes, String>> + Send + 'static,
     {
-        Self(Arc::new(move |query| respond(query).boxed()))
+        Self::with_deadline(move |query, _| respond(query).map_err(NotServed::NotNow))
     }
 
-    /// Protocol rule M12: responds to `query`, if this node is the leader.
+    /// Works like [`Queries::new`], for a function that also receives the query's deadline.
+    #[doc(hidden)]
+    pub fn with_deadline<F>(respond: impl Fn(Bytes, Instant) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Bytes, NotServed>> + Send + 'static,
+    {
+        Self(Arc::new(move |query, deadline| {
+            respond(query, deadline).boxed()
+        }))
+    }
+
+    /// Calls the function, and gives up shortly before the deadline.
+    async fn respond(&self, incoming: &Incoming<'_>) -> Result<(Bytes, Reserved), MemberError> {
+        let left = incoming.deadline.saturating_duration_since(Instant::now());
+        let deadline = incoming.deadline - MARGIN_MAX.min(left / MARGIN_DIVISOR);
+        let run = || (self.0)(incoming.query.clone(), deadline);
+        match timeout_at(deadline, incoming.outputs.produce(incoming.from, run)).await {
+            Ok(Ok(output)) => Ok(output),
+            Ok(Err(NotServed::NotNow(reason))) => Err(MemberError::NotNow(reason)),
+            Ok(Err(NotServed::Overloaded)) | Err(_) => Err(MemberError::busy()),
+        }
+    }
+
+    /// Protocol rule M12: responds to a query, if this node is the leader.
     pub(super) async fn serve<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
         &self,
         raft: &LocalRaft<C, SM>,
         reader: &Reader<C, SM>,
-        query: Bytes,
-        deadline: Instant,
-    ) -> Result<Bytes, MemberError> {
+        incoming: Incoming<'_>,
+    ) -> Result<(Bytes, Reserved), MemberError> {
+        let deadline = incoming.deadline;
         let not_now = |error: &dyn fmt::Display| MemberError::NotNow(error.to_string());
         raft.timers.record_request();
         let point = reader.read_point(ReadPolicy::ReadIndex).await?;
@@ -57,7 +108,7 @@ impl Queries {
             let applied = Metric::Applied(Some(point.log_id().clone()));
             let applied = wait.ge(applied, "a query").await;
             applied.map_err(|_| not_now(&"its state machine has not caught up"))?;
-            (self.0)(query).await.map_err(MemberError::NotNow)
+            self.respond(&incoming).await
         };
         // The state machine may be stuck, and a caller without a replica sees no election.
         let response = tokio::select! {

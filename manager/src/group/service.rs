@@ -89,8 +89,15 @@ where
         async move {
             let text = "too many forwarded requests for the group";
             let _permit = admitted.map_err(|_| Refusal::new(RefusalCode::Busy, text))?;
+            let from = context.from.node().get();
             handler
-                .handle(context.method, context.version, body, context.deadline)
+                .handle(
+                    context.method,
+                    from,
+                    context.version,
+                    body,
+                    context.deadline,
+                )
                 .await
         }
         .boxed()

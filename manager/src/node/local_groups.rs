@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use quicraft_transport::{GroupId, Registration, TransportHandle};
 
 use crate::data::config::{PROBES, Timing};
-use crate::group::{Backlogs, Contradictions, Cycles, Repairable, Retention, Services};
+use crate::group::{Backlogs, Contradictions, Cycles, Outputs, Repairable, Retention, Services};
 use crate::lock::lock;
 use crate::node::group_table::GroupTable;
 use crate::node::watch::{Event, Watcher};
@@ -30,6 +30,7 @@ pub(crate) struct LocalGroups {
     cycles: Arc<Cycles>,
     leaders: Arc<LeaderQueues>,
     backlogs: Arc<Backlogs>,
+    outputs: Arc<Outputs>,
     retention: Arc<Retention>,
     /// The running groups, as a repair sees them.
     pub(crate) repairable: Mutex<BTreeMap<GroupName, Arc<dyn Repairable>>>,
@@ -75,6 +76,7 @@ impl LocalGroups {
             config,
             table: GroupTable::default(),
             repairable: Mutex::default(),
+            outputs: Arc::default(),
             retention: Arc::default(),
             concerns: Concerns::default(),
         })
@@ -100,6 +102,7 @@ impl LocalGroups {
             peers: Arc::clone(&self.peers),
             cycles: Arc::clone(&self.cycles),
             backlogs: &self.backlogs,
+            outputs: Arc::clone(&self.outputs),
             retention: Arc::clone(&self.retention),
             contradictions: Arc::clone(&self.contradictions),
         }

@@ -165,15 +165,16 @@ async fn burst_for_a_slow_state_machine_is_refused_definitely_and_with_few_retri
     );
 }
 
-/// The clients on the leader are never refused on their own, and always have their whole timeout left.
-/// The follower's queue is so long that its oldest proposal has hardly any.
-#[tokio::test(start_paused = true)]
-async fn slow_state_machine_serves_every_node_and_stays_busy() {
+/// Lets clients write to a leader whose state machine takes the time `stall` for each command. `counts`
+/// has the number of clients on the leader and on the two followers. Returns the writes that succeed on
+/// each of those nodes during 10 s.
+async fn writes_per_node(stall: Duration, counts: [u32; 3]) -> [u32; 3] {
     let cluster = cluster(1, |_| {}).await;
-    let [leader, follower, other] = cluster.roles().await;
-    cluster.replica(leader).machine.set_stall(20 * MS);
-    let (start, mut clients) = (Instant::now(), JoinSet::new());
-    for (node, count) in [(leader, 80), (follower, 400), (other, 2)] {
+    let nodes = cluster.roles().await;
+    cluster.replica(nodes[0]).machine.set_stall(stall);
+    let start = Instant::now();
+    let mut clients = JoinSet::new();
+    for (node, count) in nodes.into_iter().zip(counts) {
         for number in 0..count {
             let replica = cluster.replica(node);
             clients.spawn(async move {
@@ -194,12 +195,70 @@ async fn slow_state_machine_serves_every_node_and_stays_busy() {
     for (node, count) in clients.join_all().await {
         *served.entry(node).or_default() += count;
     }
+    nodes.map(|node| served[&node])
+}
+
+/// The clients on the leader are never refused on their own, and always have their whole timeout left.
+/// The follower's queue is so long that its oldest proposal has hardly any.
+#[tokio::test(start_paused = true)]
+async fn slow_state_machine_serves_every_node_and_stays_busy() {
+    let counts = [80, 400, 2];
+    let served @ [leader, follower, other] = writes_per_node(20 * MS, counts).await;
+    assert_equal_chances(counts, served);
     assert!(
-        served.values().sum::<u32>() > 400
-            && served[&leader].min(served[&follower]) > 50
-            && served[&other] > 2,
-        "{served:?}, led by {leader}"
+        leader + follower + other > 400 && leader.min(follower) > 50 && other > 2,
+        "{served:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn chances_of_a_client_do_not_depend_on_whether_its_node_leads() {
+    for counts in [[400, 80, 2], [200, 200, 200]] {
+        assert_equal_chances(counts, writes_per_node(20 * MS, counts).await);
+    }
+}
+
+/// Checks that a client on the leader and one on the first follower have been served about equally often.
+fn assert_equal_chances(counts: [u32; 3], served: [u32; 3]) {
+    let each = |node: usize| f64::from(served[node]) / f64::from(counts[node]);
+    let advantage = each(0) / each(1);
+    assert!((0.4..2.5).contains(&advantage), "{served:?} of {counts:?}");
+}
+
+/// The leader's clients alone keep its backlog longer than a follower's oldest proposal can afford.
+#[tokio::test(start_paused = true)]
+async fn few_clients_on_the_leader_do_not_starve_a_follower() {
+    let served @ [_, follower, _] = writes_per_node(50 * MS, [14, 200, 1]).await;
+    assert!((20..=200).contains(&follower), "{served:?}");
+}
+
+/// The proposals of the slow groups are parked, and each of them keeps a call.
+#[tokio::test(start_paused = true)]
+async fn fast_group_on_a_follower_is_not_starved_by_slow_ones() {
+    let spec = ManagedSpec::new(1..=3, 17).with_manager(|config| config.balances_leaders = false);
+    let cluster = ManagedCluster::formed(spec).await;
+    let [leader, follower, _] = cluster.roles().await;
+    let mut load = JoinSet::new();
+    for group in 1..17 {
+        cluster.transfer(leader, &orders(group), leader).await;
+        cluster.replica_of(leader, group).machine.set_stall(20 * MS);
+        for _ in 0..100 {
+            let replica = cluster.replica_of(follower, group);
+            load.spawn(async move {
+                let options = || RequestOptions::until(after(2 * TIMEOUT));
+                while replica.submit("x", options()).await.is_ok() {}
+            });
+        }
+    }
+    sleep(3 * SECOND).await;
+    let start = Instant::now();
+    let fast = cluster.replica(follower);
+    let options = RequestOptions::until(after(TIMEOUT));
+    for written in join_all((0..400).map(|_| fast.submit("x", options))).await {
+        written.unwrap();
+    }
+    assert_below(start.elapsed(), SECOND);
+    assert!(load.try_join_next().is_none());
 }
 
 /// A forwarded write takes 0.8 s on this path, although nothing is queueing.

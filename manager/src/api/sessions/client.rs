@@ -11,10 +11,9 @@ use openraft::{RaftTypeConfig, ReadPolicy};
 use quicraft_transport::chance;
 use tokio::time::Instant;
 
-use super::numbers::{Number, Numbers};
 use super::{CommandId, SessionLimits};
 use crate::group::Group;
-use crate::requests::forward::Held;
+use crate::requests::forward::{Held, Number, Numbers};
 use crate::{GroupName, Proposed, RemoteGroup, RequestError, RequestOptions};
 
 type Proposing<'a, C> = BoxFuture<'a, Result<Proposed<C>, RequestError>>;
@@ -143,6 +142,12 @@ where
         self.numbers.is_idle()
     }
 
+    /// Returns the sequence number of the oldest command in flight, if there is one.
+    #[doc(hidden)]
+    pub fn oldest_in_flight(&self) -> Option<u64> {
+        self.numbers.oldest_in_flight()
+    }
+
     /// Proposes a command and returns the result of applying it.
     ///
     /// The closure `command` receives a new [`CommandId`], and must return a command that includes
@@ -191,8 +196,8 @@ where
         let command = command(reservation.id(), reservation.oldest());
         // A caller that stops polling must not keep the session's window from advancing.
         let options = RequestOptions::until(deadline).idempotent();
-        let held = Box::new(reservation);
-        self.target.propose(command, options, Some(held)).await
+        let held = Some(reservation.number);
+        self.target.propose(command, options, held).await
     }
 
     /// Reserves the ID of a new command. For as long as the reservation exists, the command can be
@@ -235,6 +240,20 @@ where
     ) -> impl Future<Output = Result<Proposed<C>, RequestError>> + Send {
         let options = RequestOptions::until(deadline).idempotent();
         self.target.propose(command, options, None)
+    }
+
+    /// Works like [`ClientSession::send`], but ends the `reservation` as soon as the group has responded,
+    /// even if the future is not polled. The command must not be sent again if the future is dropped.
+    #[doc(hidden)]
+    pub fn send_finally(
+        &self,
+        deadline: Instant,
+        command: C::D,
+        reservation: &Reservation,
+    ) -> impl Future<Output = Result<Proposed<C>, RequestError>> + Send + use<'_, C> {
+        let options = RequestOptions::until(deadline).idempotent();
+        let held = Some(reservation.number.share());
+        self.target.propose(command, options, held)
     }
 }
 

@@ -44,7 +44,6 @@
 //! ```
 
 mod client;
-mod numbers;
 mod responses;
 mod table;
 #[cfg(test)]

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 
-use super::numbers::Numbers;
 use super::table::{Delivery, SessionTable, StaleCommand};
 use super::{CommandId, SessionLimits};
+use crate::requests::forward::Numbers;
 
 const fn id(client: u128, opened: u64, sequence: u64) -> CommandId {
     CommandId {

@@ -60,9 +60,12 @@ pub enum RequestError {
         /// last attempt.
         last: String,
     },
-    /// The group has too many requests in flight, or cannot commit proposals as quickly as they
-    /// arrive. The request had no effect.
-    #[error("group {group} is overloaded (requests in flight: {limit}); retry at a lower rate")]
+    /// The group has too many requests in flight, or its leader works but cannot serve the request before
+    /// the deadline. The request had no effect.
+    #[error(
+        "group {group} is overloaded (requests in flight: {limit}); retry at a lower rate, or with \
+         a longer timeout"
+    )]
     Overloaded {
         /// The group's name.
         group: GroupName,

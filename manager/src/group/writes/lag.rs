@@ -22,8 +22,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time per entry, in microseconds, up to which a state machine counts as fast again.
 const FAST_MICROS: u64 = 100;
 
-/// How long a refused proposal holds newer ones to its limit. Its sender normally retries sooner.
-const REFUSAL_MEMORY: Duration = Duration::from_millis(500);
+/// How long a refused proposal holds newer ones to its limit. Clients that time out together come in
+/// waves, and whichever node asked first between two waves would otherwise fill a much longer backlog.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(5);
 
 /// The number of entries up to which a refusal holds back no other proposal. If each entry takes a large
 /// part of a second, for example on a slow disk, hardly any would be admitted otherwise.
@@ -125,12 +126,19 @@ impl EntryTime {
         let needed = Duration::from_micros(micros.saturating_mul(entries)).saturating_mul(2);
         let mut refused = lock(&self.refused);
         refused.take_if(|it| it.1 <= now);
-        if needed > left {
+        let is_held_back =
+            entries > SHORT_BACKLOG && refused.is_some_and(|(shortest, _)| needed > shortest);
+        let is_too_long = needed > left || is_held_back;
+        if is_too_long {
             let left = left.max(BEHIND_RESERVE);
-            refused.take_if(|it| it.0 >= left);
-            refused.get_or_insert((left, now + REFUSAL_MEMORY));
+            let shortest = refused.map_or(left, |(shortest, _)| shortest.min(left));
+            // The oldest proposal of a queue has about the same time left at each attempt, which must keep
+            // the memory alive.
+            if left <= shortest * 5 / 4 {
+                *refused = Some((shortest, now + REFUSAL_MEMORY));
+            }
         }
-        needed > left || entries > SHORT_BACKLOG && refused.is_some_and(|it| needed > it.0)
+        is_too_long
     }
 }
 

@@ -9,7 +9,7 @@ use futures_util::future::ready;
 use quicraft_transport::limits::CALL_SHARED_BYTES_MAX;
 use quicraft_transport::link::{CallLane, Peer, Request};
 use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
-use quicraft_transport::{CallError, NodeId, Refusal, RefusalCode};
+use quicraft_transport::{CallError, NodeId, Refusal, RefusalCode, UnreachableReason};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -163,8 +163,12 @@ impl Call {
         let GroupClient { origin, guide, .. } = &self.client;
         if let Some(peer) = &self.peer {
             let request = Request::new(origin.id, method, body);
-            let reply = peer.call(CallLane::Call, request, self.deadline);
-            return reply.await.map_err(not_answered);
+            let reply = peer.call(CallLane::Call, request, self.deadline).await;
+            // Only a local replica is stopped with its node. Other requests would retry until their deadlines.
+            if !self.client.is_hosted && reply.as_ref().is_err_and(is_shut_down) {
+                origin.close();
+            }
+            return reply.map_err(not_answered);
         }
         let reply = Arc::clone(guide).serve(method, body, self.deadline);
         // A query may be slow, so it gets a task of its own, as it does when a peer sends it.
@@ -176,6 +180,11 @@ impl Call {
         };
         reply.map_err(|refusal| refused(refusal.code, refusal.text))
     }
+}
+
+/// Returns whether a call has failed because this node's transport has been shut down.
+fn is_shut_down(error: &CallError) -> bool {
+    matches!(error, CallError::Unreachable { reason, .. } if *reason == UnreachableReason::ShuttingDown)
 }
 
 /// Converts a transport error to a `MemberError` that says whether the request may have been

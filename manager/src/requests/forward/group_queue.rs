@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::attempt::{Attempt, Parked, Sent};
 use super::batch::{ITEM_BYTES, REQUESTS_MAX};
+use super::pace::Pace;
 use super::pending::{Ended, Pending};
 use super::retry::Retry;
 use super::window::{Full, Window};
@@ -24,10 +25,6 @@ use crate::lock::lock;
 
 /// The number of requests for which an empty queue keeps its memory.
 const KEPT_REQUESTS: usize = 256;
-
-/// The time that a proposal must have left to be sent to a leader whose state machine is behind. In an
-/// overload, that leader keeps its backlog short enough for such a proposal.
-pub(crate) const BEHIND_RESERVE: Duration = Duration::from_secs(1);
 
 /// `RaftManagerConfig::requests_max` bounds the number of requests in a queue.
 #[derive(Default)]
@@ -55,6 +52,7 @@ struct State {
     /// The number of the newest request when the limit on bytes last held the queue back.
     held_back: u64,
     delay: Option<Delay>,
+    pace: Pace,
     /// The time at which the queue's task wakes up, if there is a task.
     wake_at: Option<Instant>,
 }
@@ -64,6 +62,8 @@ enum Delay {
     /// A node has not served a request. If it has refused the request for now, the duration is the time
     /// that a proposal should have left to try again.
     Missed(String, Option<Duration>),
+    /// The leader has refused a proposal, because its state machine is behind.
+    Behind(String),
     /// The window had this number of requests in flight, and its latest success was at this time.
     Full(usize, Option<Instant>),
 }
@@ -81,12 +81,14 @@ impl GroupQueue {
     /// Adds a request, and returns its number.
     pub(super) fn push(self: &Arc<Self>, mut pending: Pending) -> u64 {
         if pending.is_stopped() {
-            pending.expire(None);
+            let error = pending.client.origin.stopped();
+            pending.finish(Err(error));
             return 0;
         }
         let mut state = lock(&self.state);
         if state.waiting.is_empty() && state.in_flight == 0 {
             (state.retry, state.delay) = (None, None);
+            state.pace.relax();
         }
         state.last_number += 1;
         let (number, deadline) = (state.last_number, pending.question.deadline);
@@ -162,6 +164,12 @@ impl GroupQueue {
         }
         let mut state = lock(&self.state);
         state.in_flight -= served;
+        if ended.first().is_some_and(|(pending, _)| pending.is_read()) {
+            state.pace.record_read(now - sent.at);
+        }
+        if served > 0 {
+            state.pace.record_served(now);
+        }
         match served + parked {
             accepted if accepted > 0 && !sent.is_parked => self.record_accepted(state, accepted),
             _ => drop(state),
@@ -185,16 +193,23 @@ impl GroupQueue {
         error: MemberError,
         now: Instant,
     ) {
-        let (Sent { node, leader, .. }, is_late) = (sent, now >= pending.question.deadline);
-        if is_late {
-            pending.client.guide.note_timeout(node);
-        }
-        if is_late || !pending.caller.is_closed() {
+        let Sent { node, leader, .. } = sent;
+        let is_late = now >= pending.question.deadline;
+        let is_overload = self.is_overload(sent, &pending, &error, is_late);
+        if is_overload || error.is_behind() {
+            pending.client.guide.note(node, true);
+        } else if is_late || !pending.caller.is_closed() {
             pending.client.guide.note(node, false);
+        }
+        if is_late && !is_overload {
+            pending.client.guide.note_timeout(node);
         }
         let mut state = lock(&self.state);
         state.in_flight -= 1;
         let origin = Arc::clone(&pending.client.origin);
+        if is_overload && pending.is_read() {
+            return pending.finish(Err(origin.overloaded(state.in_flight + 1)));
+        }
         let is_unknown = matches!(error, MemberError::Unknown(_));
         let may_repeat = error.is_temporary() || is_unknown && pending.question.repeatable;
         // The caller is checked again under the lock, because it withdraws only a waiting request.
@@ -210,10 +225,14 @@ impl GroupQueue {
             retry.record_missed(node, None);
         }
         let text = format!("{}: {error}", origin.node_at(node));
-        let reserve = match &error {
-            error if error.is_behind() => Some(BEHIND_RESERVE.min(pending.timeout() / 2)),
-            MemberError::NotNow(_) => Some(origin.config.retry_min),
-            _ => None,
+        let delay = match &error {
+            error if error.is_behind() => {
+                let left = pending.question.deadline.saturating_duration_since(now);
+                state.pace.record_behind(left, pending.timeout(), now);
+                Delay::Behind(text)
+            }
+            MemberError::NotNow(_) => Delay::Missed(text, Some(origin.config.retry_min)),
+            _ => Delay::Missed(text, None),
         };
         if !may_repeat {
             return pending.finish(Err(origin.error(node, error)));
@@ -222,19 +241,39 @@ impl GroupQueue {
         }
         if !is_repeated {
             // An attempt that the deadline has cut short must not hide the reason for the retries.
-            let text = match &state.delay {
-                Some(Delay::Missed(refusal, Some(_))) => format!("{refusal}; then {text}"),
-                _ => text,
+            let delay = match (&state.delay, delay) {
+                (
+                    Some(Delay::Missed(refusal, Some(_)) | Delay::Behind(refusal)),
+                    Delay::Missed(text, reserve),
+                ) => Delay::Missed(format!("{refusal}; then {text}"), reserve),
+                (_, delay) => delay,
             };
-            return pending.expire(Some(&Delay::Missed(text, reserve)));
+            return state.expire(pending, Some(&delay));
         }
-        state.delay = Some(Delay::Missed(text, reserve));
+        state.delay = Some(delay);
         self.wake_by(&mut state, pending.question.deadline);
         let position = state
             .waiting
             .partition_point(|it| it.number < pending.number);
         state.waiting.insert(position, pending);
         self.dispatch(state);
+    }
+
+    /// Returns whether a request has failed with `error` on a leader that works, but has too much to do.
+    fn is_overload(
+        &self,
+        sent: Sent,
+        pending: &Pending,
+        error: &MemberError,
+        is_late: bool,
+    ) -> bool {
+        let is_unanswered = is_late && matches!(error, MemberError::Unknown(_));
+        error.is_busy()
+            || is_unanswered
+                && pending.client.guide.leader() == Some(sent.node)
+                && lock(&self.state)
+                    .pace
+                    .has_served_since(sent.at + (pending.question.deadline - sent.at) / 2)
     }
 
     /// Drops all waiting requests, because the runtime has shut down.
@@ -256,16 +295,22 @@ impl GroupQueue {
     /// Lists the queue with the node that should get its requests, or lets it pause.
     fn dispatch(self: &Arc<Self>, mut guard: MutexGuard<'_, State>) {
         let state = &mut *guard;
-        let Some(GroupClient { origin, guide, .. }) = state.waiting.front().map(|it| &it.client)
-        else {
+        let Some(head) = state.waiting.front() else {
             return;
         };
+        let GroupClient { origin, guide, .. } = &head.client;
         state.leader = guide.leader();
         let next = match (&mut state.retry, state.leader) {
             (None, Some(leader)) => Ok(leader),
             (retry, leader) => {
                 let retry = retry.get_or_insert_with(|| Retry::new(origin.backoff(), None));
-                retry.next(leader, &|| guide.others(), chance::random(), Instant::now())
+                let now = Instant::now();
+                let waiting = state.waiting.len();
+                retry.mean_pause = match state.delay {
+                    Some(Delay::Behind(_)) => state.pace.behind_pause(waiting, head.timeout(), now),
+                    _ => None,
+                };
+                retry.next(leader, &|| guide.others(), chance::random(), now)
             }
         };
         match next {
@@ -315,7 +360,7 @@ impl GroupQueue {
             if !is_stopped && !is_over(pending) {
                 position += 1;
             } else if let Some(pending) = state.waiting.remove(position) {
-                pending.expire(state.delay.as_ref());
+                state.expire(pending, state.delay.as_ref());
             }
         }
         state.wake_at = state.waiting.iter().map(|it| it.question.deadline).min();
@@ -346,8 +391,8 @@ impl State {
             && self.retry.as_ref().is_none_or(Retry::has_credit)
             && let Some(head) = self.waiting.pop_front()
         {
-            if now + head.reserve(self.delay.as_ref(), window) >= head.question.deadline {
-                head.expire(self.delay.as_ref());
+            if now + self.reserve(&head, window) >= head.question.deadline {
+                self.expire(head, self.delay.as_ref());
                 continue;
             }
             bytes += ITEM_BYTES + head.bytes().unwrap_or(0);
@@ -367,6 +412,54 @@ impl State {
             batch.push(head);
         }
         (batch, None)
+    }
+
+    /// Returns the time that a `request` must have left to be sent after the queue's delay. With less, a
+    /// read would probably be late, and a proposal would end with an unknown outcome instead of a definite
+    /// one.
+    fn reserve(&self, request: &Pending, window: &Window) -> Duration {
+        let reserve = match &self.delay {
+            Some(Delay::Full(..)) if request.is_read() => self.pace.read_reserve(),
+            _ if request.bytes().is_none() => return Duration::ZERO,
+            Some(Delay::Full(..)) => window.limit.reserve(),
+            Some(Delay::Behind(_)) => self.pace.behind_reserve(request.timeout()),
+            Some(Delay::Missed(_, Some(reserve))) => *reserve,
+            _ => return Duration::ZERO,
+        };
+        // A wrong estimate must not refuse a request that has hardly waited.
+        reserve.min(request.timeout() / 10 * 9)
+    }
+
+    /// Fails a `request` that will not be sent again, and explains that with `delay`.
+    fn expire(&self, request: Pending, delay: Option<&Delay>) {
+        let GroupClient { origin, guide, .. } = &request.client;
+        let leader = guide.leader();
+        let no_leader = |last: &str| {
+            let last = origin.with_unreachable(last.to_owned(), guide.others());
+            origin.no_leader(leader, request.started.elapsed(), last)
+        };
+        let has_worked = self.pace.has_served_since(request.started);
+        let error = match delay {
+            _ if request.is_stopped() => origin.stopped(),
+            None if leader.is_some() => {
+                no_leader("the deadline passed before the request was sent")
+            }
+            None => no_leader("no leader is known"),
+            Some(Delay::Behind(_)) if has_worked => {
+                origin.overloaded(self.in_flight + self.waiting.len() + 1)
+            }
+            Some(Delay::Missed(text, _) | Delay::Behind(text)) => no_leader(text),
+            // The window of a leader that cannot commit fills up without any overload.
+            Some(&Delay::Full(_, applied_at))
+                if applied_at < Some(request.started)
+                    && !(request.is_read() && has_worked)
+                    && (leader.is_none() || origin.has_concerns()) =>
+            {
+                no_leader("earlier requests are still in flight")
+            }
+            Some(&Delay::Full(in_flight, _)) => origin.overloaded(in_flight),
+        };
+        request.finish(Err(error));
     }
 }
 
@@ -403,44 +496,5 @@ impl Pending {
         // A removed node still drives the rest of its own removal, so changes continue.
         let is_removed = || origin.is_removed() || guide.is_removed();
         origin.is_closed() || !method::is_change(self.question.method) && is_removed()
-    }
-
-    /// Returns the time that the request must have left to be sent after this `delay`. With less, a
-    /// proposal would probably end with an unknown outcome instead of a definite one.
-    fn reserve(&self, delay: Option<&Delay>, window: &Window) -> Duration {
-        let reserve = match self.bytes().and(delay) {
-            Some(Delay::Full(..)) => window.limit.reserve(),
-            Some(&Delay::Missed(_, Some(reserve))) => reserve,
-            _ => return Duration::ZERO,
-        };
-        // A wrong estimate must not refuse a proposal that has hardly waited.
-        reserve.min(self.timeout() / 10 * 9)
-    }
-
-    /// Fails a request that will not be sent again, and explains that with the queue's `delay`.
-    fn expire(self, delay: Option<&Delay>) {
-        let GroupClient { origin, guide, .. } = &self.client;
-        let leader = guide.leader();
-        let no_leader = |last: &str| {
-            let last = origin.with_unreachable(last.to_owned(), guide.others());
-            origin.no_leader(leader, self.started.elapsed(), last)
-        };
-        let error = match delay {
-            _ if self.is_stopped() => origin.stopped(),
-            None if leader.is_some() => {
-                no_leader("the deadline passed before the request was sent")
-            }
-            None => no_leader("no leader is known"),
-            Some(Delay::Missed(text, _)) => no_leader(text),
-            // The window of a leader that cannot commit fills up without any overload.
-            Some(&Delay::Full(_, applied_at))
-                if applied_at < Some(self.started)
-                    && (leader.is_none() || origin.has_concerns()) =>
-            {
-                no_leader("earlier requests are still in flight")
-            }
-            Some(&Delay::Full(in_flight, _)) => origin.overloaded(in_flight),
-        };
-        self.finish(Err(error));
     }
 }

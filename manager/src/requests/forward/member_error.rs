@@ -44,7 +44,18 @@ pub(crate) enum MemberError {
 /// Protocol rule M2: the reason with which a leader refuses a proposal while its state machine is slow.
 const BEHIND: &str = "its state machine is behind with earlier commands";
 
+/// Protocol rule M12: the reason with which a leader refuses a query that it cannot finish in time.
+const BUSY: &str = "its state machine is busy with queries";
+
 impl MemberError {
+    pub(crate) fn busy() -> Self {
+        Self::NotNow(BUSY.to_owned())
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self, Self::NotNow(text) if text == BUSY)
+    }
+
     pub(crate) fn behind() -> Self {
         Self::NotNow(BEHIND.to_owned())
     }

@@ -70,6 +70,9 @@ pub(super) trait Command: Any + Send + Sync {
     /// Passes the commands of `requests` to the local Raft without encoding them. Returns `None` unless
     /// they have the type of this command, and the handle of its caller has a local Raft.
     fn propose_here(&self, requests: &[Pending]) -> Option<Replying>;
+
+    /// Records that the leader has responded with the result of the command.
+    fn record_applied(&self);
 }
 
 /// The outcome of each request of a batch, or an error that applies to all of them.
@@ -121,6 +124,11 @@ impl Pending {
         }
     }
 
+    /// Returns whether the request is an application's read or query.
+    pub(super) const fn is_read(&self) -> bool {
+        matches!(self.question.method, method::READ_POINT | method::QUERY)
+    }
+
     pub(super) fn timeout(&self) -> Duration {
         self.question.deadline - self.started
     }
@@ -136,6 +144,9 @@ impl Pending {
         if is_measured && !self.caller.is_closed() {
             let outcome = result.as_ref().map(|it| it.2 - self.started);
             self.client.origin.meter.record(method, outcome);
+        }
+        if let (Ok(_), Body::Command(command, _)) = (&result, &self.question.body) {
+            command.record_applied();
         }
         // The caller may make its next request immediately.
         drop((self.permit, self.question));

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::command::Checked;
 use super::pending::{Body, Command, Pending, Question, Replying, Response};
-use super::{GroupClient, MemberError, method, policy_body};
+use super::{GroupClient, MemberError, Number, method, policy_body};
 use crate::RequestError;
 
 /// Options for a proposal.
@@ -70,8 +70,9 @@ pub struct Proposed<C: RaftTypeConfig> {
 /// A command's log ID and the state machine's response.
 pub(crate) type Written<C> = (LogIdOf<C>, <C as RaftTypeConfig>::R);
 
-/// A value that is dropped when its proposal ends, whether or not the caller is polled.
-pub(crate) type Held = Option<Box<dyn Send + Sync>>;
+/// A sequence number that is released when its proposal succeeds, and dropped when it ends in any way,
+/// whether or not the caller is polled.
+pub(crate) type Held = Option<Number>;
 
 /// Passes proposals directly to the local Raft, without using the network.
 pub(crate) trait ProposeHere<C: RaftTypeConfig>: Send + Sync {
@@ -95,7 +96,7 @@ pub(crate) struct Submission<D> {
 struct Proposal<C: RaftTypeConfig> {
     checked: Checked<C::D>,
     here: Option<Arc<dyn ProposeHere<C>>>,
-    _held: Held,
+    held: Held,
 }
 
 impl<C: RaftTypeConfig> Command for Proposal<C> {
@@ -111,6 +112,12 @@ impl<C: RaftTypeConfig> Command for Proposal<C> {
         let here = self.here.clone()?;
         let mut batch = requests.iter().filter_map(Self::submission);
         (batch.clone().count() == requests.len()).then(|| here.propose(&mut batch))
+    }
+
+    fn record_applied(&self) {
+        if let Some(number) = &self.held {
+            number.release();
+        }
     }
 }
 
@@ -147,7 +154,7 @@ impl GroupClient {
         let proposal = Box::new(Proposal {
             checked,
             here,
-            _held: held,
+            held,
         });
         let question = Question {
             method: method::PROPOSE,

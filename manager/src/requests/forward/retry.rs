@@ -5,6 +5,9 @@
 //! After a pause, only the head of the queue is therefore sent, and each accepted request lets several
 //! more follow. This module performs no I/O.
 
+use std::mem;
+use std::time::Duration;
+
 use quicraft_transport::connection_state::Backoff;
 use tokio::time::Instant;
 
@@ -13,6 +16,12 @@ use super::route::{Route, Step};
 
 /// The number of requests that may follow each accepted one.
 const GROWTH: usize = 8;
+
+/// The same number for a leader that is behind. It is lower, so that a lucky queue does not get ahead.
+const PACED_GROWTH: usize = 2;
+
+/// The longest pause on such a leader, as a multiple of the mean pause.
+const PAUSE_FACTOR_MAX: f64 = 3.0;
 
 /// The retries of one queue.
 #[derive(Debug)]
@@ -28,6 +37,11 @@ pub(super) struct Retry {
     /// requests that are refused for reasons of their own cannot block the queue.
     pauses: usize,
     paused_until: Option<Instant>,
+    /// The mean time between two attempts on a leader that works but is behind. The attempts then take
+    /// place at this pace, whatever their results.
+    pub(super) mean_pause: Option<Duration>,
+    /// The credit that accepted requests have earned for the next of those attempts.
+    earned: usize,
 }
 
 impl Retry {
@@ -40,6 +54,8 @@ impl Retry {
             credit: usize::MAX,
             pauses: 0,
             paused_until: None,
+            mean_pause: None,
+            earned: 0,
         }
     }
 
@@ -56,6 +72,11 @@ impl Retry {
         // inherit the long pause that has built up during the election.
         if leader.is_some() && leader != self.leader {
             *self = Self::new(self.route.first_backoff(), leader);
+        }
+        if let (Some(leader), Some(mean)) = (leader, self.mean_pause) {
+            // With exponential pauses, the gap before an attempt is equally long for every node.
+            let factor = -(1.0 - random).ln();
+            return self.next_paced(leader, mean.mul_f64(factor.min(PAUSE_FACTOR_MAX)), now);
         }
         match self.paused_until {
             Some(until) if now < until && self.credit == 0 => return Err(until),
@@ -83,6 +104,23 @@ impl Retry {
         Err(*self.paused_until.insert(now + pause))
     }
 
+    /// Works like [`Retry::next`] while there is a mean pause.
+    fn next_paced(&mut self, leader: u64, pause: Duration, now: Instant) -> Result<u64, Instant> {
+        self.target = Some(leader);
+        let until = match self.paused_until {
+            Some(until) if now < until => until,
+            ended => {
+                self.credit = ended.map_or(0, |_| GROWTH + mem::take(&mut self.earned));
+                *self.paused_until.insert(now + pause)
+            }
+        };
+        if self.has_credit() {
+            Ok(leader)
+        } else {
+            Err(until)
+        }
+    }
+
     pub(super) const fn has_credit(&self) -> bool {
         self.credit > 0
     }
@@ -94,13 +132,20 @@ impl Retry {
     /// Records that the leader has served or parked this number of `requests`.
     pub(super) fn record_accepted(&mut self, requests: usize) {
         self.route = Route::new(self.route.first_backoff());
-        (self.credit, self.pauses) = (self.credit.saturating_add(GROWTH * requests), 0);
+        self.pauses = 0;
+        if self.mean_pause.is_some() {
+            self.earned += PACED_GROWTH * requests;
+        } else {
+            self.credit = self.credit.saturating_add(GROWTH * requests);
+        }
     }
 
     /// Records that `node` did not serve a request. Only a request that is repeated has a reason `why`,
     /// which may cause a pause. The others that were sent to the same target are then ignored.
     pub(super) fn record_missed(&mut self, node: u64, why: Option<&MemberError>) {
-        if self.target.is_none_or(|target| target == node) {
+        if self.mean_pause.is_some() && why.is_some_and(MemberError::is_behind) {
+            self.credit = 0;
+        } else if self.target.is_none_or(|target| target == node) {
             self.target = None;
             if let Some(why) = why {
                 self.route.missed(node, why);
@@ -113,8 +158,6 @@ impl Retry {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
@@ -189,6 +232,17 @@ mod tests {
         assert_eq!(retry.wait(Some(3)), (0, 3));
         retry.refuse(3);
         assert_eq!(retry.wait(Some(3)), (20, 3));
+    }
+
+    #[test]
+    fn paced_attempts_keep_their_interval_whatever_their_results() {
+        let mut retry = Clocked::new();
+        retry.0.mean_pause = Some(100 * MS);
+        assert_eq!((retry.wait(Some(2)), retry.send()), ((300, 2), GROWTH));
+        retry.0.record_accepted(2);
+        retry.0.record_missed(2, Some(&MemberError::behind()));
+        assert_eq!((retry.wait(Some(2)), retry.send()), ((300, 2), GROWTH + 4));
+        assert_eq!((retry.wait(Some(3)), retry.send()), ((0, 3), 100));
     }
 
     #[test]

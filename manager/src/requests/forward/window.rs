@@ -6,7 +6,7 @@
 //! the node where it originates, and can be refused there with the certainty that it had no effect.
 //!
 //! Only proposals count in bytes, and only until they no longer need the network. A group may always
-//! use an equal share of the bytes, and gets only one of the last free calls, so its requests do not wait
+//! use an equal share of the bytes, and gets an equal share of the calls, so its requests do not wait
 //! for those of an overloaded or stuck group. Each request of a batch counts as a call, because it needs
 //! one of its own if it is parked. This module performs no I/O.
 
@@ -21,9 +21,9 @@ use super::limit::{Limit, Sample};
 /// The number of calls in flight to a peer. The rest of the Call lane is left to the node's own calls.
 pub(super) const PEER_CALLS_MAX: usize = CALLS_IN_FLIGHT_MAX - 16;
 
-/// A group may have this many times as many calls in flight as are still free. A single group
-/// therefore gets three quarters, which is also the limit of the Call lane.
-const CALLS_PER_FREE_CALL: usize = 3;
+/// Any group may take a call while at least one part in this many is free. A single group therefore gets
+/// three quarters, which is also the limit of the Call lane.
+const PLENTY_DIVISOR: usize = 4;
 
 /// The number of calls that are reserved for groups that have none in flight.
 const FIRST_CALLS: usize = 48;
@@ -90,8 +90,7 @@ impl Window {
 
     /// Counts a request as in flight, if there is room for it. Only a proposal has `bytes`.
     pub(super) fn admit(&mut self, group: GroupId, bytes: Option<usize>) -> Result<(), Full> {
-        let (own, free) = (self.calls.of(group), self.calls_max - self.calls.total);
-        if own / CALLS_PER_FREE_CALL >= free || own > 0 && free <= FIRST_CALLS {
+        if !self.has_call_for(group) {
             return Err(Full::Calls);
         }
         if let Some(bytes) = bytes {
@@ -105,6 +104,18 @@ impl Window {
         }
         self.calls.add(group, 1);
         Ok(())
+    }
+
+    /// Returns whether `group` may have another call in flight.
+    ///
+    /// When calls are scarce, a group may hold only as many as are still free. Busy groups therefore end
+    /// up with equal shares, and leave one more share free for a group that has not asked yet.
+    fn has_call_for(&self, group: GroupId) -> bool {
+        let free = self.calls_max - self.calls.total;
+        match self.calls.of(group) {
+            0 => free > 0,
+            own => free > self.calls_max / PLENTY_DIVISOR || own + FIRST_CALLS < free,
+        }
     }
 
     /// Records that all requests that fit have been admitted, and whether any others are waiting.
@@ -160,15 +171,28 @@ mod tests {
                 .count()
         };
         let calls = GROUPS.map(fill);
-        assert_eq!(calls, [756, 189, 15]);
+        assert_eq!(calls, [756, 102, 51]);
         assert!(calls[0] <= GROUP_CALLS_MAX);
         assert_eq!(window.admit(GROUPS[0], None), Err(Full::Calls));
-        let (other, again) = (GroupId::new(4), Err(Full::Calls));
-        assert_eq!([(); 2].map(|()| window.admit(other, None)), [Ok(()), again]);
-        window.release_call(other);
         for (group, calls) in GROUPS.into_iter().zip(calls) {
             (0..calls).for_each(|_| window.release_call(group));
         }
         assert!(window.calls() == 0 && window.calls.groups.is_empty());
+    }
+
+    #[test]
+    fn group_gets_at_least_half_a_share_however_many_calls_the_others_hold() {
+        for busy_groups in [4, 16, 100] {
+            let mut window = Window::new(PEER_CALLS_MAX);
+            for _ in 0..PEER_CALLS_MAX {
+                for group in 0..busy_groups {
+                    window.admit(GroupId::new(10 + group), None).unwrap_or(());
+                }
+            }
+            let calls = (0..).take_while(|_| window.admit(GROUPS[0], None).is_ok());
+            let share =
+                (PEER_CALLS_MAX - FIRST_CALLS) / (usize::try_from(busy_groups).unwrap() + 1);
+            assert!(calls.count() >= share / 2, "{busy_groups}");
+        }
     }
 }

@@ -10,7 +10,7 @@ use crate::lock::lock;
 /// The difference between a new number and the oldest number still in flight is always less than
 /// `window`. A session table therefore never rejects an in-flight command as too old.
 #[derive(Debug)]
-pub(super) struct Numbers {
+pub(crate) struct Numbers {
     window: u64,
     state: Mutex<State>,
 }
@@ -23,17 +23,19 @@ struct State {
     in_flight: VecDeque<bool>,
 }
 
-/// The sequence number of one command. The command counts as in flight until this value is dropped.
+/// The sequence number of one command. The command counts as in flight until the number is released,
+/// which happens at the latest when the value from [`Numbers::take`] is dropped.
 #[derive(Debug)]
-pub(super) struct Number {
+pub(crate) struct Number {
     numbers: Arc<Numbers>,
     sequence: u64,
     /// The oldest number that was in flight when this one was allocated, which may be this one.
     oldest: u64,
+    is_released_on_drop: bool,
 }
 
 impl Numbers {
-    pub(super) fn new(window: u32) -> Arc<Self> {
+    pub(crate) fn new(window: u32) -> Arc<Self> {
         Arc::new(Self {
             window: window as u64,
             state: Mutex::new(State {
@@ -45,7 +47,7 @@ impl Numbers {
 
     /// Allocates the next sequence number. Returns `None` if that number would be too far ahead of
     /// the oldest command that is still in flight.
-    pub(super) fn take(self: &Arc<Self>) -> Option<Number> {
+    pub(crate) fn take(self: &Arc<Self>) -> Option<Number> {
         let mut state = self.state();
         let (oldest, ahead) = (state.oldest, state.in_flight.len() as u64);
         if ahead >= self.window {
@@ -56,11 +58,17 @@ impl Numbers {
             numbers: Arc::clone(self),
             sequence: oldest + ahead,
             oldest,
+            is_released_on_drop: true,
         })
     }
 
+    pub(crate) fn oldest_in_flight(&self) -> Option<u64> {
+        let state = self.state();
+        (!state.in_flight.is_empty()).then_some(state.oldest)
+    }
+
     /// Returns whether no command is in flight.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.state().in_flight.is_empty()
     }
 
@@ -71,24 +79,44 @@ impl Numbers {
 }
 
 impl Number {
-    pub(super) const fn sequence(&self) -> u64 {
+    pub(crate) const fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    pub(super) const fn oldest(&self) -> u64 {
+    pub(crate) const fn oldest(&self) -> u64 {
         self.oldest
+    }
+
+    /// Returns another handle with which the number can be released. Dropping that handle has no effect.
+    pub(crate) fn share(&self) -> Self {
+        Self {
+            numbers: Arc::clone(&self.numbers),
+            sequence: self.sequence,
+            oldest: self.oldest,
+            is_released_on_drop: false,
+        }
+    }
+
+    /// Stops counting the command as in flight.
+    pub(crate) fn release(&self) {
+        let mut state = self.numbers.state();
+        let Some(position) = self.sequence.checked_sub(state.oldest) else {
+            return;
+        };
+        #[expect(clippy::cast_possible_truncation, reason = "the window is a `u32`")]
+        let position = position as usize;
+        state.in_flight[position] = false;
+        while state.in_flight.front() == Some(&false) {
+            state.in_flight.pop_front();
+            state.oldest += 1;
+        }
     }
 }
 
 impl Drop for Number {
     fn drop(&mut self) {
-        let mut state = self.numbers.state();
-        #[expect(clippy::cast_possible_truncation, reason = "the window is a `u32`")]
-        let position = (self.sequence - state.oldest) as usize;
-        state.in_flight[position] = false;
-        while state.in_flight.front() == Some(&false) {
-            state.in_flight.pop_front();
-            state.oldest += 1;
+        if self.is_released_on_drop {
+            self.release();
         }
     }
 }
