@@ -57,9 +57,9 @@ pub trait Queryable: StreamingStateMachine {
     /// Defaults to `false`.
     ///
     /// This affects only [`Shard::query`](crate::Shard::query) on a node with a replica. There, a quick
-    /// query runs like the closure of [`Shard::read`](crate::Shard::read). Any other query first passes
-    /// the worker's tasks to another thread, which costs much more than a lookup. If a quick query turns
-    /// out to be slow, it stalls a worker of the runtime, and may delay the node's other shards.
+    /// query runs like the closure of [`Shard::read`](crate::Shard::read). Any other query is encoded and
+    /// runs on another thread, which costs a few microseconds. If a quick query turns out to be slow, it
+    /// stalls a worker of the runtime, and may delay the node's other shards.
     fn is_quick(query: &Self::Query) -> bool {
         let _ = query;
         false

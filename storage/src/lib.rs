@@ -79,6 +79,8 @@ pub use disk_space::DiskSpace;
 pub use disk_watch::LogSizes;
 pub use disk_watch::{DiskLevel, DiskOperation, DiskWatch, SpaceClaim};
 pub use error::StorageError;
+#[doc(hidden)]
+pub use machine::ReadError;
 pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDigest};
 pub use progress::{CopyProgress, CopyStage};
 #[doc(hidden)]

@@ -36,9 +36,9 @@ pub const APPLY_INLINE_MAX: Duration = Duration::from_millis(10);
 /// batch or query that is ahead of a job can delay it by this much.
 pub(crate) const SHORT_WORK_MAX: Duration = Duration::from_millis(2);
 
-/// The number of reads of one state that run concurrently: 32. Each slow read occupies a thread of
-/// tokio's blocking pool, which one group must not use up.
-pub(crate) const READERS_MAX: u32 = 32;
+/// The number of threads that a node's slow reads share: 384, which is three quarters of tokio's default
+/// blocking pool. One state may use all of them, and every state can also run one read without them.
+pub const READ_THREADS_MAX: usize = 384;
 
 /// The interval of the watchdog with which 0.1.4 noticed a slow state machine.
 #[deprecated(

@@ -6,16 +6,34 @@ use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use quicraft_transport::GroupId;
+use tokio::sync::Semaphore;
 
+use crate::limits::READ_THREADS_MAX;
 use crate::short_work::ShortWork;
 
 /// The place where blocking work runs.
 #[derive(Clone)]
 pub(crate) enum Runner {
     /// tokio's blocking thread pool.
-    BlockingPool(Arc<ShortWork>),
+    BlockingPool(Arc<Threads>),
     /// The caller's task, after the delay that a simulator chooses.
     Simulated(Arc<dyn Fn(SimulatedWork) -> BoxFuture<'static, ()> + Send + Sync>),
+}
+
+/// The threads that the groups of a node share.
+pub(crate) struct Threads {
+    short: Arc<ShortWork>,
+    /// Has one permit for each thread that slow reads may occupy.
+    reads: Arc<Semaphore>,
+}
+
+impl Default for Threads {
+    fn default() -> Self {
+        Self {
+            short: Arc::default(),
+            reads: Arc::new(Semaphore::new(READ_THREADS_MAX)),
+        }
+    }
 }
 
 /// The work that a simulator may delay.
@@ -62,8 +80,16 @@ impl Runner {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         match self {
-            Self::BlockingPool(short) => short.run(|| catch_panic(work)).await,
+            Self::BlockingPool(threads) => threads.short.run(|| catch_panic(work)).await,
             Self::Simulated(_) => catch_panic(work),
+        }
+    }
+
+    /// Returns the permits for the threads of slow reads. A simulation has no such threads.
+    pub(crate) fn read_threads(&self) -> Arc<Semaphore> {
+        match self {
+            Self::BlockingPool(threads) => Arc::clone(&threads.reads),
+            Self::Simulated(_) => Arc::new(Semaphore::new(0)),
         }
     }
 

@@ -3,8 +3,16 @@
 //! Code that borrows from its caller cannot move to another thread, so the worker's other tasks move
 //! instead.
 
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
 use tokio::runtime::{Handle, RuntimeFlavor, worker_index};
 use tokio::task::block_in_place;
+
+thread_local! {
+    /// Whether tokio has refused to move the tasks of this thread.
+    static IS_REFUSED: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Calls `work` on this thread. The other tasks of a multi-threaded runtime keep running however long
 /// that takes, even if the runtime has only one worker.
@@ -12,9 +20,21 @@ pub fn shield<T>(work: impl FnOnce() -> T) -> T {
     // `block_in_place` panics in a `LocalSet`, which never runs on a worker.
     let is_on_worker = worker_index().is_some()
         && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-    match is_on_worker {
-        true => block_in_place(work),
-        false => work(),
+    if !is_on_worker || IS_REFUSED.get() {
+        return work();
+    }
+    // The thread may also belong to a single-threaded runtime that has entered the handle of another one.
+    // tokio reveals that only by panicking before it calls the function.
+    let mut work = Some(work);
+    let moved = || block_in_place(|| work.take().map(|work| work()));
+    match (catch_unwind(AssertUnwindSafe(moved)), work) {
+        (Ok(Some(output)), _) => output,
+        (Err(panic), None) => resume_unwind(panic),
+        (_, Some(work)) => {
+            IS_REFUSED.set(true);
+            work()
+        }
+        (Ok(None), None) => unreachable!("the work is taken only when it is called"),
     }
 }
 
@@ -69,6 +89,17 @@ mod tests {
             shield(|| has_run.recv_timeout(LIMIT))
         });
         runtime.block_on(has_run).unwrap().unwrap();
+    }
+
+    #[test]
+    fn call_works_on_a_single_threaded_runtime_that_has_entered_another() {
+        let workers = runtime(1);
+        let single = Builder::new_current_thread().build().unwrap();
+        let outputs = single.block_on(async {
+            let _entered = workers.enter();
+            [shield(|| 1), shield(|| 2)]
+        });
+        assert_eq!(outputs, [1, 2]);
     }
 
     #[test]

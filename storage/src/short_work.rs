@@ -21,7 +21,7 @@ use crate::shield::shield;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The short work of a node's groups. Each has at most one batch and a limited number of reads here.
+/// The short work of a node's groups. Each has at most one batch and one turn of reads here.
 #[derive(Default)]
 pub(crate) struct ShortWork(Mutex<Jobs>);
 

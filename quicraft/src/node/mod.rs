@@ -44,7 +44,7 @@ pub use self::builder::NodeBuilder;
 use self::lifecycle::{Lifecycle, Parts, fatal_error};
 pub use self::start::Simulation;
 pub use self::topology::{Member, Topology};
-use crate::shard::{Host, Owner};
+use crate::shard::{Host, Managed, Owner};
 use crate::{Error, Shards, StreamingStateMachine};
 
 /// The timeout of a change to the cluster. Adding a node copies all data to it.
@@ -84,11 +84,13 @@ struct Shared {
     stop_signals: tokio::sync::Mutex<Option<signals::StopSignals>>,
 }
 
-impl Owner for Shared {
+impl Managed for Shared {
     fn manager(&self) -> &RaftManager {
         &self.manager
     }
+}
 
+impl Owner for Shared {
     fn host(&self) -> &Host {
         &self.host
     }

@@ -32,8 +32,8 @@ use crate::{Error, StreamingStateMachine};
 /// }
 /// ```
 ///
-/// While the outcome is unknown, the shard keeps its responses to up to 65,536 later commands from
-/// this node. Resolve or drop the proposal promptly.
+/// While the outcome is unknown, the shard keeps its responses to later commands from this node: up to
+/// 65,536 of them, or 16 MiB once a second has passed. Resolve or drop the proposal promptly.
 #[must_use = "a proposal does nothing until it is sent"]
 pub struct Proposal<S> {
     shard: Shard<S>,
@@ -55,7 +55,7 @@ impl<S: StreamingStateMachine> Shard<S> {
     pub fn prepare(&self, command: S::Command) -> Result<Proposal<S>, Error> {
         Ok(Proposal {
             shard: self.clone(),
-            command: self.encode(&command, None)?,
+            command: self.encode(&command, None, true)?,
             progress: Progress::NotApplied,
             result: None,
         })

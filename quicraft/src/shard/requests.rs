@@ -165,6 +165,21 @@ mod tests {
     }
 
     #[test]
+    fn id_without_room_is_refused_whatever_the_table_and_its_leader_hold() {
+        let request = Request::ALWAYS_REFUSED;
+        let mut table = Requests::default();
+        for key in 1..=2 {
+            let leaders = [Usage::default(), table.usage()];
+            let limits = leaders.map(|usage| Some(usage.ids_in(request.bytes_max)));
+            for ids_max in limits.into_iter().chain([None]) {
+                let response = table.respond(request, ids_max, 0, || Err("it was applied"));
+                assert!(matches!(response, Ok(Response::TooManyIds)));
+            }
+            send(&mut table, key, 1);
+        }
+    }
+
+    #[test]
     fn large_response_does_not_count_against_the_ids_in_flight() {
         let (ids, bytes) = (1, 1 << 20);
         assert_eq!(Usage { ids, bytes }.ids_in(bytes + 500 * ID_BYTES), 501);

@@ -1,38 +1,41 @@
-//! This node's client session with one shard, and the release of the responses that it has received.
-//!
-//! A shard keeps a response until a later command of the same session acknowledges it. The
-//! responses to a session's last burst of commands would therefore stay in memory and in every
-//! snapshot, even after the process has ended.
-//!
-//! A session that falls idle after such a burst repeats the ID of its latest command, and thereby
-//! acknowledges all earlier ones. A shard never applies a repeated ID, so no value is needed.
+//! This node's client session with one shard, and the release of the responses that the shard
+//! [retains](super::retained) for it.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-use quicraft_manager::{ClientSession, CommandId, Group, RemoteGroup, RequestError};
+use quicraft_manager::{
+    ClientSession, Group, RaftManager, RemoteGroup, RequestError, RequestOptions, Reservation,
+};
 use quicraft_transport::task::detach;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::entry::{Command, Origin, Parts, Stamp, Types};
+use super::entry::{Command, Origin, Parts, Request, Stamp, Types};
 use super::limits::TIMEOUT;
 use super::payload::INLINE_BYTES;
+use super::retained::{Retained, Step};
 use super::state::ShardMachine;
+use super::time::has_time;
 
-/// The size in bytes of the responses that are worth an extra log entry to release.
-const RETAINED_BYTES_MAX: u64 = 64 << 10;
+/// The part of a node that its sessions use.
+pub(crate) trait Managed: fmt::Debug + Send + Sync {
+    fn manager(&self) -> &RaftManager;
+}
 
-/// A session that the first proposal opens.
+/// A session that the first proposal opens. The shard's slot holds it until it is replaced, and each of
+/// its commands holds it until the outcome is known.
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     pub(super) opened: OnceLock<Opened>,
     /// The route to the replicas on other nodes, which remembers the leader.
     pub(super) remote: OnceLock<RemoteGroup<Types>>,
-    /// The total size of the large responses that the shard may still keep.
-    retained_bytes: AtomicU64,
-    /// The highest sequence number among the commands that had a large response.
-    latest: AtomicU64,
+    retained: Mutex<Retained>,
+    /// Whether `retained` has any response. Most sessions have only small ones, and never take the lock.
+    has_retained: AtomicBool,
+    /// Whether the shard keeps as many responses as a session may have.
+    is_full: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -40,55 +43,123 @@ pub(super) struct Opened {
     pub(super) client: ClientSession<Types>,
     /// The local replica through which `client` proposes, if any.
     pub(super) local: Option<Group<Types, ShardMachine>>,
+    pub(super) node: Weak<dyn Managed>,
 }
 
 impl Session {
-    /// Records that a new command acknowledges all earlier responses.
-    pub(super) fn acknowledged(&self) {
-        // Most sessions have only small responses, and then never write to this shared value.
-        if self.retained_bytes.load(Ordering::Relaxed) != 0 {
-            self.retained_bytes.store(0, Ordering::Relaxed);
-        }
+    fn retained(&self) -> MutexGuard<'_, Retained> {
+        self.retained.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that the command `id` was applied and had a response of `bytes` bytes. Releases the
-    /// earlier responses if they are large and no command is in flight.
-    pub(super) fn received(self: &Arc<Self>, runtime: &Handle, id: CommandId, bytes: usize) {
-        let earlier = if bytes > INLINE_BYTES {
-            self.latest.fetch_max(id.sequence, Ordering::SeqCst);
-            self.retained_bytes
-                .fetch_add(bytes as u64, Ordering::SeqCst)
-        } else {
-            self.retained_bytes.load(Ordering::SeqCst)
+    /// Reserves the ID of a new command. Returns `None` if the session is full, and must be replaced.
+    pub(super) fn reserve(&self) -> Option<Reservation> {
+        let reservation = self.opened.get()?.client.reserve().ok();
+        if reservation.is_none() {
+            self.is_full.store(true, Ordering::Relaxed);
+        }
+        reservation
+    }
+
+    /// Records that the command from `origin` had a response of `bytes` bytes, and releases the responses
+    /// if that is due. Returns whether later commands may still use this session.
+    pub(super) fn received(
+        self: &Arc<Self>,
+        runtime: &Handle,
+        origin: Origin,
+        bytes: usize,
+    ) -> bool {
+        let is_large = bytes > INLINE_BYTES;
+        let is_counted = is_large || self.has_retained.load(Ordering::Relaxed);
+        let Some(Opened { client, .. }) = self.opened.get().filter(|_| is_counted) else {
+            return true;
         };
-        if earlier < RETAINED_BYTES_MAX {
-            return;
+        let now = Instant::now();
+        let mut retained = self.retained();
+        retained.acknowledge(origin.oldest);
+        if is_large {
+            retained.insert(origin.id, bytes, now);
         }
-        // This is read first, so that an idle session has no earlier command in flight.
-        let sequence = self.latest.load(Ordering::SeqCst);
-        let is_idle = self.opened.get().is_some_and(|it| it.client.is_idle());
-        if is_idle && self.retained_bytes.swap(0, Ordering::SeqCst) != 0 {
-            let command = Command::new(Parts {
-                origin: Origin {
-                    id: CommandId { sequence, ..id },
-                    oldest: sequence,
-                    request: None,
-                },
-                release: 0,
-                is_paced: false,
-                stamp: Stamp::default(),
-                value: &[],
-            });
-            detach(runtime, Arc::clone(self).release(command));
+        let step = retained.step(client.oldest_in_flight(), now);
+        if step == Step::Release
+            && let Some(origin) = self.release(&retained)
+        {
+            retained.acknowledge(origin.oldest);
+            detach(runtime, Arc::clone(self).send_release(origin));
         }
+        self.has_retained
+            .store(!retained.is_empty(), Ordering::Relaxed);
+        step != Step::Replace
     }
 
-    async fn release(self: Arc<Self>, command: Command) {
+    /// Returns the origin of a command that acknowledges the `retained` responses, and that the shard never
+    /// applies.
+    fn release(&self, retained: &Retained) -> Option<Origin> {
+        let Opened { client, node, .. } = self.opened.get()?;
+        let cluster = node.upgrade()?.manager().cluster_state().ok()?;
+        if has_time(&cluster) {
+            let reservation = client.reserve().ok()?;
+            return Some(Origin {
+                id: reservation.id(),
+                oldest: reservation.oldest(),
+                request: Some(Request::ALWAYS_REFUSED),
+            });
+        }
+        // Entries in format 1 have no request IDs. A repeated command ID is not applied either, unless a
+        // repair has lost the original, and such a cluster has no repairs.
+        let id = retained.latest()?;
+        Some(Origin {
+            id,
+            oldest: id.sequence,
+            request: None,
+        })
+    }
+
+    async fn send_release(self: Arc<Self>, origin: Origin) {
         if let Some(Opened { client, .. }) = self.opened.get() {
             // After a failure, the responses are released by the next command or with the session.
-            drop(client.send(Instant::now() + TIMEOUT, command).await);
+            drop(
+                client
+                    .send(Instant::now() + TIMEOUT, empty_command(origin))
+                    .await,
+            );
         }
     }
+}
+
+impl Drop for Session {
+    /// Releases the responses of a session that has been replaced, once its last command has ended.
+    fn drop(&mut self) {
+        if !self.is_full.load(Ordering::Relaxed) && !self.retained().is_worth_releasing() {
+            return;
+        }
+        let Some(Opened { client, node, .. }) = self.opened.get() else {
+            return;
+        };
+        let Some(node) = node.upgrade() else {
+            return;
+        };
+        // The replica through which the session has proposed may be gone.
+        let Ok(group) = node.manager().placed::<Types>(client.group()) else {
+            return;
+        };
+        let Some(command) = self.release(&self.retained()).map(empty_command) else {
+            return;
+        };
+        detach(node.manager().transport().runtime(), async move {
+            let options = RequestOptions::until(Instant::now() + TIMEOUT).idempotent();
+            drop(group.propose(command, options).await);
+        });
+    }
+}
+
+fn empty_command(origin: Origin) -> Command {
+    Command::new(Parts {
+        origin,
+        release: 0,
+        is_paced: false,
+        stamp: Stamp::default(),
+        value: &[],
+    })
 }
 
 /// Returns whether a local replica has stopped or is outvoted, so that requests must go elsewhere.

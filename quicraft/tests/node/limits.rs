@@ -1,10 +1,13 @@
 //! Commands, responses and states that are too large or too deep.
 
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
-use quicraft::{ErrorKind, StateMachine};
+use quicraft::{ErrorKind, Shard, StateMachine};
 use serde::{Deserialize, Serialize, Serializer};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::{PATIENCE, assert_error};
 
@@ -107,24 +110,66 @@ impl StateMachine for Source {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn responses_to_a_burst_do_not_stay_in_the_snapshot() {
-    let cluster = TestCluster::start(1, |node| node.shards::<Source>("source", 1)).await;
-    let (cluster, directory) = (cluster.unwrap(), tempfile::tempdir().unwrap());
-    let node = cluster.node(1);
-    let shard = node.shards::<Source>("source").unwrap().for_key("");
+/// Starts one node with a `Source`, and opens the node's session.
+async fn source() -> (TestCluster, Shard<Source>) {
+    let cluster = TestCluster::start(1, |node| node.shards::<Source>("source", 1));
+    let cluster = cluster.await.unwrap();
+    let shards = cluster.node(1).shards::<Source>("source").unwrap();
+    let shard = shards.for_key("").with_timeout(PATIENCE);
     shard.propose(0).await.unwrap();
-    let burst = (0..16).map(|_| shard.propose(32 << 10));
-    try_join_all(burst).await.unwrap();
+    (cluster, shard)
+}
+
+/// Takes snapshots until that of the shard has less than `bytes_max` bytes.
+async fn until_snapshot_is_below(cluster: &TestCluster, bytes_max: u64) {
+    let directory = tempfile::tempdir().unwrap();
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let summary = node.backup(directory.path().join("backup")).await.unwrap();
-        let bytes = summary.groups[1].snapshot_bytes;
-        if bytes < 64 << 10 {
-            break;
+        let summary = cluster.node(1).backup(directory.path().join("backup"));
+        let bytes = summary.await.unwrap().groups[1].snapshot_bytes;
+        if bytes < bytes_max {
+            return;
         }
         assert!(Instant::now() < deadline, "the snapshot has {bytes} bytes");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn responses_to_a_burst_do_not_stay_in_the_snapshot() {
+    let (cluster, shard) = source().await;
+    let burst = (0..16).map(|_| shard.propose(32 << 10));
+    try_join_all(burst).await.unwrap();
+    until_snapshot_is_below(&cluster, 64 << 10).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn paused_caller_holds_back_no_responses() {
+    let (cluster, shard) = source().await;
+    let mut paused = Box::pin(shard.propose(0));
+    assert!(paused.as_mut().now_or_never().is_none());
+    for _ in 0..16 {
+        shard.propose(32 << 10).await.unwrap();
+    }
+    until_snapshot_is_below(&cluster, 96 << 10).await;
+    paused.await.unwrap();
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unresolved_proposal_holds_back_a_limited_number_of_bytes_until_it_is_resolved() {
+    let (cluster, shard) = source().await;
+    let mut proposal = shard.prepare(3).unwrap();
+    assert!(proposal.send().now_or_never().is_none());
+    shard.propose(1 << 20).await.unwrap();
+    // The limit may be exceeded for a second.
+    sleep(Duration::from_secs(1)).await;
+    for _ in 0..24 {
+        shard.propose(1 << 20).await.unwrap();
+    }
+    until_snapshot_is_below(&cluster, 19 << 20).await;
+    assert_eq!(proposal.send().await.unwrap(), "xxx");
+    until_snapshot_is_below(&cluster, 2 << 20).await;
     cluster.shutdown().await.unwrap();
 }
 

@@ -23,6 +23,7 @@ mod lost_files;
 #[expect(dead_code, reason = "the example has its own entry point")]
 mod notes;
 mod placement;
+mod queries;
 mod releases;
 mod repair;
 mod replicas;

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use quicraft::testing::TestCluster;
 use quicraft::{Error, Node, NodeBuilder, Shard};
 use tokio::runtime::Builder;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use crate::{Counters, PATIENCE, increment, shard, transfer};
@@ -98,6 +98,32 @@ async fn every_request_finishes_while_others_are_stalled_at_each_of_their_waits(
     }
     drop(stalled);
     cluster.shutdown().await.unwrap();
+}
+
+/// The shard has no majority, and the requests would wait for a day.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_request_ends_when_its_node_shuts_down() {
+    let (mut cluster, [leader, follower, outsider]) = cluster().await;
+    for node in [&follower, &outsider] {
+        increment(node, "b").await;
+    }
+    let replicas = shard(&leader, "").replicas();
+    drop(leader);
+    for id in replicas.into_iter().filter(|&id| id != follower.id()) {
+        cluster.kill(id).await.unwrap();
+    }
+    for (node, kinds) in [(outsider, &KINDS[..5]), (follower, &KINDS)] {
+        let mut requests = JoinSet::new();
+        for start in kinds {
+            let mut request = start(shard(&node, "").with_timeout(Duration::MAX));
+            if advance(&mut request, 1).await {
+                requests.spawn(request);
+            }
+        }
+        node.shutdown().await.unwrap();
+        let results = timeout(PATIENCE / 2, requests.join_all()).await.unwrap();
+        assert!(results.len() >= 5 && results.iter().all(Result::is_err));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

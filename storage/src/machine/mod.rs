@@ -5,6 +5,7 @@ mod digest;
 mod durable;
 mod lending;
 mod presence;
+mod reads;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -27,8 +28,10 @@ use tokio::time::Instant;
 
 pub use self::digest::{Digest, Digests, TakenDigest};
 use self::durable::Durability;
+pub use self::reads::ReadError;
+use self::reads::Reads;
 pub use self::state::{Checkpoint, Durable, State};
-use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX, READERS_MAX};
+use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX};
 use crate::lock::lock;
 use crate::restart::RestartCheck;
 use crate::runner::catch_panic;
@@ -43,6 +46,8 @@ pub struct Machine<C: RaftTypeConfig, S>(Arc<Shared<C, S>>);
 struct Shared<C: RaftTypeConfig, S> {
     group: GroupId,
     applied: Arc<RwLock<Applied<C, S>>>,
+    /// The reads that run on other threads. Most states of a node with many groups have none.
+    reads: OnceLock<Arc<Reads<Applied<C, S>>>>,
     /// The runtime on which the state machine was opened.
     runtime: Handle,
     may_block: bool,
@@ -103,14 +108,12 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             group,
             runtime: Handle::current(),
             may_block,
-            applied: Arc::new(RwLock::with_max_readers(
-                Applied {
-                    state,
-                    position,
-                    was_slow: false,
-                },
-                READERS_MAX,
-            )),
+            applied: Arc::new(RwLock::new(Applied {
+                state,
+                position,
+                was_slow: false,
+            })),
+            reads: OnceLock::new(),
             failure: SetOnce::new(),
             digests: Digests::new(snapshots.suspicion().clone()),
             snapshots,
@@ -147,7 +150,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     }
 
     /// Calls `read` with the state that this node has applied so far. Commands wait until it
-    /// returns, but not for a future that is no longer polled. Up to 32 reads run concurrently.
+    /// returns, but not for a future that is no longer polled.
     ///
     /// The state may be behind the leader's. For a linearizable read, first wait for openraft or
     /// the manager to confirm that it is up to date.
@@ -198,25 +201,29 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     }
 
     /// Reads like [`Machine::read_shielded`], but on a thread that concurrent reads share, which costs
-    /// much less. Returns `None` if `read` has panicked.
+    /// much less. Slow reads get more threads, out of the [node's budget](crate::limits::READ_THREADS_MAX).
     ///
     /// # Errors
     ///
-    /// See [`Machine::read`].
+    /// Returns an error if the state machine has failed, if `read` panics, or if `read` has had to wait
+    /// for so long that it would probably miss its `deadline`. A read that has begun is not interrupted.
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe, but `read` may still run after the future is dropped. Until then,
-    /// the future must be polled, because it may hold the state's lock.
+    /// This method is cancel safe, but `read` may still be running after the future is dropped.
     #[doc(hidden)]
     pub async fn read_on_thread<T: Send + 'static>(
         &self,
+        deadline: Option<Instant>,
         read: impl FnOnce(&S) -> T + Send + 'static,
-    ) -> Option<Result<T, StorageError>> {
-        let applied = Arc::clone(&self.0.applied).read_owned().await;
-        let checked = self.check();
-        let read = move || Ok(checked.map(|()| read(&applied.state)));
-        self.0.snapshots.runner().run_short(read).await.ok()
+    ) -> Result<T, ReadError> {
+        let reads = self.0.reads.get_or_init(|| {
+            let runner = self.0.snapshots.runner().clone();
+            Reads::new(Arc::clone(&self.0.applied), runner, self.0.runtime.clone())
+        });
+        let machine = self.clone();
+        let read = move |applied: &Applied<C, S>| machine.check().map(|()| read(&applied.state));
+        Ok(reads.run(deadline, read).await??)
     }
 
     /// Returns the group's `SnapshotIo`.

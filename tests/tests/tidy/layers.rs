@@ -160,7 +160,7 @@ fn kv_does_not_need_the_drills() {
 
 /// The number of places in each file that spawn a task directly. Such a task ends with one request, batch or
 /// snapshot, or its result is awaited, or it has been given an owner before.
-const SHORT_TASKS: [(&str, usize); 25] = [
+const SHORT_TASKS: [(&str, usize); 26] = [
     ("admin/src/routes/backup.rs", 1),
     ("manager/src/cluster/inspection/exports.rs", 1),
     ("manager/src/group/leases.rs", 1),
@@ -174,7 +174,7 @@ const SHORT_TASKS: [(&str, usize); 25] = [
     ("quicraft/src/node/lifecycle.rs", 2),
     ("quicraft/src/shard/client.rs", 1),
     ("quicraft/src/shard/queries/subscriber.rs", 1),
-    ("quicraft/src/shard/session.rs", 1),
+    ("quicraft/src/shard/session.rs", 2),
     ("quicraft/src/shard/supervisor.rs", 1),
     ("storage/src/log_store/completions.rs", 1),
     ("storage/src/log_store/wakeup.rs", 1),
@@ -182,6 +182,7 @@ const SHORT_TASKS: [(&str, usize); 25] = [
     ("storage/src/machine/digest.rs", 1),
     ("storage/src/machine/durable.rs", 2),
     ("storage/src/machine/lending.rs", 1),
+    ("storage/src/machine/reads/mod.rs", 1),
     ("storage/src/short_work.rs", 2),
     ("transport/src/link/lanes/call/client.rs", 1),
     ("transport/src/task.rs", 3),

@@ -122,6 +122,13 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    /// An ID for which no table has room, so that its command is never applied.
+    pub(crate) const ALWAYS_REFUSED: Self = Self {
+        key: 0,
+        seconds: 0,
+        bytes_max: 0,
+    };
+
     pub(crate) fn new(id: &[u8], retention: Duration, bytes_max: u64) -> Self {
         let mut key = [0; 16];
         blake3::Hasher::new()

@@ -1,0 +1,117 @@
+//! Runs a query on this node's replica, in such a way that a slow one delays only its own shard.
+//!
+//! A query and its output need not be `Send`, so there are two ways to do that. Usually both are encoded,
+//! and the query runs on a thread that all shards share. Otherwise it runs in place, after the worker's
+//! other tasks have moved to another thread. That costs tens of microseconds, and is therefore used only for
+//! values that take longer to encode, or that cannot be encoded.
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use quicraft_storage::shield;
+use serde::de::DeserializeOwned;
+use tokio::runtime::RuntimeFlavor;
+use tokio::time::Instant;
+
+use super::Shard;
+use super::client::Client;
+use super::entry::{decode, encode_command, encode_response};
+use super::payload::Payload;
+use super::queries::EncodingCost;
+use super::slot::Replica;
+use super::state::GroupState;
+use crate::{Error, Queryable};
+
+/// The size limit of an encoded query that is passed to another thread.
+const QUERY_BYTES_MAX: usize = 16 << 10;
+
+/// The size up to which an output is decoded on the caller's worker without further protection.
+const SMALL_OUTPUT_BYTES: usize = 256 << 10;
+
+/// The encoded output of a query.
+struct Encoded {
+    output: Payload,
+    is_costly: bool,
+}
+
+/// Runs an encoded query. Returns `None` if it cannot be decoded, or its output cannot be encoded.
+type Run = fn(&GroupState, &[u8]) -> Option<Encoded>;
+
+fn run_encoded<S: Queryable>(state: &GroupState, query: &[u8]) -> Option<Encoded> {
+    let query = decode(query).ok()?;
+    let began = Instant::now();
+    let output = state.get::<S>()?.query(&query);
+    let query_time = began.elapsed();
+    let output = encode_response(&output).ok()?;
+    let encoding_time = began.elapsed().saturating_sub(query_time);
+    let is_costly = EncodingCost::is_costly(encoding_time, query_time);
+    Some(Encoded { output, is_costly })
+}
+
+impl<S: Queryable> Shard<S> {
+    /// Runs `query` on the current state of `replica`.
+    pub(super) async fn query_replica(
+        &self,
+        replica: &Replica,
+        query: &S::Query,
+        deadline: Instant,
+    ) -> Result<S::Output, Error> {
+        if S::is_quick(query) {
+            let run = |state: &GroupState, _| Some(state.get::<S>()?.query(query));
+            return self.inspect(replica, deadline, run).await;
+        }
+        let in_place = |state: &GroupState| {
+            let state = state.get::<S>()?;
+            Some(shield(|| state.query(query)))
+        };
+        if self.client.runtime().runtime_flavor() == RuntimeFlavor::MultiThread {
+            if replica.encoding_cost.is_too_high() {
+                let run = |state: &GroupState, _| {
+                    let permit = replica.encoding_cost.try_in_place();
+                    Some(permit.and_then(|_permit| in_place(state)))
+                };
+                if let Some(output) = self.inspect(replica, deadline, run).await? {
+                    return Ok(output);
+                }
+            }
+            let encoded = encode_command(query, QUERY_BYTES_MAX).ok();
+            if let Some(query) = encoded
+                && let Some(output) = self
+                    .client
+                    .query_on_thread(replica, query, run_encoded::<S>, deadline)
+                    .await?
+                && let Some(output) = decode_output(&output)
+            {
+                return Ok(output);
+            }
+        }
+        self.inspect(replica, deadline, |state, _| in_place(state))
+            .await
+    }
+}
+
+fn decode_output<T: DeserializeOwned>(output: &[u8]) -> Option<T> {
+    if output.len() <= SMALL_OUTPUT_BYTES {
+        decode(output).ok()
+    } else {
+        shield(|| decode(output).ok())
+    }
+}
+
+impl Client {
+    fn query_on_thread<'a>(
+        &'a self,
+        replica: &'a Replica,
+        query: Payload,
+        run: Run,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Option<Payload>, Error>> {
+        async move {
+            let read = move |state: &GroupState| run(state, &query);
+            let encoded = self.read_on_thread(replica, deadline, read).await?;
+            let is_costly = encoded.as_ref().is_none_or(|encoded| encoded.is_costly);
+            replica.encoding_cost.record(is_costly);
+            Ok(encoded.map(|encoded| encoded.output))
+        }
+        .boxed()
+    }
+}

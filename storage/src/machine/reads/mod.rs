@@ -1,0 +1,369 @@
+//! Runs the reads of one state on threads other than the runtime's workers, because any may be slow.
+//!
+//! The reads wait in a [queue](queue), and a caller holds only the receiver of its result. While the
+//! queue has reads, a task takes the state's lock and starts threads, which take *turns* of about 2 ms.
+//!
+//! Ordinary reads need only one turn on the thread for [short work](crate::short_work), which a state may
+//! always use. Reads that are left after that get extra threads from the node's budget. The states take
+//! turns in that budget too.
+
+mod queue;
+#[cfg(test)]
+mod tests;
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use std::{future, mem};
+
+use quicraft_transport::task::{detach, spawn_blocking};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, RwLock, Semaphore, oneshot};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use self::queue::{Next, Queue};
+use crate::StorageError;
+use crate::limits::SHORT_WORK_MAX;
+use crate::lock::lock;
+use crate::runner::Runner;
+
+/// How long the task starts threads with one read lock, before it lets commands go first.
+const LOCK_TIME_MAX: Duration = Duration::from_millis(50);
+
+/// The interval at which the reads that are late or abandoned are removed from the queue.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A thread that takes longer than this to start shows that the CPUs are busy. More threads would then
+/// finish no more reads, and only take CPU time from the runtime's workers.
+const PROMPT_START: Duration = Duration::from_millis(5);
+
+/// After such a start, the next one waits for this many times as long, but at most for
+/// [`THREAD_TIME_MAX`].
+const START_PACE: u32 = 16;
+
+/// The time after which an extra thread takes no more turns, so that their number can fall under load.
+const THREAD_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The reason why a read on another thread has no result.
+#[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "only Quicraft's crates use it")]
+pub enum ReadError {
+    /// The read has not run, because it would have missed its deadline.
+    #[error("the read would have been late, and {waiting} more were waiting")]
+    Overloaded {
+        /// The number of other reads in the queue.
+        waiting: usize,
+    },
+    /// The read has panicked with this payload.
+    #[error("the read has panicked")]
+    Panicked(Box<dyn Any + Send>),
+    /// The state machine has failed.
+    #[error(transparent)]
+    Failed(#[from] StorageError),
+    /// The runtime of the state machine has shut down.
+    #[error("the runtime has shut down")]
+    Stopped,
+}
+
+/// A function that reads a state of the type `S`, and the channel to its caller.
+trait Read<S>: Send {
+    fn run(self: Box<Self>, state: &S);
+    fn refuse(self: Box<Self>, error: ReadError);
+    fn is_abandoned(&self) -> bool;
+}
+
+struct Call<F, T> {
+    read: F,
+    caller: oneshot::Sender<Result<T, ReadError>>,
+}
+
+impl<S, F: FnOnce(&S) -> T + Send, T: Send> Read<S> for Call<F, T> {
+    fn run(self: Box<Self>, state: &S) {
+        let Self { read, caller } = *self;
+        let result = catch_unwind(AssertUnwindSafe(|| read(state)));
+        drop(caller.send(result.map_err(ReadError::Panicked)));
+    }
+
+    fn refuse(self: Box<Self>, error: ReadError) {
+        drop(self.caller.send(Err(error)));
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.caller.is_closed()
+    }
+}
+
+/// The reads of one state.
+pub(super) struct Reads<S> {
+    state: Arc<RwLock<S>>,
+    runner: Runner,
+    runtime: Handle,
+    backlog: Mutex<Backlog<S>>,
+    /// Has one permit, which is held during a turn on the thread for short work.
+    short_turn: Arc<Semaphore>,
+    /// Has one permit, which is held until an extra thread has started.
+    starting: Arc<Semaphore>,
+    /// The node's budget of extra threads.
+    budget: Arc<Semaphore>,
+}
+
+struct Backlog<S> {
+    queue: Queue<Box<dyn Read<S>>>,
+    /// Whether there is a [`Dispatcher`].
+    is_served: bool,
+    /// The earliest time at which another extra thread may be started.
+    next_start: Option<Instant>,
+}
+
+/// The permission to run reads on a thread.
+enum Thread {
+    Short(OwnedSemaphorePermit),
+    Extra {
+        starting: OwnedSemaphorePermit,
+        budget: OwnedSemaphorePermit,
+    },
+}
+
+type Guard<S> = OwnedRwLockReadGuard<S>;
+
+impl<S: Send + Sync + 'static> Reads<S> {
+    pub(super) fn new(state: Arc<RwLock<S>>, runner: Runner, runtime: Handle) -> Arc<Self> {
+        Arc::new(Self {
+            state,
+            budget: runner.read_threads(),
+            runner,
+            runtime,
+            backlog: Mutex::new(Backlog {
+                queue: Queue::new(),
+                is_served: false,
+                next_start: None,
+            }),
+            short_turn: Arc::new(Semaphore::new(1)),
+            starting: Arc::new(Semaphore::new(1)),
+        })
+    }
+
+    /// Queues `read`, and waits for its result.
+    pub(super) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        deadline: Option<Instant>,
+        read: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let (caller, result) = oneshot::channel();
+        self.push(Box::new(Call { read, caller }), deadline);
+        result.await.unwrap_or(Err(ReadError::Stopped))
+    }
+
+    fn push(self: &Arc<Self>, read: Box<dyn Read<S>>, deadline: Option<Instant>) {
+        let mut backlog = lock(&self.backlog);
+        backlog.queue.push(read, deadline, Instant::now());
+        if !mem::replace(&mut backlog.is_served, true) {
+            drop(backlog);
+            detach(&self.runtime, Dispatcher(Some(Arc::clone(self))).run());
+        }
+    }
+
+    /// Starts threads until the queue is empty.
+    async fn dispatch(self: &Arc<Self>) {
+        while self.keep_serving() {
+            let are_slow = lock(&self.backlog).queue.mean_duration() > SHORT_WORK_MAX;
+            let thread = self.next_thread(are_slow).await;
+            let guard = Arc::new(Arc::clone(&self.state).read_owned().await);
+            let arrived = lock(&self.backlog).queue.arrived();
+            let is_waiting = || lock(&self.backlog).queue.departed() < arrived;
+            if !is_waiting() {
+                continue;
+            }
+            self.start(thread, &guard).await;
+            // The reads that have waited for the lock share it. Each would otherwise wait for a command.
+            let start_more = async {
+                while is_waiting() {
+                    let thread = self.next_thread(true).await;
+                    if is_waiting() {
+                        self.start(thread, &guard).await;
+                    }
+                }
+            };
+            drop(timeout(LOCK_TIME_MAX, start_more).await);
+        }
+    }
+
+    /// Returns whether any read is waiting. Otherwise the next read starts a new dispatcher.
+    fn keep_serving(&self) -> bool {
+        let mut backlog = lock(&self.backlog);
+        backlog.is_served = backlog.queue.len() > 0;
+        backlog.is_served
+    }
+
+    /// Waits for either kind of thread.
+    async fn next_thread(&self, are_reads_slow: bool) -> Thread {
+        let short = async { Thread::Short(acquire(&self.short_turn).await) };
+        // A slow read would delay the short work of other groups until another thread has taken over.
+        if are_reads_slow {
+            tokio::select! {
+                biased;
+                thread = self.extra_thread() => thread,
+                thread = short => thread,
+            }
+        } else {
+            tokio::select! {
+                biased;
+                thread = short => thread,
+                thread = self.extra_thread() => thread,
+            }
+        }
+    }
+
+    async fn extra_thread(&self) -> Thread {
+        let starting = acquire(&self.starting).await;
+        let next_start = lock(&self.backlog).next_start;
+        if let Some(next_start) = next_start.filter(|&at| at > Instant::now()) {
+            sleep_until(next_start).await;
+        }
+        let budget = acquire(&self.budget).await;
+        Thread::Extra { starting, budget }
+    }
+
+    async fn start(self: &Arc<Self>, thread: Thread, guard: &Arc<Guard<S>>) {
+        match thread {
+            Thread::Short(permit) => self.run_short_turn(permit, Arc::clone(guard)).await,
+            Thread::Extra { starting, budget } => {
+                let reads = Arc::clone(self);
+                // If the application has used up the pool, the thread must not keep commands waiting.
+                let guard = Arc::downgrade(guard);
+                let requested = Instant::now();
+                drop(spawn_blocking(move || {
+                    reads.record_start(requested);
+                    drop(starting);
+                    reads.run_turns(&guard, budget);
+                }));
+            }
+        }
+    }
+
+    /// Runs a turn on the thread for short work. Returns once the turn has ended or a read is slow.
+    async fn run_short_turn(self: &Arc<Self>, permit: OwnedSemaphorePermit, guard: Arc<Guard<S>>) {
+        let reads = Arc::clone(self);
+        let departed = lock(&self.backlog).queue.departed();
+        let mut turn = pin!(self.runner.run_short(move || {
+            reads.run_turn(&guard);
+            drop(permit);
+            Ok(())
+        }));
+        // Another thread would not help while the turn has not even begun.
+        while timeout(SHORT_WORK_MAX, &mut turn).await.is_err()
+            && lock(&self.backlog).queue.departed() == departed
+        {}
+    }
+
+    fn record_start(&self, requested: Instant) {
+        let now = Instant::now();
+        let delay = now - requested;
+        let pause = THREAD_TIME_MAX.min(delay * START_PACE);
+        lock(&self.backlog).next_start = (delay > PROMPT_START).then(|| now + pause);
+    }
+
+    /// Runs turns on an extra thread, until no read is left, or something else needs the lock or the
+    /// thread.
+    fn run_turns(&self, first_guard: &Weak<Guard<S>>, mut budget: OwnedSemaphorePermit) {
+        let end = Instant::now() + THREAD_TIME_MAX;
+        let try_lock = || Arc::clone(&self.state).try_read_owned().map(Arc::new).ok();
+        let mut next_guard = first_guard.upgrade().or_else(try_lock);
+        while let Some(guard) = next_guard {
+            if !self.run_turn(&guard) || Instant::now() >= end {
+                return;
+            }
+            // The lock and the budget are fair, so neither can be taken again while others wait for it.
+            drop(guard);
+            drop(budget);
+            let Ok(renewed) = Arc::clone(&self.budget).try_acquire_owned() else {
+                return;
+            };
+            budget = renewed;
+            next_guard = try_lock();
+        }
+    }
+
+    /// Runs reads for up to [`SHORT_WORK_MAX`], but at least one. Returns `false` if none is left.
+    fn run_turn(&self, state: &S) -> bool {
+        let began = Instant::now();
+        let mut now = began;
+        let mut count = 0;
+        loop {
+            let mut backlog = lock(&self.backlog);
+            let is_over = now - began >= SHORT_WORK_MAX;
+            let next = (!is_over).then(|| backlog.queue.pop(now)).flatten();
+            let waiting = backlog.queue.len();
+            let Some(next) = next else {
+                backlog.queue.record_turn(count, now - began);
+                return waiting > 0;
+            };
+            drop(backlog);
+            match next {
+                Next::Run(read) if read.is_abandoned() => {}
+                Next::Run(read) => {
+                    read.run(state);
+                    count += 1;
+                }
+                Next::Refuse(read) => read.refuse(ReadError::Overloaded { waiting }),
+            }
+            now = Instant::now();
+        }
+    }
+
+    /// Refuses the reads that become late while no thread takes any. Never completes.
+    #[expect(clippy::infinite_loop, reason = "the dispatcher drops the future")]
+    async fn sweep(&self) {
+        loop {
+            sleep(SWEEP_INTERVAL).await;
+            let mut backlog = lock(&self.backlog);
+            let late = backlog
+                .queue
+                .sweep(Instant::now(), |read| read.is_abandoned());
+            let waiting = backlog.queue.len();
+            drop(backlog);
+            for read in late {
+                read.refuse(ReadError::Overloaded { waiting });
+            }
+        }
+    }
+}
+
+async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    match Arc::clone(semaphore).acquire_owned().await {
+        Ok(permit) => permit,
+        // The semaphores are never closed.
+        Err(_) => future::pending().await,
+    }
+}
+
+/// The task that makes sure that the waiting reads are run.
+struct Dispatcher<S>(Option<Arc<Reads<S>>>);
+
+impl<S: Send + Sync + 'static> Dispatcher<S> {
+    async fn run(mut self) {
+        if let Some(reads) = &self.0 {
+            tokio::select! {
+                biased;
+                () = reads.dispatch() => {}
+                () = reads.sweep() => {}
+            }
+        }
+        self.0 = None;
+    }
+}
+
+impl<S> Drop for Dispatcher<S> {
+    /// Releases the callers, if the runtime has shut down.
+    fn drop(&mut self) {
+        if let Some(reads) = &self.0 {
+            let mut backlog = lock(&reads.backlog);
+            backlog.is_served = false;
+            let abandoned = backlog.queue.sweep(Instant::now(), |_| true);
+            drop(backlog);
+            drop(abandoned);
+        }
+    }
+}
