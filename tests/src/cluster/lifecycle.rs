@@ -234,18 +234,30 @@ impl<A: Application> Cluster<A> {
     /// Kills a node like `kill -9`: it sends and stores nothing more, and peers are not notified.
     /// Its next incarnation finds `disk`, which the node's leftover tasks must be unable to change.
     pub fn kill(&mut self, id: u64, disk: A::Disk) {
+        self.node(id).process.disconnect();
+        drop(self.end_process(id, disk));
+    }
+
+    /// Ends a node like [`Self::kill`], but its transport notifies the peers within the time `limit`.
+    pub async fn exit(&mut self, id: u64, disk: A::Disk, limit: Duration) {
+        let (transport, process) = self.end_process(id, disk);
+        transport.shutdown(limit).await;
+        process.disconnect();
+    }
+
+    /// Ends everything of a node except its transport and its sockets, and returns those.
+    fn end_process(&mut self, id: u64, disk: A::Disk) -> (Transport, Process) {
         let node = self.take(id);
-        node.process.disconnect();
         let host = self.host(id);
         (host.directory, host.disk) = (copied(&host.directory), disk);
         lock(&node.tasks).abort_all();
-        drop(node.transport);
         while self.leftovers.try_join_next().is_some() {}
         let (app, manager) = (node.app, node.manager);
         self.leftovers.spawn(async move {
             sleep(LEFTOVER_LIFETIME).await;
             app.shut_down(&manager).await;
         });
+        (node.transport, node.process)
     }
 
     /// Waits until the managers of all killed nodes have shut down.

@@ -26,8 +26,11 @@ use super::plan::{Plan, Preset};
 use super::recovery::OnlineBackup;
 use super::state::{Directory, Next, NodeState, Protocol, fork, remembers, supersede};
 use super::wall::WallClocks;
-use crate::disk::Tail;
+use crate::disk::{Image, Tail};
 use crate::kv::Version;
+
+/// How long the transport of a node that shuts down may take to close its links.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 use crate::ledger::Oracle;
 
 /// The average number of ticks between two flushes of the meta state, which is about 15 s.
@@ -221,14 +224,29 @@ impl Cluster {
     /// Crashes a running node like `kill -9` or a power loss: it sends and stores nothing more, and
     /// peers are not notified.
     pub fn crash(&mut self, id: u64, tail: Tail) {
-        let (Some(node), Some(state)) = (self.base.running(id), self.states.get_mut(&id)) else {
-            return;
-        };
+        if let Some(image) = self.cut_power(id, tail) {
+            self.base.kill(id, image);
+            self.keep_first_directory(id);
+        }
+    }
+
+    /// Stops the disk of a running node, and returns what its next incarnation finds there.
+    fn cut_power(&mut self, id: u64, tail: Tail) -> Option<Image> {
+        let node = self
+            .base
+            .running(id)
+            .filter(|_| self.states.contains_key(&id))?;
         let image = node.storage.crash(tail, self.rng.random());
         self.interrupted_snapshots += usize::from(image.has_partial_snapshot());
-        self.base.kill(id, image);
+        Some(image)
+    }
+
+    /// Keeps a copy of the directory of a node that has stopped, unless there is an earlier one.
+    fn keep_first_directory(&mut self, id: u64) {
         let directory = &self.base.host(id).directory;
-        state.backup.get_or_insert_with(|| copied(directory));
+        if let Some(state) = self.states.get_mut(&id) {
+            state.backup.get_or_insert_with(|| copied(directory));
+        }
     }
 
     /// Shuts a running node down gracefully. Anything still running after `limit` is aborted.
@@ -237,10 +255,15 @@ impl Cluster {
             return;
         };
         self.serving.close(id);
-        if timeout(limit, node.shut_down(&node.manager)).await.is_ok() {
-            node.storage.close();
+        if timeout(limit, node.shut_down(&node.manager)).await.is_err() {
+            return self.crash(id, Tail::Kept);
         }
-        self.crash(id, Tail::Kept);
+        node.storage.close();
+        // The peers and the status treat a node that has announced its shutdown differently.
+        if let Some(image) = self.cut_power(id, Tail::Kept) {
+            self.base.exit(id, image, CLOSE_TIMEOUT).await;
+            self.keep_first_directory(id);
+        }
     }
 
     /// Pauses a node like SIGSTOP, if it is running.
