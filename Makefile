@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline ir-lines test
+.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api released-load latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline ir-lines test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -62,6 +62,9 @@ released-api: ## Compile the examples of each version in FROM against this code,
 			tests/released/readme compile $$release || exit 1; \
 	done
 
+released-load: ## Compare the load that one program carries with 0.1.4, 0.1.5 and this code.
+	tests/released/load
+
 readme: ## Run the README's example as three processes, and kill them (part of verify).
 	tests/readme/run example
 
@@ -101,7 +104,7 @@ BENCH := cargo run --quiet --release --locked -p quicraft-bench --
 # Takes about 13 minutes on two idle cores. If a benchmark fails, the tables of the others are still
 # written. ONLY selects benchmarks, as in `make bench ONLY=etcd,rpc`.
 bench: ## Run the benchmarks, and write their figures into docs/performance.md and the README.
-	cargo build --release --locked --example notes
+	cargo build --profile production --locked -p quicraft --example notes
 	cargo build --release --locked -p quicraft-bench
 	$(BENCH) all --out target/bench $(if $(ONLY),--only $(ONLY)); status=$$?; \
 		$(BENCH) plot target/bench && exit $$status

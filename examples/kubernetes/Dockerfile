@@ -1,7 +1,7 @@
 # Build from the repository root: docker build -f examples/kubernetes/Dockerfile -t notes:0.1 .
 FROM rust:1-trixie AS build
 COPY . /src
-RUN cargo install --locked --root /out --path /src/quicraft --example notes
+RUN cargo install --locked --profile production --root /out --path /src/quicraft --example notes
 RUN cargo install --locked --root /out --path /src/admin
 
 FROM debian:trixie-slim

@@ -32,6 +32,11 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+// A node makes many small allocations on several threads, which the system's allocator is slower at.
+#[cfg(not(test))]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// How long a request waits for a note. Proxies commonly end a silent request after a minute.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 

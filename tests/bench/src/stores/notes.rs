@@ -24,13 +24,14 @@ const START: Duration = Duration::from_secs(120);
 /// A node copies its links' counters to its metrics once per second.
 const METRICS_AGE_MAX: Duration = Duration::from_millis(1_200);
 
-/// Returns the path at which cargo puts the example, if it has built this executable.
+/// Returns the path at which cargo puts the example's production build, if that exists.
 pub(crate) fn default_program() -> Result<PathBuf, Failure> {
-    let program = std::env::current_exe()?.with_file_name("examples/notes");
-    match program.try_exists()? {
-        true => Ok(program),
-        false => Err("run `cargo build --release --example notes` first, or pass --notes".into()),
+    let program = std::env::current_exe()?.with_file_name("../production/examples/notes");
+    if !program.try_exists()? {
+        let build = "cargo build --profile production -p quicraft --example notes";
+        return Err(format!("run `{build}` first, or pass --notes").into());
     }
+    Ok(program)
 }
 
 /// The running nodes. Dropping this kills them.
