@@ -40,6 +40,8 @@ pub trait Queryable: StreamingStateMachine {
     /// used only once the release that introduces it is [active](crate::Node::active_release).
     type Query: Serialize + DeserializeOwned;
     /// The result of a query. Use a `Result` for queries that can fail.
+    ///
+    /// Queries and outputs may be encoded on any node, so a field that serde skips may be lost.
     type Output: Serialize + DeserializeOwned;
 
     /// Runs a query. The shard's commands wait until this method returns, so keep it short.

@@ -72,8 +72,8 @@ where
     }
 
     /// Handles an encoded request for the group's leader and returns the encoded response.
-    /// `from` is the calling node, and `version` its protocol version. Futures for rare requests are boxed, to keep the
-    /// future of every proposal small.
+    /// `from` is the calling node, and `version` its protocol version. Futures for rare requests are
+    /// boxed, to keep the future of every proposal small.
     pub(super) async fn handle(
         self: Arc<Self>,
         method: u16,

@@ -1,20 +1,27 @@
 //! Limits the bytes of the queries' outputs that wait for the link to each peer.
 //!
 //! The size of an output is known only once its query has run. An output for which there is no room is
-//! therefore dropped, and its query runs again when there is. That costs extra work only while the link is
-//! the bottleneck.
+//! therefore dropped, and its query runs again when there is. That costs extra work only while queries produce
+//! their outputs faster than the link carries them.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quicraft_transport::limits::REPLY_FREE_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
 use crate::lock::lock;
 
 /// The total size of the large outputs that may wait for one peer: 32 MiB. A larger output waits alone.
 const WAITING_BYTES_MAX: u32 = 32 << 20;
+
+/// How long the room is kept for a query that runs again. The groups share the room, so a slow query must
+/// not hold it while the link is idle.
+const RESERVATION_TIME: Duration = Duration::from_millis(100);
 
 /// The room that is left for each peer that has outputs waiting.
 #[derive(Debug, Default)]
@@ -35,7 +42,15 @@ impl Outputs {
     ) -> Result<(Bytes, Reserved), E> {
         let mut reserved = Reserved::default();
         loop {
-            let output = query().await?;
+            let mut running = pin!(query());
+            let output = if reserved.bytes() == 0 {
+                running.await?
+            } else if let Ok(output) = timeout(RESERVATION_TIME, &mut running).await {
+                output?
+            } else {
+                reserved = Reserved::default();
+                running.await?
+            };
             if output.len() <= REPLY_FREE_BYTES_MAX {
                 return Ok((output, Reserved::default()));
             }
@@ -96,14 +111,31 @@ impl AsRef<[u8]> for Reply {
 mod tests {
     use std::cell::Cell;
     use std::future::ready;
-    use std::pin::pin;
 
     use futures_util::FutureExt as _;
+    use tokio::task::yield_now;
+    use tokio::time::sleep;
 
     use super::*;
 
-    #[test]
-    fn large_output_waits_for_room_and_delays_neither_small_ones_nor_other_peers() {
+    #[tokio::test(start_paused = true)]
+    async fn slow_query_that_runs_again_keeps_its_room_only_briefly() {
+        let outputs = Outputs::default();
+        let output = || Ok::<_, ()>(Bytes::from(vec![0; WAITING_BYTES_MAX as usize]));
+        let first = outputs.produce(2, || ready(output())).await;
+        let slow = outputs.produce(2, || sleep(100 * RESERVATION_TIME).map(|()| output()));
+        let quick = async {
+            sleep(101 * RESERVATION_TIME).await;
+            drop(first);
+            yield_now().await;
+            timeout(2 * RESERVATION_TIME, outputs.produce(2, || ready(output()))).await
+        };
+        let (slow, quick) = tokio::join!(slow, quick.map(|result| result.is_ok()));
+        assert!(slow.is_ok() && quick);
+    }
+
+    #[tokio::test]
+    async fn large_output_waits_for_room_and_delays_neither_small_ones_nor_other_peers() {
         let outputs = Outputs::default();
         let runs = &Cell::new(0);
         let produce = |peer, bytes| {

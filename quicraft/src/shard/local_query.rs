@@ -5,12 +5,14 @@
 //! other tasks have moved to another thread. That costs tens of microseconds, and is therefore used only for
 //! values that take longer to encode, or that cannot be encoded.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use quicraft_storage::shield;
 use serde::de::DeserializeOwned;
 use tokio::runtime::RuntimeFlavor;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Shard;
 use super::client::Client;
@@ -21,8 +23,11 @@ use super::slot::Replica;
 use super::state::GroupState;
 use crate::{Error, Queryable};
 
-/// The size limit of an encoded query that is passed to another thread.
-const QUERY_BYTES_MAX: usize = 16 << 10;
+/// The size from which an encoded query counts as costly, like an output that takes long to encode.
+const LARGE_QUERY_BYTES: usize = 16 << 10;
+
+/// The interval at which a query that has to run in place checks whether it may.
+const IN_PLACE_RETRY: Duration = Duration::from_millis(5);
 
 /// The size up to which an output is decoded on the caller's worker without further protection.
 const SMALL_OUTPUT_BYTES: usize = 256 << 10;
@@ -48,32 +53,27 @@ fn run_encoded<S: Queryable>(state: &GroupState, query: &[u8]) -> Option<Encoded
 }
 
 impl<S: Queryable> Shard<S> {
-    /// Runs `query` on the current state of `replica`.
+    /// Runs `query` on the current state of `replica`. A query in place blocks the caller's task, so from
+    /// the time `in_place_until` on, it runs in place only if it cannot be encoded.
     pub(super) async fn query_replica(
         &self,
         replica: &Replica,
         query: &S::Query,
         deadline: Instant,
+        in_place_until: Instant,
     ) -> Result<S::Output, Error> {
         if S::is_quick(query) {
             let run = |state: &GroupState, _| Some(state.get::<S>()?.query(query));
             return self.inspect(replica, deadline, run).await;
         }
-        let in_place = |state: &GroupState| {
-            let state = state.get::<S>()?;
-            Some(shield(|| state.query(query)))
-        };
         if self.client.runtime().runtime_flavor() == RuntimeFlavor::MultiThread {
-            if replica.encoding_cost.is_too_high() {
-                let run = |state: &GroupState, _| {
-                    let permit = replica.encoding_cost.try_in_place();
-                    Some(permit.and_then(|_permit| in_place(state)))
-                };
-                if let Some(output) = self.inspect(replica, deadline, run).await? {
-                    return Ok(output);
-                }
+            if replica.encoding_cost.is_too_high()
+                && Instant::now() < in_place_until
+                && let Some(output) = self.try_in_place(replica, query, deadline).await?
+            {
+                return Ok(output);
             }
-            let encoded = encode_command(query, QUERY_BYTES_MAX).ok();
+            let encoded = encode_command(query, usize::MAX).ok();
             if let Some(query) = encoded
                 && let Some(output) = self
                     .client
@@ -84,8 +84,31 @@ impl<S: Queryable> Shard<S> {
                 return Ok(output);
             }
         }
-        self.inspect(replica, deadline, |state, _| in_place(state))
-            .await
+        // A semaphore would give its permit to a caller that may have stopped polling, so this retries.
+        loop {
+            if let Some(output) = self.try_in_place(replica, query, deadline).await? {
+                return Ok(output);
+            }
+            if Instant::now() >= deadline {
+                return Err(self.client.not_open());
+            }
+            sleep(IN_PLACE_RETRY).await;
+        }
+    }
+
+    /// Runs `query` on the caller's thread. Returns `None` if too many queries are running in that way.
+    async fn try_in_place(
+        &self,
+        replica: &Replica,
+        query: &S::Query,
+        deadline: Instant,
+    ) -> Result<Option<S::Output>, Error> {
+        let run = |state: &GroupState, _| {
+            let state = state.get::<S>()?;
+            let permit = replica.encoding_cost.try_in_place();
+            Some(permit.map(|_permit| shield(|| state.query(query))))
+        };
+        self.inspect(replica, deadline, run).await
     }
 }
 
@@ -106,9 +129,10 @@ impl Client {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Option<Payload>, Error>> {
         async move {
+            let is_large = query.len() >= LARGE_QUERY_BYTES;
             let read = move |state: &GroupState| run(state, &query);
             let encoded = self.read_on_thread(replica, deadline, read).await?;
-            let is_costly = encoded.as_ref().is_none_or(|encoded| encoded.is_costly);
+            let is_costly = is_large || encoded.as_ref().is_none_or(|encoded| encoded.is_costly);
             replica.encoding_cost.record(is_costly);
             Ok(encoded.map(|encoded| encoded.output))
         }

@@ -55,7 +55,10 @@ impl<S: StreamingStateMachine> Shard<S> {
     pub fn prepare(&self, command: S::Command) -> Result<Proposal<S>, Error> {
         Ok(Proposal {
             shard: self.clone(),
-            command: self.encode(&command, None, true)?,
+            command: Outgoing {
+                may_be_sent_again: true,
+                ..self.encode(&command, None)?
+            },
             progress: Progress::NotApplied,
             result: None,
         })

@@ -23,13 +23,19 @@ const HELD_BACK_GRACE: Duration = Duration::from_secs(1);
 /// The large responses that the shard may still keep.
 #[derive(Debug, Default)]
 pub(super) struct Retained {
-    /// The size of each response and the time of its arrival, by the sequence number of its command.
-    responses: BTreeMap<u64, (usize, Instant)>,
+    /// The responses, by the sequence numbers of their commands.
+    responses: BTreeMap<u64, Response>,
     bytes: usize,
     /// The shard has dropped the responses before this sequence number.
     acknowledged: u64,
     /// The newest command that has had a large response.
     latest: Option<CommandId>,
+}
+
+#[derive(Debug)]
+struct Response {
+    bytes: usize,
+    arrived: Instant,
 }
 
 /// The step that keeps a session's responses within their limits.
@@ -57,8 +63,7 @@ impl Retained {
         while let Some(response) = self.responses.first_entry()
             && *response.key() < self.acknowledged
         {
-            let (bytes, _) = response.remove();
-            self.bytes -= bytes;
+            self.bytes -= response.remove().bytes;
         }
     }
 
@@ -69,8 +74,12 @@ impl Retained {
     /// Records a response of `bytes` bytes to the command `id`.
     pub(super) fn insert(&mut self, id: CommandId, bytes: usize, now: Instant) {
         self.latest = self.latest.max(Some(id));
-        let sequence = id.sequence;
-        if sequence >= self.acknowledged && self.responses.insert(sequence, (bytes, now)).is_none()
+        let response = Response {
+            bytes,
+            arrived: now,
+        };
+        if id.sequence >= self.acknowledged
+            && self.responses.insert(id.sequence, response).is_none()
         {
             self.bytes += bytes;
         }
@@ -78,19 +87,21 @@ impl Retained {
 
     /// Returns the next step, if the session's oldest command in flight has the number `in_flight`.
     pub(super) fn step(&self, in_flight: Option<u64>, now: Instant) -> Step {
-        let (Some((&first, &(_, arrived))), Some((_, &(last_bytes, _)))) = (
-            self.responses.first_key_value(),
-            self.responses.last_key_value(),
-        ) else {
+        let Some((&first_sequence, first)) = self.responses.first_key_value() else {
             return Step::None;
         };
+        let last_bytes = self
+            .responses
+            .values()
+            .next_back()
+            .map_or(0, |last| last.bytes);
         match in_flight {
             // A lone client's next command releases the last response at no cost.
             None if self.bytes - last_bytes >= WORTH_RELEASING_BYTES => Step::Release,
             Some(oldest)
-                if oldest < first
+                if oldest < first_sequence
                     && self.bytes > HELD_BACK_BYTES_MAX
-                    && now - arrived > HELD_BACK_GRACE =>
+                    && now - first.arrived > HELD_BACK_GRACE =>
             {
                 Step::Replace
             }

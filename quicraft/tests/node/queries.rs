@@ -181,7 +181,7 @@ async fn excess_of_slow_queries_is_refused_as_overloaded_and_the_rest_is_served(
         }
         let results = queries.join_all().await;
         let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-        assert!((1..3_900).contains(&errors.len()), "{}", errors.len());
+        assert!((1..3_200).contains(&errors.len()), "{}", errors.len());
         let other = errors.iter().find(|error| !is_overloaded(error));
         assert!(other.is_none(), "{other:?}");
     }

@@ -110,8 +110,8 @@ impl Service for SharedDisk {
 }
 
 /// Serves the groups from 100 to 120 on node 2, and returns the link to that node from node 1.
-async fn shared_disk() -> (SimCluster, Peer, Vec<Registration>) {
-    let cluster = SimCluster::start(SimSpec::new(2, 1, 2 * MS)).await;
+async fn shared_disk(path: Conditions) -> (SimCluster, Peer, Vec<Registration>) {
+    let cluster = SimCluster::start(SimSpec::new(2, 1, 2 * MS).on(path)).await;
     cluster.leader(1).await;
     let disk = Arc::new(SharedDisk::default());
     let register = |group| {
@@ -126,7 +126,7 @@ async fn shared_disk() -> (SimCluster, Peer, Vec<Registration>) {
 /// The request exceeds the bytes that a stream may have in flight.
 #[tokio::test(start_paused = true)]
 async fn large_request_is_sent_although_its_response_is_not_awaited_yet() {
-    let (_cluster, peer, _registrations) = shared_disk().await;
+    let (_cluster, peer, _registrations) = shared_disk(Conditions::delayed(MS)).await;
     let (mut sender, mut receiver) = peer.append_stream(GroupId::new(100), 1, 5 * SECOND);
     for size in [KIB, 17 * MIB, KIB] {
         sender.send(vec![7; size].into()).await.unwrap();
@@ -134,9 +134,18 @@ async fn large_request_is_sent_although_its_response_is_not_awaited_yet() {
     }
 }
 
+/// The request exceeds its stream's window, and the credit for more takes longer than the stall limit.
+#[tokio::test(start_paused = true)]
+async fn large_request_does_not_time_out_while_it_crosses_a_slow_path() {
+    let (_cluster, peer, _registrations) = shared_disk(path(2)).await;
+    let body = vec![7; 17 * MIB].into();
+    let response = peer.call_large(GroupId::new(100), 1, body, 5 * SECOND);
+    assert_eq!(response.await.unwrap(), (17 * MIB).to_string());
+}
+
 #[tokio::test(start_paused = true)]
 async fn large_call_returns_its_response_or_the_refusal() {
-    let (_cluster, peer, _registrations) = shared_disk().await;
+    let (_cluster, peer, _registrations) = shared_disk(Conditions::delayed(MS)).await;
     for size in [KIB, 9 * MIB, 17 * MIB] {
         let call =
             |group| peer.call_large(GroupId::new(group), 1, vec![7; size].into(), 5 * SECOND);
@@ -151,7 +160,7 @@ async fn large_call_returns_its_response_or_the_refusal() {
 /// One round of the other groups takes 8 s, which is longer than the stall limit.
 #[tokio::test(start_paused = true)]
 async fn large_request_gets_its_share_among_the_appends_of_other_groups() {
-    let (_cluster, peer, _registrations) = shared_disk().await;
+    let (_cluster, peer, _registrations) = shared_disk(Conditions::delayed(MS)).await;
     let call = async |group, body: &Bytes| {
         let response = peer.call_large(GroupId::new(group), 1, body.clone(), 5 * SECOND);
         response.await.unwrap();

@@ -17,7 +17,8 @@ use super::route::{Route, Step};
 /// The number of requests that may follow each accepted one.
 const GROWTH: usize = 8;
 
-/// The same number for a leader that is behind. It is lower, so that a lucky queue does not get ahead.
+/// The same number for a leader that is behind. It is lower, so that a queue whose attempt has
+/// succeeded by chance does not keep an advantage.
 const PACED_GROWTH: usize = 2;
 
 /// The longest pause on such a leader, as a multiple of the mean pause.

@@ -17,9 +17,9 @@ const COSTLY_OUTPUTS_MIN: u32 = 3;
 /// While queries run in place, one in this many is still encoded, to notice when that is cheap again.
 const SAMPLE_INTERVAL: u32 = 64;
 
-/// The number of one replica's queries that run in place only because that is cheaper. Each occupies a
-/// thread outside the node's budget.
-const IN_PLACE_MAX: usize = 16;
+/// The number of one replica's queries that run in place concurrently. Each occupies a thread outside
+/// the node's budget.
+const IN_PLACE_MAX: usize = 32;
 
 /// The recent cost of encoding a replica's outputs.
 #[derive(Debug)]

@@ -43,7 +43,7 @@ const PROMPT_START: Duration = Duration::from_millis(5);
 /// [`THREAD_TIME_MAX`].
 const START_PACE: u32 = 16;
 
-/// The time after which an extra thread takes no more turns, so that their number can fall under load.
+/// The time after which an extra thread ends, so that the number of threads can fall under load.
 const THREAD_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The reason why a read on another thread has no result.
@@ -252,7 +252,7 @@ impl<S: Send + Sync + 'static> Reads<S> {
             drop(permit);
             Ok(())
         }));
-        // Another thread would not help while the turn has not even begun.
+        // If no read has started yet, the CPUs are busy, and another thread would not help.
         while timeout(SHORT_WORK_MAX, &mut turn).await.is_err()
             && lock(&self.backlog).queue.departed() == departed
         {}

@@ -23,16 +23,17 @@ pub(super) struct Queue<R> {
 
 struct Waiting<R> {
     read: R,
-    /// The read's deadline, and the time that it had left when it was queued.
-    limit: Option<(Instant, Duration)>,
+    queued_at: Instant,
+    deadline: Option<Instant>,
 }
 
 impl<R> Waiting<R> {
     /// Returns whether the read would probably miss its deadline if it began at the time `now`.
     fn is_late(&self, mean_duration: Duration, now: Instant) -> bool {
-        let Some((deadline, timeout)) = self.limit else {
+        let Some(deadline) = self.deadline else {
             return false;
         };
+        let timeout = deadline.saturating_duration_since(self.queued_at);
         let margin = timeout / 10;
         // A wrong estimate must not refuse a read that has hardly waited.
         let reserve = (2 * mean_duration + margin).min(timeout - margin);
@@ -75,8 +76,11 @@ impl<R> Queue<R> {
     }
 
     pub(super) fn push(&mut self, read: R, deadline: Option<Instant>, now: Instant) {
-        let limit = deadline.map(|deadline| (deadline, deadline.saturating_duration_since(now)));
-        self.waiting.push_back(Waiting { read, limit });
+        self.waiting.push_back(Waiting {
+            read,
+            queued_at: now,
+            deadline,
+        });
     }
 
     /// Removes the oldest read.

@@ -1,7 +1,7 @@
 //! Tests of the threads on which the reads of a state run.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Barrier, mpsc};
+use std::sync::mpsc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -65,20 +65,25 @@ async fn one_state_may_use_the_whole_budget_and_another_can_still_read() {
     assert_eq!(blocked.begun.available_permits(), READ_THREADS_MAX + 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_that_have_waited_for_a_command_run_together_before_the_next_one() {
-    const READS: usize = 4;
+#[tokio::test]
+async fn reads_that_have_waited_for_a_command_all_run_before_the_next_one() {
     let reads = reads(&runner());
-    let command = reads.state.write().await;
-    let barrier = Arc::new(Barrier::new(READS));
-    let mut together = join_all((0..READS).map(|_| {
-        let barrier = Arc::clone(&barrier);
-        reads.run(None, move |_| barrier.wait())
+    let first_command = reads.state.write().await;
+    let mut together = join_all((0..2).map(|_| {
+        reads.run(None, |&state| {
+            #[expect(clippy::disallowed_methods, reason = "the read must outlast a turn")]
+            std::thread::sleep(5 * SHORT_WORK_MAX);
+            state
+        })
     }));
     assert!((&mut together).now_or_never().is_none());
-    drop(command);
-    let results = timeout(LIMIT, together).await.unwrap();
-    assert!(results.iter().all(Result::is_ok));
+    // The dispatcher runs until it waits for the lock.
+    tokio::task::yield_now().await;
+    let mut second_command = pin!(reads.state.write().map(|mut state| *state += 1));
+    assert!(second_command.as_mut().now_or_never().is_none());
+    drop(first_command);
+    let (results, ()) = tokio::join!(together, second_command);
+    assert!(results.iter().all(|result| matches!(result, Ok(0))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

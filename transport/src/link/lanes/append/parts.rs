@@ -35,21 +35,27 @@ const TURN_MEMORY: Duration = Duration::from_secs(5);
 /// therefore as large as the requests that it competes with.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
-    /// The size of the latest request that was sent in one frame but is larger than a part, and the
-    /// time of its turn.
-    latest: Mutex<Option<(usize, Instant)>>,
+    /// The latest turn of a request that was sent in one frame, but is larger than a part.
+    latest: Mutex<Option<Turn>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Turn {
+    bytes: usize,
+    at: Instant,
 }
 
 impl Turns {
     /// Records that a request of `bytes` bytes has had its turn.
     pub(super) fn record(&self, bytes: usize) {
-        *lock(&self.latest) = Some((bytes, Instant::now()));
+        let at = Instant::now();
+        *lock(&self.latest) = Some(Turn { bytes, at });
     }
 
     /// Returns the number of parts in the next turn of a request that has `bytes_left` bytes left.
     pub(super) fn parts(&self, part_bytes: usize, bytes_left: usize) -> usize {
         let bytes = match *lock(&self.latest) {
-            Some((bytes, at)) if at.elapsed() < TURN_MEMORY => bytes.min(FRAME_BODY_BYTES_MAX),
+            Some(turn) if turn.at.elapsed() < TURN_MEMORY => turn.bytes.min(FRAME_BODY_BYTES_MAX),
             _ => part_bytes,
         };
         bytes.min(bytes_left).div_ceil(part_bytes)

@@ -57,6 +57,15 @@ impl Session {
         link.append_budget.note_movement();
     }
 
+    /// Releases the `parts` that the peer has read up to the offset `taken`. After the last part, the peer
+    /// gets extra time to store the request.
+    fn release_parts(&self, link: &Connection, parts: &SentParts, taken: u64) {
+        link.large_budget.note_movement();
+        if parts.release(taken) {
+            self.moved.note_in(extra_time(parts.size, self.stall_limit));
+        }
+    }
+
     fn check_size(&self, size: usize, limit: usize) -> Result<(), CallError> {
         match size > limit {
             true => Err(self.failed(Failure::TooLarge { size, limit })),
@@ -254,7 +263,7 @@ impl AppendStreamSender {
     /// response does not include the waits for the lane.
     async fn send_parts(
         &mut self,
-        mut body: Bytes,
+        body: Bytes,
         mut slot: BudgetShare,
         in_flight: InFlight,
     ) -> Result<(), CallError> {
@@ -262,48 +271,56 @@ impl AppendStreamSender {
         slot.merge(self.session.wait(other_slots).await?);
         let link = Arc::clone(&in_flight.0);
         let parts = SentParts::new(body.len(), self.large_budget(&link, body.len()).await?);
-        let part_bytes = PART_BYTES.min(link.handshake.frame_bytes_max);
-        let next_turn = |body: &Bytes| {
-            let parts = link.append_turns.parts(part_bytes, body.len());
-            parts * part_bytes
-        };
-
-        let mut turn = self.budget(&link, next_turn(&body)).await?;
+        let turn = self.take_turn(&link, body.len()).await?;
         let (mut open, mut answers) = self.open(&link).await?;
         open.send.whole = false;
-        let written = loop {
-            let part = body.split_to(part_bytes.min(body.len()));
-            let frame = self.frame(FrameKind::Part, part, &open);
-            let end = open.offered.load(Ordering::Acquire);
-            let shares = turn.each_mut().map(|share| share.split(part_bytes));
-            parts.push(end, shares, body.is_empty());
-            if let Err(error) = self.write(&mut open, frame).await {
-                break Err(error);
+        let written = tokio::select! {
+            biased;
+            failure = self.follow_parts(&link, &parts, &mut answers) => {
+                return Err(self.session.failed(failure));
             }
-            if body.is_empty() {
-                let frame = self.frame(FrameKind::Call, Bytes::new(), &open);
-                break self.write(&mut open, frame).await;
-            }
-            if turn[0].num_permits() == 0 {
-                turn = tokio::select! {
-                    biased;
-                    failure = self.follow_parts(&link, &parts, &mut answers) => {
-                        return Err(self.session.failed(failure));
-                    }
-                    turn = self.budget(&link, next_turn(&body)) => turn?,
-                };
-            }
+            written = self.write_parts(&mut open, &parts, body, turn) => written,
         };
-        // After a failed write, the receiver may still find the peer's refusal.
-        self.expect_response(
-            slot,
-            HeldBytes::Parts(Box::new(parts)),
-            in_flight,
-            Some(answers),
-        )?;
+        // A peer that refuses the request also makes the write fail. The receiver then finds the refusal.
+        let bytes = HeldBytes::Parts(Box::new(parts));
+        self.expect_response(slot, bytes, in_flight, Some(answers))?;
         written?;
         self.finish(open);
         Ok(())
+    }
+
+    /// Waits for the budgets of the next parts of a request that has `bytes_left` bytes left.
+    async fn take_turn(
+        &self,
+        link: &Connection,
+        bytes_left: usize,
+    ) -> Result<[BudgetShare; 2], CallError> {
+        let parts = link.append_turns.parts(part_bytes(link), bytes_left);
+        self.budget(link, parts * part_bytes(link)).await
+    }
+
+    /// Writes all frames of a large request. `turn` has the budgets of its first parts.
+    async fn write_parts(
+        &self,
+        open: &mut OpenStream,
+        parts: &SentParts,
+        mut body: Bytes,
+        mut turn: [BudgetShare; 2],
+    ) -> Result<(), CallError> {
+        let part_bytes = part_bytes(&open.link);
+        while !body.is_empty() {
+            if turn[0].num_permits() == 0 {
+                turn = self.take_turn(&open.link, body.len()).await?;
+            }
+            let part = body.split_to(part_bytes.min(body.len()));
+            let frame = self.frame(FrameKind::Part, part, open);
+            let end = open.offered.load(Ordering::Acquire);
+            let shares = turn.each_mut().map(|share| share.split(part_bytes));
+            parts.push(end, shares, body.is_empty());
+            self.write(open, frame).await?;
+        }
+        let frame = self.frame(FrameKind::Call, Bytes::new(), open);
+        self.write(open, frame).await
     }
 
     /// Releases the `parts` that the peer has read, until the stream fails.
@@ -331,8 +348,7 @@ impl AppendStreamSender {
             }
             if answers.take(frame.header.id) {
                 self.session.note_progress(link);
-                link.large_budget.note_movement();
-                parts.release(answers.taken);
+                self.session.release_parts(link, parts, answers.taken);
             }
         }
     }
@@ -499,6 +515,10 @@ impl AppendStreamSender {
     }
 }
 
+fn part_bytes(link: &Connection) -> usize {
+    PART_BYTES.min(link.handshake.frame_bytes_max)
+}
+
 impl Drop for AppendStreamSender {
     fn drop(&mut self) {
         if self.tickets.is_closed()
@@ -535,10 +555,7 @@ impl AppendStreamReceiver {
         let (link, moved) = (&ticket.in_flight.0, &self.session.moved);
         let answer = loop {
             if let HeldBytes::Parts(parts) = &ticket.bytes {
-                link.large_budget.note_movement();
-                if parts.release(answers.taken) {
-                    moved.note_in(extra_time(parts.size, self.session.stall_limit));
-                }
+                self.session.release_parts(link, parts, answers.taken);
             }
             let deadline = ticket.sent_at.max(moved.last()) + self.session.stall_limit;
             let frame = match timeout_at(deadline, answers.reader.step()).await {
