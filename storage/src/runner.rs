@@ -9,7 +9,7 @@ use quicraft_transport::GroupId;
 use tokio::sync::Semaphore;
 
 use crate::limits::READ_THREADS_MAX;
-use crate::short_work::ShortWork;
+use crate::short_work::{ShortWork, Wakeups};
 
 /// The place where blocking work runs.
 #[derive(Clone)]
@@ -77,11 +77,12 @@ impl Runner {
     /// Runs `work` like [`Runner::run_unsynced`], if it is expected to take only microseconds.
     pub(crate) async fn run_short<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Wakeups) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        let work = |wakeups: &Wakeups| catch_panic(|| work(wakeups));
         match self {
-            Self::BlockingPool(threads) => threads.short.run(|| catch_panic(work)).await,
-            Self::Simulated(_) => catch_panic(work),
+            Self::BlockingPool(threads) => threads.short.run(work).await,
+            Self::Simulated(_) => work(&Wakeups::default()),
         }
     }
 

@@ -4,6 +4,8 @@
 //! most calls take microseconds, and waking a thread for each of them costs a tenth of the throughput
 //! of 16 busy groups. The calls that arrive together therefore share a thread. If that thread does not
 //! finish promptly, another one takes over the calls that are left.
+//!
+//! The callers are also [woken](Wakeups) together, so that their next requests share packets again.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -19,7 +21,37 @@ use crate::limits::SHORT_WORK_MAX;
 use crate::lock::lock;
 use crate::shield::shield;
 
-type Job = Box<dyn FnOnce() + Send>;
+type Job = Box<dyn FnOnce(&Wakeups) + Send>;
+
+/// Holds back the results of jobs until a worker passes them all to their callers. The default value holds
+/// nothing back.
+#[derive(Default)]
+pub(crate) struct Wakeups(Mutex<Option<Vec<Wakeup>>>);
+
+type Wakeup = Box<dyn FnOnce() + Send>;
+
+impl Wakeups {
+    const fn held_back() -> Self {
+        Self(Mutex::new(Some(Vec::new())))
+    }
+
+    /// Sends `result` to `caller`, now or at most [`SHORT_WORK_MAX`] later.
+    pub(crate) fn send<T: Send + 'static>(&self, caller: oneshot::Sender<T>, result: T) {
+        let wake = move || drop(caller.send(result));
+        if let Some(held) = &mut *lock(&self.0) {
+            return held.push(Box::new(wake));
+        }
+        wake();
+    }
+
+    /// Sends the results so far, and stops holding any back.
+    fn release(&self) {
+        let held = lock(&self.0).take();
+        for wake in held.into_iter().flatten() {
+            wake();
+        }
+    }
+}
 
 /// The short work of a node's groups. Each has at most one batch and one turn of reads here.
 #[derive(Default)]
@@ -37,14 +69,15 @@ impl ShortWork {
     /// single thread runs it directly.
     pub(crate) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Wakeups) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let runtime = Handle::current();
         if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
-            return work();
+            return work(&Wakeups::default());
         }
         let (done, result) = oneshot::channel();
-        self.push(&runtime, Box::new(move || drop(done.send(work()))));
+        let job = move |wakeups: &Wakeups| wakeups.send(done, work(wakeups));
+        self.push(&runtime, Box::new(job));
         result.await.map_err(io::Error::other)?
     }
 
@@ -58,7 +91,7 @@ impl ShortWork {
         }
     }
 
-    fn drain(&self) {
+    fn drain(&self, wakeups: &Wakeups) {
         loop {
             let mut jobs = lock(&self.0);
             let Some(job) = jobs.waiting.pop_front() else {
@@ -66,7 +99,7 @@ impl ShortWork {
                 return;
             };
             drop(jobs);
-            job();
+            job(wakeups);
         }
     }
 }
@@ -79,9 +112,14 @@ impl Server {
     async fn run(mut self) {
         batch::collect().await;
         let work = self.0.clone();
-        let drain = move || work.iter().for_each(|it| it.drain());
+        let wakeups = Arc::new(Wakeups::held_back());
+        let drain = {
+            let wakeups = Arc::clone(&wakeups);
+            move || work.iter().for_each(|work| work.drain(&wakeups))
+        };
         let drained = spawn_blocking(drain.clone());
         let mut is_done = matches!(timeout(SHORT_WORK_MAX, drained).await, Ok(Ok(())));
+        wakeups.release();
         while !is_done {
             // Unlike `spawn_blocking`, this works even if the application has used up the pool.
             let drain = drain.clone();
@@ -121,9 +159,9 @@ mod tests {
         let work = Arc::<ShortWork>::default();
         let (releases, blocked): (Vec<_>, Vec<_>) = (0..8).map(|_| mpsc::channel::<()>()).unzip();
         let slow = blocked.into_iter().map(|released| {
-            work.run(move || released.recv_timeout(LIMIT).map_err(io::Error::other))
+            work.run(move |_| released.recv_timeout(LIMIT).map_err(io::Error::other))
         });
-        let release = move || {
+        let release = move |_: &Wakeups| {
             releases
                 .iter()
                 .try_for_each(|it| it.send(()).map_err(io::Error::other))
@@ -140,7 +178,7 @@ mod tests {
         let (release, released) = mpsc::channel::<()>();
         let occupying = runtime.spawn_blocking(move || released.recv_timeout(LIMIT));
         let work = Arc::<ShortWork>::default();
-        let job = work.run(move || release.send(()).map_err(io::Error::other));
+        let job = work.run(move |_| release.send(()).map_err(io::Error::other));
         runtime.block_on(job).unwrap();
         runtime.block_on(occupying).unwrap().unwrap();
     }

@@ -173,6 +173,8 @@ async fn excess_of_slow_queries_is_refused_as_overloaded_and_the_rest_is_served(
     for shard in shards {
         let shard = shard.with_timeout(Duration::from_secs(3));
         let request = Request::Sleep(Duration::from_millis(500));
+        // Threads are added cautiously until the shard knows that its queries wait.
+        join_all([(); 2].map(|()| shard.query(request.clone()))).await;
         let mut queries = JoinSet::new();
         for _ in 0..4_000 {
             let shard = shard.clone();

@@ -36,6 +36,7 @@ use crate::lock::lock;
 use crate::restart::RestartCheck;
 use crate::runner::catch_panic;
 use crate::shield::shield;
+use crate::short_work::Wakeups;
 use crate::snapshot::Contents;
 use crate::{Copies, CopyStage, SimulatedWork, SnapshotData, Snapshots, StorageError};
 
@@ -373,7 +374,7 @@ where
             return runner.run_unsynced(apply).await;
         }
         // Respond only after the batch, because waking a task is cheaper on a worker.
-        let apply = move || {
+        let apply = move |_: &Wakeups| {
             let mut responses = Vec::new();
             let defer = |responder, response| responses.push((responder, response));
             Ok((this.apply_batch(&mut applied, batch, defer), responses))

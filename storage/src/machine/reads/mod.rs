@@ -8,6 +8,7 @@
 //! turns in that budget too.
 
 mod queue;
+mod starts;
 #[cfg(test)]
 mod tests;
 
@@ -18,33 +19,25 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{future, mem};
 
+use quicraft_transport::batch;
 use quicraft_transport::task::{detach, spawn_blocking};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, RwLock, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::queue::{Next, Queue};
+use self::starts::{COMPUTING_TIME_MAX, STARTING_MAX, Starts, thread_cpu_time};
 use crate::StorageError;
 use crate::limits::SHORT_WORK_MAX;
 use crate::lock::lock;
 use crate::runner::Runner;
+use crate::short_work::Wakeups;
 
 /// How long the task starts threads with one read lock, before it lets commands go first.
 const LOCK_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// The interval at which the reads that are late or abandoned are removed from the queue.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
-
-/// A thread that takes longer than this to start shows that the CPUs are busy. More threads would then
-/// finish no more reads, and only take CPU time from the runtime's workers.
-const PROMPT_START: Duration = Duration::from_millis(5);
-
-/// After such a start, the next one waits for this many times as long, but at most for
-/// [`THREAD_TIME_MAX`].
-const START_PACE: u32 = 16;
-
-/// The time after which an extra thread ends, so that the number of threads can fall under load.
-const THREAD_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The reason why a read on another thread has no result.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +62,7 @@ pub enum ReadError {
 
 /// A function that reads a state of the type `S`, and the channel to its caller.
 trait Read<S>: Send {
-    fn run(self: Box<Self>, state: &S);
+    fn run(self: Box<Self>, state: &S, wakeups: &Wakeups);
     fn refuse(self: Box<Self>, error: ReadError);
     fn is_abandoned(&self) -> bool;
 }
@@ -79,11 +72,11 @@ struct Call<F, T> {
     caller: oneshot::Sender<Result<T, ReadError>>,
 }
 
-impl<S, F: FnOnce(&S) -> T + Send, T: Send> Read<S> for Call<F, T> {
-    fn run(self: Box<Self>, state: &S) {
+impl<S, F: FnOnce(&S) -> T + Send, T: Send + 'static> Read<S> for Call<F, T> {
+    fn run(self: Box<Self>, state: &S, wakeups: &Wakeups) {
         let Self { read, caller } = *self;
         let result = catch_unwind(AssertUnwindSafe(|| read(state)));
-        drop(caller.send(result.map_err(ReadError::Panicked)));
+        wakeups.send(caller, result.map_err(ReadError::Panicked));
     }
 
     fn refuse(self: Box<Self>, error: ReadError) {
@@ -103,7 +96,7 @@ pub(super) struct Reads<S> {
     backlog: Mutex<Backlog<S>>,
     /// Has one permit, which is held during a turn on the thread for short work.
     short_turn: Arc<Semaphore>,
-    /// Has one permit, which is held until an extra thread has started.
+    /// Has [`STARTING_MAX`] permits. An extra thread holds one or all of them until it has started.
     starting: Arc<Semaphore>,
     /// The node's budget of extra threads.
     budget: Arc<Semaphore>,
@@ -113,8 +106,7 @@ struct Backlog<S> {
     queue: Queue<Box<dyn Read<S>>>,
     /// Whether there is a [`Dispatcher`].
     is_served: bool,
-    /// The earliest time at which another extra thread may be started.
-    next_start: Option<Instant>,
+    starts: Starts,
 }
 
 /// The permission to run reads on a thread.
@@ -138,10 +130,10 @@ impl<S: Send + Sync + 'static> Reads<S> {
             backlog: Mutex::new(Backlog {
                 queue: Queue::new(),
                 is_served: false,
-                next_start: None,
+                starts: Starts::default(),
             }),
             short_turn: Arc::new(Semaphore::new(1)),
-            starting: Arc::new(Semaphore::new(1)),
+            starting: Arc::new(Semaphore::new(STARTING_MAX as usize)),
         })
     }
 
@@ -159,6 +151,7 @@ impl<S: Send + Sync + 'static> Reads<S> {
     fn push(self: &Arc<Self>, read: Box<dyn Read<S>>, deadline: Option<Instant>) {
         let mut backlog = lock(&self.backlog);
         backlog.queue.push(read, deadline, Instant::now());
+        batch::note_work();
         if !mem::replace(&mut backlog.is_served, true) {
             drop(backlog);
             detach(&self.runtime, Dispatcher(Some(Arc::clone(self))).run());
@@ -199,7 +192,7 @@ impl<S: Send + Sync + 'static> Reads<S> {
 
     /// Waits for either kind of thread.
     async fn next_thread(&self, are_reads_slow: bool) -> Thread {
-        let short = async { Thread::Short(acquire(&self.short_turn).await) };
+        let short = async { Thread::Short(acquire(&self.short_turn, 1).await) };
         // A slow read would delay the short work of other groups until another thread has taken over.
         if are_reads_slow {
             tokio::select! {
@@ -217,13 +210,24 @@ impl<S: Send + Sync + 'static> Reads<S> {
     }
 
     async fn extra_thread(&self) -> Thread {
-        let starting = acquire(&self.starting).await;
-        let next_start = lock(&self.backlog).next_start;
-        if let Some(next_start) = next_start.filter(|&at| at > Instant::now()) {
-            sleep_until(next_start).await;
+        let starting = acquire(&self.starting, self.permits_to_start()).await;
+        let pause = lock(&self.backlog).starts.pause(Instant::now());
+        if let Some(until) = pause {
+            sleep_until(until).await;
         }
-        let budget = acquire(&self.budget).await;
+        let budget = acquire(&self.budget, 1).await;
         Thread::Extra { starting, budget }
+    }
+
+    /// Returns 1 if another thread may start alongside those that are starting, or else all permits.
+    fn permits_to_start(&self) -> u32 {
+        let starting = STARTING_MAX as usize - self.starting.available_permits();
+        let backlog = lock(&self.backlog);
+        if backlog.starts.are_reads_waiting() && starting < backlog.queue.len() {
+            1
+        } else {
+            STARTING_MAX
+        }
     }
 
     async fn start(self: &Arc<Self>, thread: Thread, guard: &Arc<Guard<S>>) {
@@ -235,7 +239,10 @@ impl<S: Send + Sync + 'static> Reads<S> {
                 let guard = Arc::downgrade(guard);
                 let requested = Instant::now();
                 drop(spawn_blocking(move || {
-                    reads.record_start(requested);
+                    let now = Instant::now();
+                    lock(&reads.backlog)
+                        .starts
+                        .record_start(now - requested, now);
                     drop(starting);
                     reads.run_turns(&guard, budget);
                 }));
@@ -247,8 +254,8 @@ impl<S: Send + Sync + 'static> Reads<S> {
     async fn run_short_turn(self: &Arc<Self>, permit: OwnedSemaphorePermit, guard: Arc<Guard<S>>) {
         let reads = Arc::clone(self);
         let departed = lock(&self.backlog).queue.departed();
-        let mut turn = pin!(self.runner.run_short(move || {
-            reads.run_turn(&guard);
+        let mut turn = pin!(self.runner.run_short(move |wakeups| {
+            reads.run_turn(&guard, wakeups);
             drop(permit);
             Ok(())
         }));
@@ -258,23 +265,27 @@ impl<S: Send + Sync + 'static> Reads<S> {
         {}
     }
 
-    fn record_start(&self, requested: Instant) {
-        let now = Instant::now();
-        let delay = now - requested;
-        let pause = THREAD_TIME_MAX.min(delay * START_PACE);
-        lock(&self.backlog).next_start = (delay > PROMPT_START).then(|| now + pause);
-    }
-
     /// Runs turns on an extra thread, until no read is left, or something else needs the lock or the
     /// thread.
     fn run_turns(&self, first_guard: &Weak<Guard<S>>, mut budget: OwnedSemaphorePermit) {
-        let end = Instant::now() + THREAD_TIME_MAX;
+        let started = Instant::now();
         let try_lock = || Arc::clone(&self.state).try_read_owned().map(Arc::new).ok();
         let mut next_guard = first_guard.upgrade().or_else(try_lock);
         while let Some(guard) = next_guard {
-            if !self.run_turn(&guard) || Instant::now() >= end {
+            let cpu_time_before = thread_cpu_time();
+            if self.run_turn(&guard, &Wakeups::default()) < SHORT_WORK_MAX {
                 return;
             }
+            let cpu_time = thread_cpu_time().zip(cpu_time_before);
+            let cpu_time = cpu_time.map(|(after, before)| after.saturating_sub(before));
+            let mut backlog = lock(&self.backlog);
+            backlog.starts.record_slow_turn(cpu_time);
+            let may_stay =
+                backlog.starts.are_reads_waiting() || started.elapsed() < COMPUTING_TIME_MAX;
+            if !may_stay || backlog.queue.len() == 0 {
+                return;
+            }
+            drop(backlog);
             // The lock and the budget are fair, so neither can be taken again while others wait for it.
             drop(guard);
             drop(budget);
@@ -286,8 +297,9 @@ impl<S: Send + Sync + 'static> Reads<S> {
         }
     }
 
-    /// Runs reads for up to [`SHORT_WORK_MAX`], but at least one. Returns `false` if none is left.
-    fn run_turn(&self, state: &S) -> bool {
+    /// Runs reads for up to [`SHORT_WORK_MAX`], but at least one, or until none is left. Returns the
+    /// time that took.
+    fn run_turn(&self, state: &S, wakeups: &Wakeups) -> Duration {
         let began = Instant::now();
         let mut now = began;
         let mut count = 0;
@@ -298,13 +310,13 @@ impl<S: Send + Sync + 'static> Reads<S> {
             let waiting = backlog.queue.len();
             let Some(next) = next else {
                 backlog.queue.record_turn(count, now - began);
-                return waiting > 0;
+                return now - began;
             };
             drop(backlog);
             match next {
                 Next::Run(read) if read.is_abandoned() => {}
                 Next::Run(read) => {
-                    read.run(state);
+                    read.run(state, wakeups);
                     count += 1;
                 }
                 Next::Refuse(read) => read.refuse(ReadError::Overloaded { waiting }),
@@ -331,8 +343,8 @@ impl<S: Send + Sync + 'static> Reads<S> {
     }
 }
 
-async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-    match Arc::clone(semaphore).acquire_owned().await {
+async fn acquire(semaphore: &Arc<Semaphore>, permits: u32) -> OwnedSemaphorePermit {
+    match Arc::clone(semaphore).acquire_many_owned(permits).await {
         Ok(permit) => permit,
         // The semaphores are never closed.
         Err(_) => future::pending().await,

@@ -1,0 +1,97 @@
+//! Decides how quickly extra threads are started for the slow reads of one state.
+//!
+//! Reads that wait, for example for a disk, finish sooner with more threads. Reads that compute do so only
+//! until the CPUs are busy, and further threads then take CPU time from the runtime's workers. A thread that
+//! is slow to start shows that this point has been reached.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The number of threads that may be starting concurrently, for reads that wait.
+pub(super) const STARTING_MAX: u32 = 16;
+
+/// The delay of a start from which the CPUs count as busy, if the reads compute.
+const BUSY_DELAY: Duration = Duration::from_millis(5);
+
+/// The same delay if the reads have been waiting, in case the next ones compute.
+const BUSY_DELAY_IF_WAITING: Duration = Duration::from_millis(50);
+
+/// While the CPUs are busy, the pause after a start is this many times its delay.
+const PAUSE_FACTOR: u32 = 16;
+
+/// The time after which a thread that computes ends, so that the number of threads can fall under load. It is
+/// also the longest pause.
+pub(super) const COMPUTING_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The CPU time of a turn from which its reads count as computing.
+const COMPUTING_CPU_TIME: Duration = Duration::from_millis(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Starts {
+    /// Whether the latest slow turn is known to have used hardly any CPU time.
+    are_reads_waiting: bool,
+    paused_until: Option<Instant>,
+}
+
+impl Starts {
+    pub(super) const fn are_reads_waiting(&self) -> bool {
+        self.are_reads_waiting
+    }
+
+    /// Returns the end of the current pause, if there is one.
+    pub(super) fn pause(&self, now: Instant) -> Option<Instant> {
+        self.paused_until.filter(|&until| until > now)
+    }
+
+    /// Records that a thread has started at the time `now`, after this `delay`.
+    pub(super) fn record_start(&mut self, delay: Duration, now: Instant) {
+        let busy_delay = if self.are_reads_waiting {
+            BUSY_DELAY_IF_WAITING
+        } else {
+            BUSY_DELAY
+        };
+        let pause = COMPUTING_TIME_MAX.min(delay * PAUSE_FACTOR);
+        self.paused_until = (delay > busy_delay).then(|| now + pause);
+    }
+
+    /// Records the CPU time of a turn that has used up its time, if that is known.
+    pub(super) fn record_slow_turn(&mut self, cpu_time: Option<Duration>) {
+        let are_reads_waiting = cpu_time.is_some_and(|time| time < COMPUTING_CPU_TIME);
+        if are_reads_waiting && !self.are_reads_waiting {
+            self.paused_until = None;
+        }
+        self.are_reads_waiting = are_reads_waiting;
+    }
+}
+
+/// Returns the CPU time that this thread has used. Only Linux reports it in this way.
+pub(super) fn thread_cpu_time() -> Option<Duration> {
+    let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    let nanoseconds = statistics.split(' ').next()?.parse().ok()?;
+    Some(Duration::from_nanos(nanoseconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn late_start_pauses_the_next_one_unless_the_reads_are_known_to_wait() {
+        let now = Instant::now();
+        let pause_millis = |cpu_time, delay| {
+            let mut starts = Starts::default();
+            starts.record_slow_turn(cpu_time);
+            starts.record_start(delay, now);
+            starts.pause(now).map(|until| (until - now).as_millis())
+        };
+        for cpu_time in [None, Some(COMPUTING_CPU_TIME)] {
+            assert_eq!(pause_millis(cpu_time, BUSY_DELAY), None);
+            assert_eq!(pause_millis(cpu_time, 10 * MS), Some(160));
+        }
+        assert_eq!(pause_millis(Some(MS / 10), 50 * MS), None);
+        assert_eq!(pause_millis(Some(MS / 10), 51 * MS), Some(500));
+    }
+}
