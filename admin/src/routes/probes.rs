@@ -48,6 +48,8 @@ fn probe(
     if context.application.is_stopping() {
         return Err(refusal(Reason::Stopping.to_string()));
     }
+    // A group that opens after the report is missing from it, and must not count as having a leader.
+    let mut groups = context.manager.group_names();
     let health = context.manager.health();
     if !passes(&health) {
         let failed = health.reasons.iter().filter(|reason| fails(reason));
@@ -55,7 +57,6 @@ fn probe(
         return Err(refusal(failed.join("; and ")));
     }
     let state = context.manager.cluster_state().unwrap_or_default();
-    let mut groups = context.manager.group_names();
     groups.retain(|name| state.meta.as_ref() != Some(name));
     Ok(Json(Passed {
         status: "ok",
