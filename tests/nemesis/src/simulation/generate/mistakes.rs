@@ -52,7 +52,7 @@ impl Generator {
         self.obedience(period * MISTAKES);
     }
 
-    /// Takes nodes away in several ways at once, after the mistake at the time `at`. An obedient operator then has to
+    /// Takes nodes away in several ways together, after the mistake at the time `at`. An obedient operator then has to
     /// bring the cluster back.
     fn obedience(&mut self, at: Duration) {
         let can_repair = self.features.has_repair && self.nodes >= 5;
