@@ -103,6 +103,10 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     let next = match safe {
         Some(next) => next.clone(),
         None if may_defer(state, table, change) => return Way::Later,
+        // The node's removal has begun since the step was planned, and would take the vote back.
+        None if !change.is_forced && !voters.contains(&node) && state.is_vacating(node) => {
+            return Way::Later;
+        }
         // An even number of voters tolerates no more failures. A zone that is lost now may return,
         // and the planner would then take the vote back.
         None if is_even_promotion && may_defer(state, &Table::default(), change) => {

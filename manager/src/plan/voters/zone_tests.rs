@@ -325,6 +325,27 @@ fn fourth_vote_waits_even_if_a_zone_is_unknown_or_the_voters_seem_down() {
 }
 
 #[test]
+fn node_whose_removal_has_begun_gets_no_fourth_vote() {
+    let cluster = Cluster::new("abca", &[&[1, 2, 3, 4]]);
+    cluster.zones(ZoneCommand::Vacate {
+        node: 4,
+        successor: None,
+    });
+    let way = |is_forced| {
+        let change = VoteChange {
+            group: &orders(0),
+            node: 4,
+            voters: &[1, 2, 3].into(),
+            learners: &[4],
+            is_forced,
+        };
+        choose(&cluster.0.state(), &Table::default(), change)
+    };
+    assert_eq!(way(false), Way::Later);
+    assert_eq!(way(true), Way::Alone);
+}
+
+#[test]
 fn fourth_and_fifth_vote_change_together_before_the_last_zone_is_known() {
     let (cluster, group) = (Cluster::new("abc", &[&[1, 2, 3]]), orders(0));
     for node in [4, 5] {
