@@ -276,3 +276,27 @@ async fn long_path_is_not_mistaken_for_an_overload() {
         "{served} writes/s, {unknown} unknown"
     );
 }
+
+/// A commit takes 0.6 s on this path, as it does on a very slow disk. That time must not keep a state
+/// machine counted as slow once it is fast again.
+#[tokio::test(start_paused = true)]
+async fn overload_on_a_long_path_ends_once_the_state_machine_is_fast_again() {
+    let cluster = cluster(1, |path| *path = Conditions::delayed(300 * MS)).await;
+    let [leader, ..] = cluster.roles().await;
+    let replica = cluster.replica(leader);
+    replica.machine.set_stall(50 * MS);
+    let recover = async {
+        sleep(10 * SECOND).await;
+        replica.machine.set_stall(Duration::ZERO);
+    };
+    let writes = Writes {
+        groups: 1,
+        bytes: 1,
+    };
+    let later = async {
+        sleep(16 * SECOND).await;
+        writes.offer(&cluster, 60.0).await
+    };
+    let (_, (), (served, _)) = join!(writes.offer(&cluster, 60.0), recover, later);
+    assert!(served > 59.0, "{served} writes/s");
+}

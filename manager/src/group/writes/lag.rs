@@ -19,6 +19,9 @@ use crate::requests::forward::BEHIND_RESERVE;
 /// The interval at which proposals without an outcome are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The longest time for which a committed proposal waits for the state machine before it is parked.
+const PROMPT_TIME_MAX: Duration = CHECK_INTERVAL.saturating_mul(2);
+
 /// The time per entry, in microseconds, up to which a state machine counts as fast again.
 const FAST_MICROS: u64 = 100;
 
@@ -97,11 +100,11 @@ impl EntryTime {
     }
 
     /// Works like `record_parked`, for proposals that were not parked. Their time may have been spent
-    /// in the network, so it can only show that the state machine has become faster.
+    /// on the disks or in the network, so it can only show that the state machine has become faster.
     pub(super) fn record_prompt(&self, took: Duration, entries: u64) {
         let known = self.micros.load(Ordering::Relaxed);
         if known != 0 {
-            let micros = known.min(micros_each(took, entries));
+            let micros = known.min(micros_each(took.min(PROMPT_TIME_MAX), entries));
             let micros = if micros > FAST_MICROS { micros } else { 0 };
             self.micros.store(micros, Ordering::Relaxed);
         }
@@ -168,6 +171,16 @@ mod tests {
         // An idle state machine always gets another chance.
         time.record_parked(100 * left, 1);
         assert_eq!([0, 1].map(admits), [true, false]);
+    }
+
+    #[test]
+    fn slow_commit_is_not_charged_to_the_state_machine() {
+        let time = EntryTime::default();
+        time.record_parked(Duration::from_secs(1), 1);
+        time.record_prompt(Duration::from_secs(2), 10);
+        let admits =
+            |entries| !time.is_too_long(|| entries, Duration::from_secs(4), Instant::now());
+        assert_eq!([100, 101].map(admits), [true, false]);
     }
 
     #[test]
