@@ -2,7 +2,8 @@
 //!
 //! Each page runs as one script in an empty directory, after the blocks of `README.md`, which start
 //! a cluster. The script consists of the `sh` blocks and of the HTML comments that start with the
-//! line `<!-- test`. Those comments cause faults and check results. Only the ports are changed.
+//! line `<!-- test`. Those comments check results. A reader does not see them, so each page must also
+//! work without them. Only the ports are changed.
 
 use std::fs::{self, File};
 use std::net::{TcpListener, UdpSocket};
@@ -21,9 +22,18 @@ const INDEX: &str = "README.md";
 /// The number of pages that run concurrently.
 const PARALLELISM: usize = 3;
 
+/// Returns a page as a reader sees it, without the comments that contain commands.
+fn visible_text(page: &str) -> String {
+    let mut parts = page.split("<!-- test\n");
+    let first = parts.next();
+    let others = parts.map(|part| part.split_once("-->").expect("a comment has no end").1);
+    first.into_iter().chain(others).collect()
+}
+
 /// Returns the commands in the blocks of a page.
 fn script(page: &str) -> String {
-    let (mut script, mut end) = (String::new(), None);
+    let mut script = String::new();
+    let mut end = None;
     for line in page.lines() {
         match (end, line.trim()) {
             (None, "```sh") => end = Some("```"),
@@ -92,6 +102,17 @@ async fn run(script: &str) -> Result<(), String> {
 
 #[tokio::test]
 async fn the_commands_on_every_page_work() {
+    run_every_page(str::to_owned).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: runs every page of the runbook a second time"]
+async fn every_page_can_be_rehearsed_from_its_visible_text() {
+    run_every_page(visible_text).await;
+}
+
+/// Runs the commands in the part of each page that `select` returns.
+async fn run_every_page(select: fn(&str) -> String) {
     let runbook = top("docs/runbook");
     let read = |name: &str| fs::read_to_string(runbook.join(name)).unwrap();
     let index = read(INDEX);
@@ -101,7 +122,7 @@ async fn the_commands_on_every_page_work() {
     assert!(pages.len() >= 2, "{pages:?}");
     let runs = stream::iter(&pages).map(async |name| {
         let name = name.to_str().unwrap();
-        let page = script(&read(name));
+        let page = script(&select(&read(name)));
         assert!(!page.is_empty(), "{name} has no commands");
         assert!(
             index.contains(&format!("]({name})")),
