@@ -5,6 +5,65 @@
 groups:
   - name: quicraft
     rules:
+      # This does not use `up`, because a pod that no longer exists has no such series.
+      - alert: QuicraftClusterDown
+        expr: group by (job) (present_over_time(quicraft_ready[1d])) unless on (job) quicraft_ready
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} responds to Prometheus."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      # The second condition selects the jobs that scrape Quicraft's nodes, whatever their names.
+      - alert: QuicraftNodeDown
+        expr: up == 0 and on (job) present_over_time(quicraft_ready[7d])
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has not responded to Prometheus for 5 minutes."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      # The counter grows on an idle link too, and falls only when the process restarts.
+      - alert: QuicraftNodeRestarting
+        expr: max without (peer) (resets(quicraft_link_sent_datagrams_total[15m])) > 3
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      # The window is shorter than `for`, so the failures of a single election do not count.
+      - alert: QuicraftRequestsFail
+        expr: sum by (job, instance) (rate(quicraft_commands_total{operation=~"propose|read|query",outcome=~"no_leader|overloaded|unknown|failed"}[2m])) / sum by (job, instance) (rate(quicraft_commands_total{operation=~"propose|read|query"}[2m])) > 0.05
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests on {{ $labels.instance }} fail."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftRequestsSlow
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quicraft_command_seconds_bucket{operation=~"propose|read|query"}[2m]))) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 1% of the requests on {{ $labels.instance }} take over a second."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      # A rolling restart causes only a few terms in each group, so it cannot keep this up.
+      - alert: QuicraftElectionsFrequent
+        expr: max by (job) (increase(quicraft_elections_total[10m])) > 5
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A group of {{ $labels.job }} has had more than 5 elections per 10 minutes for half an hour."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
       - alert: QuicraftGroupWithoutLeader
         expr: quicraft_groups_without_leader > 0
         for: 2m
@@ -66,6 +125,69 @@ groups:
           severity: warning
         annotations:
           summary: "A group on {{ $labels.instance }} cannot build a snapshot, so its log keeps growing."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftCannotRestart
+        expr: quicraft_health_reason{reason="cannot_restart"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has lost files that a restart needs. Take a backup before it stops."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftReplicaContradicted
+        expr: quicraft_health_reason{reason="contradicted"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A replica on {{ $labels.instance }} has stopped, and may hold the only copy of some writes."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftOtherCluster
+        expr: quicraft_health_reason{reason="other_cluster"} == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses all requests, because most of its members belong to another cluster."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftTaskFailed
+        expr: quicraft_health_reason{reason="task_failed"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A background task of {{ $labels.instance }} has panicked."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftResourceLow
+        expr: quicraft_health_reason{reason=~"low_inodes|low_memory|low_descriptors"} == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is running out of a resource: {{ $labels.reason }}."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftAddressWrong
+        expr: quicraft_health_reason{reason="wrong_address"} == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot dial a member at its recorded address."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftRestoreUnfinished
+        expr: quicraft_health_reason{reason="restored"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} was restored from a copy, and has not caught up for 15 minutes."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftReplicasDiffer

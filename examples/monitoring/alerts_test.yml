@@ -459,3 +459,234 @@ tests:
       - alertname: QuicraftReplicasDiffer
         eval_time: 5m
         exp_alerts: []
+
+  # The last node of one cluster disappears after 10 minutes, while another cluster keeps running.
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_ready{job="notes",instance="a"}'
+        values: 1 stale
+      - series: 'quicraft_ready{job="notes",instance="b"}'
+        values: 1x9 stale
+      - series: 'quicraft_ready{job="queue",instance="c"}'
+        values: 1x20
+    alert_rule_test:
+      - alertname: QuicraftClusterDown
+        eval_time: 11m
+        exp_alerts: []
+      - alertname: QuicraftClusterDown
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: { job: notes, severity: critical }
+            exp_annotations:
+              summary: "No node of notes responds to Prometheus."
+              runbook_url: *runbook
+
+  # Node b only restarts, and target c is another program.
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_ready{job="notes",instance="a"}'
+        values: 1 stale
+      - series: 'up{job="notes",instance="a"}'
+        values: 1 0x10
+      - series: 'up{job="notes",instance="b"}'
+        values: 1x4 0 0 1x4
+      - series: 'up{job="other",instance="c"}'
+        values: 0x11
+    alert_rule_test:
+      - alertname: QuicraftNodeDown
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuicraftNodeDown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: notes, instance: a, severity: warning }
+            exp_annotations:
+              summary: "a has not responded to Prometheus for 5 minutes."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_link_sent_datagrams_total{instance="a",peer="2"}'
+        values: 90 10 90 10 90 10 90 10 90 170
+    alert_rule_test:
+      - alertname: QuicraftNodeRestarting
+        eval_time: 7m
+        exp_alerts: []
+      - alertname: QuicraftNodeRestarting
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "a has restarted 4 times in 15 minutes."
+              runbook_url: *runbook
+
+  # One burst of failures does not count, unlike the steady failures from minute 10 on.
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_commands_total{job="notes",instance="a",operation="propose",outcome="done"}'
+        values: 0+900x20
+      - series: 'quicraft_commands_total{job="notes",instance="a",operation="propose",outcome="no_leader"}'
+        values: 0 5000x19
+      - series: 'quicraft_commands_total{job="notes",instance="a",operation="propose",outcome="overloaded"}'
+        values: 0x9 0+100x10
+    alert_rule_test:
+      - alertname: QuicraftRequestsFail
+        eval_time: 7m
+        exp_alerts: []
+      - alertname: QuicraftRequestsFail
+        eval_time: 19m
+        exp_alerts:
+          - exp_labels: { job: notes, instance: a, severity: critical }
+            exp_annotations:
+              summary: "10% of the requests on a fail."
+              runbook_url: *runbook
+
+  # From minute 15 on, one request in ten is slow.
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_command_seconds_bucket{job="notes",instance="a",operation="read",le="1"}'
+        values: 0+100x14 1500+90x15
+      - series: 'quicraft_command_seconds_bucket{job="notes",instance="a",operation="read",le="3"}'
+        values: 0+100x30
+      - series: 'quicraft_command_seconds_bucket{job="notes",instance="a",operation="read",le="+Inf"}'
+        values: 0+100x30
+    alert_rule_test:
+      - alertname: QuicraftRequestsSlow
+        eval_time: 15m
+        exp_alerts: []
+      - alertname: QuicraftRequestsSlow
+        eval_time: 28m
+        exp_alerts:
+          - exp_labels: { job: notes, instance: a, severity: warning }
+            exp_annotations:
+              summary: "More than 1% of the requests on a take over a second."
+              runbook_url: *runbook
+
+  # A rolling restart causes the first 12 terms. From minute 45 on, there is an election every minute.
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_elections_total{job="notes",instance="a",group="g"}'
+        values: 0+2x6 12x37 12+1x45
+    alert_rule_test:
+      - alertname: QuicraftElectionsFrequent
+        eval_time: 40m
+        exp_alerts: []
+      - alertname: QuicraftElectionsFrequent
+        eval_time: 85m
+        exp_alerts:
+          - exp_labels: { job: notes, severity: warning }
+            exp_annotations:
+              summary: "A group of notes has had more than 5 elections per 10 minutes for half an hour."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="cannot_restart"}'
+        values: 0 1x20
+    alert_rule_test:
+      - alertname: QuicraftCannotRestart
+        eval_time: 1m
+        exp_alerts: []
+      - alertname: QuicraftCannotRestart
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: cannot_restart, severity: critical }
+            exp_annotations:
+              summary: "a has lost files that a restart needs. Take a backup before it stops."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="contradicted"}'
+        values: 0 1x20
+    alert_rule_test:
+      - alertname: QuicraftReplicaContradicted
+        eval_time: 1m
+        exp_alerts: []
+      - alertname: QuicraftReplicaContradicted
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: contradicted, severity: critical }
+            exp_annotations:
+              summary: "A replica on a has stopped, and may hold the only copy of some writes."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="other_cluster"}'
+        values: 0 1x20
+    alert_rule_test:
+      - alertname: QuicraftOtherCluster
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuicraftOtherCluster
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: other_cluster, severity: critical }
+            exp_annotations:
+              summary: "a refuses all requests, because most of its members belong to another cluster."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="task_failed"}'
+        values: 0 1x20
+    alert_rule_test:
+      - alertname: QuicraftTaskFailed
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuicraftTaskFailed
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: task_failed, severity: warning }
+            exp_annotations:
+              summary: "A background task of a has panicked."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="low_memory"}'
+        values: 0 1x20
+    alert_rule_test:
+      - alertname: QuicraftResourceLow
+        eval_time: 2m
+        exp_alerts: []
+      - alertname: QuicraftResourceLow
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: low_memory, severity: warning }
+            exp_annotations:
+              summary: "a is running out of a resource: low_memory."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="wrong_address"}'
+        values: 0 1x20
+    alert_rule_test:
+      - alertname: QuicraftAddressWrong
+        eval_time: 10m
+        exp_alerts: []
+      - alertname: QuicraftAddressWrong
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: wrong_address, severity: warning }
+            exp_annotations:
+              summary: "a cannot dial a member at its recorded address."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="restored"}'
+        values: 0 1x20
+    alert_rule_test:
+      - alertname: QuicraftRestoreUnfinished
+        eval_time: 15m
+        exp_alerts: []
+      - alertname: QuicraftRestoreUnfinished
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: restored, severity: warning }
+            exp_annotations:
+              summary: "a was restored from a copy, and has not caught up for 15 minutes."
+              runbook_url: *runbook

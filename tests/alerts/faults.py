@@ -4,11 +4,14 @@ Each function causes faults in a new cluster. It yields the alerts that must fir
 list if the cluster must be free of alerts.
 """
 
+import os
+import resource
 import shutil
 import signal
 import time
+from collections.abc import Iterator
 
-from nodes import relay
+from nodes import Cluster, relay, request
 
 DAY = 86_400
 
@@ -17,12 +20,42 @@ def nodes_die(cluster, preload):
     cluster.start_all()
     yield []
     cluster.kill(1)
-    yield ["QuicraftLinkDown", "QuicraftFollowerBehind"]
+    yield ["QuicraftNodeDown", "QuicraftLinkDown", "QuicraftFollowerBehind"]
     cluster.kill(2)
     yield ["QuicraftGroupWithoutLeader", "QuicraftNotReady"]
     cluster.start(1)
     cluster.start(2)
     yield []
+    cluster.kill(1, 2)
+    # A rate needs failures in several scrapes.
+    for _ in range(4):
+        request(cluster.http[3], "kv/key", "PUT", b"value")
+        time.sleep(1)
+    yield ["QuicraftRequestsFail"]
+    cluster.kill()
+    yield ["QuicraftClusterDown"]
+
+
+def node_keeps_crashing(cluster: Cluster, preload: str) -> Iterator[list[str]]:
+    cluster.start_all()
+    for _ in range(5):
+        # Prometheus has to scrape each process a few times.
+        time.sleep(4)
+        cluster.kill(1)
+        cluster.start(1)
+    yield ["QuicraftNodeRestarting"]
+
+
+def log_is_emptied_and_descriptors_run_out(cluster: Cluster, preload: str) -> Iterator[list[str]]:
+    cluster.start_all()
+    cluster.put(1)
+    for segment in (cluster.directory / "3/data").rglob("*.log"):
+        segment.write_bytes(b"")
+    yield ["QuicraftCannotRestart"]
+    process_id = cluster.processes["2"].pid
+    limit = len(os.listdir(f"/proc/{process_id}/fd")) + 3
+    resource.prlimit(process_id, resource.RLIMIT_NOFILE, (limit, limit))
+    yield ["QuicraftResourceLow"]
 
 
 def peers_never_start_and_credentials_age(cluster, preload):
@@ -93,6 +126,8 @@ def certificate_is_revoked(cluster, preload):
 
 FAULTS = [
     nodes_die,
+    node_keeps_crashing,
+    log_is_emptied_and_descriptors_run_out,
     peers_never_start_and_credentials_age,
     disks_hang_and_fill,
     snapshots_cannot_be_stored,

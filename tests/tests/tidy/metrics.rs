@@ -172,11 +172,17 @@ impl Known {
                 wrong.push(format!("{name} is not a documented metric"));
                 continue;
             };
-            let own: BTreeSet<_> = names(&cells[1]).collect();
+            let mut own: BTreeSet<_> = names(&cells[1]).collect();
+            if name.ends_with("_bucket") {
+                own.insert("le");
+            }
             let selector = rest[name.len()..].strip_prefix('{');
             let matchers = selector.and_then(|rest| rest.split('}').next());
             for matcher in matchers.into_iter().flat_map(|all| all.split(',')) {
                 let label = names(matcher).next().unwrap_or_default();
+                if TARGET_LABELS.contains(&label) {
+                    continue;
+                }
                 if !own.contains(label) {
                     wrong.push(format!("{name} has no label {label}"));
                 }
@@ -289,6 +295,38 @@ fn alerts_use_documented_metrics_and_have_tests_and_runbooks() {
     assert_eq!(explained, alerts, "docs/operating.md and alerts.yml");
 }
 
+/// The health reasons that no rule selects, each with the alert that fires whenever the reason lasts.
+const IMPLIED_REASONS: [(&str, &str); 6] = [
+    ("stopping", "QuicraftNotReady"),
+    ("excluded", "QuicraftNotReady"),
+    ("group_failed", "QuicraftGroupFailed"),
+    ("no_quorum", "QuicraftGroupWithoutLeader"),
+    ("peers_low_on_space", "QuicraftDiskFull"),
+    ("replicas_differ", "QuicraftReplicasDiffer"),
+];
+
+#[test]
+fn every_health_reason_has_an_alert() {
+    let code = read("manager/src/data/health/report.rs").text;
+    let (_, labels) = code
+        .split_once("const LABELS")
+        .expect("missing the labels of the reasons");
+    let (labels, _) = labels.split_once("];").expect("missing end of array");
+    let reasons: BTreeSet<_> = labels.split('"').skip(1).step_by(2).collect();
+
+    let rules = read("examples/monitoring/alerts.yml").text;
+    let mut covered = BTreeSet::new();
+    for matcher in rules.split("quicraft_health_reason{reason=").skip(1) {
+        let values = matcher.split('"').nth(1).expect("missing quotes");
+        covered.extend(values.split('|'));
+    }
+    for (reason, alert) in IMPLIED_REASONS {
+        assert!(fields(&rules, "alert").contains(&alert), "{alert} is gone");
+        covered.insert(reason);
+    }
+    assert_eq!(covered, reasons, "alerts.yml and `Reason::LABELS`");
+}
+
 #[test]
 fn dashboard_uses_documented_metrics() {
     let known = Known::read(&documented());
@@ -298,8 +336,11 @@ fn dashboard_uses_documented_metrics() {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
 
     let variables = list(&dashboard["templating"]["list"]);
-    let variables: Vec<_> = variables.iter().map(|it| text(&it["type"])).collect();
-    assert_eq!(variables, ["datasource"]);
+    let variables: Vec<_> = variables
+        .iter()
+        .map(|variable| text(&variable["name"]))
+        .collect();
+    assert_eq!(variables, ["datasource", "job"]);
     let (mut ids, mut wrong) = (BTreeSet::new(), Vec::new());
     let panels = list(&dashboard["panels"]);
     for panel in &panels {
@@ -319,7 +360,11 @@ fn dashboard_uses_documented_metrics() {
             if target["datasource"]["uid"] != "${datasource}" {
                 wrong.push(format!("{title} does not query the selected data source"));
             }
-            wrong.extend(known.unknown(&text(&target["expr"]), &text(&target["legendFormat"])));
+            let query = text(&target["expr"]);
+            if query.matches("quicraft_").count() != query.matches("{job=\"$job\"").count() {
+                wrong.push(format!("{title} mixes the series of several clusters"));
+            }
+            wrong.extend(known.unknown(&query, &text(&target["legendFormat"])));
         }
     }
     assert_none(wrong);
