@@ -26,7 +26,7 @@ const PARALLELISM: usize = 3;
 fn visible_text(page: &str) -> String {
     let mut parts = page.split("<!-- test\n");
     let first = parts.next();
-    let others = parts.map(|part| part.split_once("-->").expect("a comment has no end").1);
+    let others = parts.map(|part| part.split_once("-->").unwrap().1);
     first.into_iter().chain(others).collect()
 }
 
