@@ -338,9 +338,9 @@ fn dashboard_uses_documented_metrics() {
     let variables = list(&dashboard["templating"]["list"]);
     let variables: Vec<_> = variables
         .iter()
-        .map(|variable| text(&variable["name"]))
+        .map(|variable| [text(&variable["name"]), text(&variable["type"])])
         .collect();
-    assert_eq!(variables, ["datasource", "job"]);
+    assert_eq!(variables, [["datasource", "datasource"], ["job", "query"]]);
     let (mut ids, mut wrong) = (BTreeSet::new(), Vec::new());
     let panels = list(&dashboard["panels"]);
     for panel in &panels {
