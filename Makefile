@@ -163,8 +163,9 @@ alerts: ## Check and test the alert rules in examples/monitoring (needs promtool
 	fi
 
 alert-faults: ## Cause the fault behind each alert in real processes (needs prometheus).
-	cargo build --locked -p quicraft-examples -p quicraft-certs --bin kv --bin quicraft-certs
-	tests/alerts/run
+	cargo build --release --locked --bin kv --bin quicraft --bin quicraft-certs --example hello --example notes
+	cp target/release/examples/hello target/release/examples/notes target/release/
+	tests/alerts/run target/release
 
 manifests: ## Validate the manifests in examples/kubernetes (needs kubernetes-validate).
 	@if ! kubernetes-validate --version >/dev/null 2>&1; then \
