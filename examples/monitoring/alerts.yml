@@ -25,9 +25,9 @@ groups:
           summary: "{{ $labels.instance }} has not responded to Prometheus for 5 minutes."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
-      # The counter grows on an idle link too, and falls only when the process restarts.
+      # Nodes that export no start time are judged by a counter that grows on an idle link too.
       - alert: QuicraftNodeRestarting
-        expr: max without (peer) (resets(quicraft_link_sent_datagrams_total[15m])) > 3
+        expr: ((changes(process_start_time_seconds[15m]) and present_over_time(quicraft_ready[15m])) or max without (peer) (resets(quicraft_link_sent_datagrams_total[15m]))) > 3
         for: 1m
         labels:
           severity: warning
@@ -52,6 +52,16 @@ groups:
           severity: warning
         annotations:
           summary: "More than 1% of the requests on {{ $labels.instance }} take over a second."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      # The window is shorter than `for`, so a single slow sync on an idle node does not count.
+      - alert: QuicraftSyncsSlow
+        expr: histogram_quantile(0.99, rate(quicraft_log_sync_seconds_bucket[5m])) > 0.3
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 1% of the log's syncs on {{ $labels.instance }} take over 300 ms."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       # A rolling restart causes only a few terms in each group, so it cannot keep this up.
@@ -190,6 +200,15 @@ groups:
           summary: "{{ $labels.instance }} was restored from a copy, and has not caught up for 15 minutes."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
+      - alert: QuicraftReplicasMissing
+        expr: max by (job) (quicraft_groups_under_replicated) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Groups of {{ $labels.job }} with fewer voters than their replication factor: {{ $value }}."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
       - alert: QuicraftReplicasDiffer
         expr: max without (instance) (quicraft_replica_differs) == 1
         labels:
@@ -312,6 +331,33 @@ groups:
           summary: "A node still runs release {{ $value }}, a day after others were upgraded."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
+      - alert: QuicraftShardsUnused
+        expr: min by (job) (quicraft_groups_unused) > 0
+        for: 1d
+        labels:
+          severity: warning
+        annotations:
+          summary: "Shards of {{ $labels.job }} that no node declares, and that prevent a complete backup: {{ $value }}."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftCredentialsUnreadable
+        expr: quicraft_credentials_unreadable == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its credential files, so it may be unable to restart."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftCaNearEnd
+        expr: min by (job) (quicraft_ca_seconds_left) < 30 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The CA of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
       # Checks only the node's own certificate, because a peer's value is stale while its link is
       # down. For certificates valid for less than a month, use a quarter of their lifetime.
       - alert: QuicraftCertificateNearEnd
@@ -348,4 +394,23 @@ groups:
           severity: critical
         annotations:
           summary: "A revocation list on {{ $labels.instance }} is overdue. After one more day, no node will be admitted."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      # A cluster in which no node has a list does without revocation.
+      - alert: QuicraftCrlMissing
+        expr: quicraft_crl_seconds_left == Inf and on (job) quicraft_crl_seconds_left < Inf
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has no revocation list, although other nodes have one."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftCrlOutdated
+        expr: quicraft_crl_revocations < on (job) group_left () max by (job) (quicraft_crl_revocations) and quicraft_crl_seconds_left < Inf
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The revocation list on {{ $labels.instance }} lacks revocations that other nodes have."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires

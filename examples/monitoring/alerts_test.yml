@@ -504,6 +504,28 @@ tests:
               summary: "a has not responded to Prometheus for 5 minutes."
               runbook_url: *runbook
 
+  # Node a has no peers, and c is another program.
+  - interval: 1m
+    input_series:
+      - series: 'process_start_time_seconds{instance="a"}'
+        values: 0 0 2 2 4 4 6 6 8 8
+      - series: 'quicraft_ready{instance="a"}'
+        values: 1x9
+      - series: 'process_start_time_seconds{instance="c"}'
+        values: 0+1x9
+    alert_rule_test:
+      - alertname: QuicraftNodeRestarting
+        eval_time: 8m
+        exp_alerts: []
+      - alertname: QuicraftNodeRestarting
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "a has restarted 4 times in 15 minutes."
+              runbook_url: *runbook
+
+  # This node exports no start time.
   - interval: 1m
     input_series:
       - series: 'quicraft_link_sent_datagrams_total{instance="a",peer="2"}'
@@ -689,4 +711,139 @@ tests:
           - exp_labels: { instance: a, reason: restored, severity: warning }
             exp_annotations:
               summary: "a was restored from a copy, and has not caught up for 15 minutes."
+              runbook_url: *runbook
+
+  # From minute 10 on, 2% of the syncs on node a are slow. The idle node b has one slow sync then.
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_log_sync_seconds_bucket{instance="a",le="0.3"}'
+        values: 0+980x30
+      - series: 'quicraft_log_sync_seconds_bucket{instance="a",le="1"}'
+        values: 0+980x9 9800+1000x20
+      - series: 'quicraft_log_sync_seconds_bucket{instance="a",le="+Inf"}'
+        values: 0+980x9 9800+1000x20
+      - series: 'quicraft_log_sync_seconds_bucket{instance="b",le="0.3"}'
+        values: 0x30
+      - series: 'quicraft_log_sync_seconds_bucket{instance="b",le="1"}'
+        values: 0x9 1x20
+      - series: 'quicraft_log_sync_seconds_bucket{instance="b",le="+Inf"}'
+        values: 0x9 1x20
+    alert_rule_test:
+      - alertname: QuicraftSyncsSlow
+        eval_time: 20m
+        exp_alerts: []
+      - alertname: QuicraftSyncsSlow
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "More than 1% of the log's syncs on a take over 300 ms."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_groups_under_replicated{job="notes",instance="a"}'
+        values: 0 2x40
+      - series: 'quicraft_groups_under_replicated{job="notes",instance="b"}'
+        values: 0 2x40
+    alert_rule_test:
+      - alertname: QuicraftReplicasMissing
+        eval_time: 30m
+        exp_alerts: []
+      - alertname: QuicraftReplicasMissing
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: { job: notes, severity: warning }
+            exp_annotations:
+              summary: "Groups of notes with fewer voters than their replication factor: 2."
+              runbook_url: *runbook
+
+  # The day begins when the last node has been upgraded.
+  - interval: 5m
+    input_series:
+      - series: 'quicraft_groups_unused{job="notes",instance="a"}'
+        values: 4x330
+      - series: 'quicraft_groups_unused{job="notes",instance="b"}'
+        values: 0x23 4x306
+    alert_rule_test:
+      - alertname: QuicraftShardsUnused
+        eval_time: 25h
+        exp_alerts: []
+      - alertname: QuicraftShardsUnused
+        eval_time: 26h
+        exp_alerts:
+          - exp_labels: { job: notes, severity: warning }
+            exp_annotations:
+              summary: "Shards of notes that no node declares, and that prevent a complete backup: 4."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_credentials_unreadable{instance="a"}'
+        values: 0 1x10
+    alert_rule_test:
+      - alertname: QuicraftCredentialsUnreadable
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuicraftCredentialsUnreadable
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "a cannot load its credential files, so it may be unable to restart."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_ca_seconds_left{job="notes",instance="a"}'
+        values: 2678400x9 2505600x70
+    alert_rule_test:
+      - alertname: QuicraftCaNearEnd
+        eval_time: 69m
+        exp_alerts: []
+      - alertname: QuicraftCaNearEnd
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: notes, severity: warning }
+            exp_annotations:
+              summary: "The CA of notes expires in 29d 0h 0m 0s."
+              runbook_url: *runbook
+
+  # Node b has no list, and neither has any node of the other cluster. Node c lacks a revocation.
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_crl_seconds_left{job="notes",instance="a"}'
+        values: 900000x20
+      - series: 'quicraft_crl_seconds_left{job="notes",instance="b"}'
+        values: Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf
+      - series: 'quicraft_crl_seconds_left{job="notes",instance="c"}'
+        values: 900000x20
+      - series: 'quicraft_crl_seconds_left{job="other",instance="d"}'
+        values: Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf
+      - series: 'quicraft_crl_revocations{job="notes",instance="a"}'
+        values: 2x20
+      - series: 'quicraft_crl_revocations{job="notes",instance="b"}'
+        values: 0x20
+      - series: 'quicraft_crl_revocations{job="notes",instance="c"}'
+        values: 1x20
+    alert_rule_test:
+      - alertname: QuicraftCrlMissing
+        eval_time: 14m
+        exp_alerts: []
+      - alertname: QuicraftCrlMissing
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { job: notes, instance: b, severity: warning }
+            exp_annotations:
+              summary: "b has no revocation list, although other nodes have one."
+              runbook_url: *runbook
+      - alertname: QuicraftCrlOutdated
+        eval_time: 14m
+        exp_alerts: []
+      - alertname: QuicraftCrlOutdated
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { job: notes, instance: c, severity: warning }
+            exp_annotations:
+              summary: "The revocation list on c lacks revocations that other nodes have."
               runbook_url: *runbook
