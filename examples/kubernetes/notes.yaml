@@ -1,4 +1,16 @@
-# Three nodes of `notes` that bootstrap their cluster automatically. Create bootstrap.yaml first.
+# Generated from chart/templates/nodes.yaml by ./generate.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: notes
+spec:
+  # A shard with three replicas needs two of them, however many pods there are.
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: notes
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,13 +22,10 @@ spec:
   selector:
     app: notes
   ports:
-    - name: raft
-      port: 7000
-      protocol: UDP
-    - name: http
-      port: 8080
+    - { name: raft, port: 7000, protocol: UDP }
+    - { name: http, port: 8080 }
 ---
-# The service for clients. Any node can serve any request.
+# The Service for clients. Any node can serve any request.
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,21 +33,10 @@ metadata:
 spec:
   selector:
     app: notes
+    # `operate` changes this label to move the clients off a pod before it removes the pod's node.
+    serving: "true"
   ports:
-    - name: http
-      port: 80
-      targetPort: http
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: notes
-spec:
-  # Every write needs two of the three nodes.
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app: notes
+    - { name: http, port: 80, targetPort: http }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -56,8 +54,12 @@ spec:
     metadata:
       labels:
         app: notes
+        serving: "true"
+      annotations:
+        kubectl.kubernetes.io/default-container: notes
     spec:
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 300
+      automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -66,6 +68,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
+      # Each pod needs a machine of its own.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -73,44 +76,104 @@ spec:
               labelSelector:
                 matchLabels:
                   app: notes
+      initContainers:
+        # Holds the node back until it can start. `operate` also works on a stopped node in this container.
+        - name: wait
+          command:
+            - sh
+            - -c
+            - |
+              trap 'exit 1' TERM
+              while :; do
+                  if [ -e /members/stopped ]; then
+                      reason="the cluster is stopped; run: operate notes start"
+                  elif [ ! -e "/members/$HOSTNAME" ]; then
+                      reason="this pod has no node ID; run: operate notes replace $HOSTNAME"
+                  elif [ ! -e "/tls/$HOSTNAME/tls.key" ]; then
+                      reason="the Secret $HOSTNAME from cert-manager has not arrived yet"
+                  else
+                      exit 0
+                  fi
+                  [ "$reason" = "$logged" ] || echo "$reason"
+                  logged=$reason
+                  sleep 1
+              done
+          image: "notes:0.1"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          env:
+            - { name: QUICRAFT_DATA, value: /data }
+            - { name: TMPDIR, value: /scratch }
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 512Mi
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: scratch, mountPath: /scratch }
+            - { name: tls, mountPath: /tls, readOnly: true }
+            - { name: members, mountPath: /members, readOnly: true }
       containers:
         - name: notes
-          image: notes:0.1
-          command: ["sh", "-c"]
-          args:
+          command:
+            - sh
+            - -c
             - |
-              if [ ! -e "/members/$HOSTNAME" ]; then
-                  echo "this pod has no node ID yet; run join-pod $HOSTNAME" >&2
-                  exit 1
-              fi
-              set --
+              set -e
+              NODE_ID=$(cat "/members/$HOSTNAME")
+              CREDENTIALS=/tls/$HOSTNAME
+              MEMBERS=
               for file in /members/notes-*; do
-                  set -- "$@" --member "$(cat "$file")=${file##*/}.notes-nodes:7000"
+                  MEMBERS="${MEMBERS:+$MEMBERS }$(cat "$file")=${file##*/}.notes-nodes:7000"
               done
-              exec notes --data /data --credentials "/tls/$HOSTNAME" --secret --replicas 3 \
-                  --http 0.0.0.0:8080 --admin-http 0.0.0.0:8081 "$@"
+              export NODE_ID CREDENTIALS MEMBERS
+              exec notes --data /data --credentials "$CREDENTIALS" --secret --replicas 3 \
+                  --http 0.0.0.0:8080 --admin-http 0.0.0.0:8081 $(printf ' --member %s' $MEMBERS) "$@"
+          image: "notes:0.1"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          env:
+            - { name: QUICRAFT_DATA, value: /data }
+            - { name: TMPDIR, value: /scratch }
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 512Mi
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: scratch, mountPath: /scratch }
+            - { name: tls, mountPath: /tls, readOnly: true }
+            - { name: members, mountPath: /members, readOnly: true }
           ports:
-            - name: raft
-              containerPort: 7000
-              protocol: UDP
-            - name: http
-              containerPort: 8080
-            # The probes have a port of their own, so that clients cannot crowd them out.
-            - name: admin
-              containerPort: 8081
-          # Bootstrap waits for all three nodes, and groups open only after replaying their logs.
+            - { name: raft, containerPort: 7000, protocol: UDP }
+            - { name: http, containerPort: 8080 }
+            - { name: admin, containerPort: 8081 }
           startupProbe:
+            failureThreshold: 150
             httpGet:
               path: /healthz
               port: admin
             periodSeconds: 2
-            failureThreshold: 150
+            timeoutSeconds: 5
           livenessProbe:
+            failureThreshold: 6
             httpGet:
               path: /healthz
               port: admin
+            terminationGracePeriodSeconds: 30
             timeoutSeconds: 5
-            failureThreshold: 6
           readinessProbe:
             httpGet:
               path: /readyz
@@ -120,45 +183,39 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # Transfer this node's leaderships before its clients move to other nodes.
                 command:
                   - sh
                   - -c
-                  - >-
-                    quicraft --data /data --timeout 10 drain "$(cat "/members/$HOSTNAME")";
-                    sleep 3
-          resources:
-            requests:
-              cpu: 500m
-              memory: 512Mi
-            limits:
-              memory: 2Gi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          volumeMounts:
-            - name: data
-              mountPath: /data
-            - name: tls
-              mountPath: /tls
-              readOnly: true
-            - name: members
-              mountPath: /members
-              readOnly: true
+                  - |
+                    # Fewer than three nodes can never spare one.
+                    set -- /members/notes-*
+                    [ $# -ge 3 ] || force=--force
+                    # The node keeps voting for as long as its drain is refused. Other errors mean that the
+                    # node has not joined or has no majority, so waiting would not help the cluster.
+                    errors=0
+                    until [ -e /scratch/stop-now ] || [ $errors = 5 ]; do
+                        error=$(quicraft --timeout 10 drain $force "$(cat "/members/$HOSTNAME")" 2>&1) && break
+                        echo "cannot drain: $error" > /proc/1/fd/2
+                        case $error in
+                            *"409 Conflict"*) errors=0 ;;
+                            *) errors=$((errors + 1)) ;;
+                        esac
+                        sleep 2
+                    done
+                    # Clients keep arriving until every machine has updated the Service.
+                    sleep 5
       volumes:
+        - name: scratch
+          emptyDir: {}
         - name: members
           configMap:
             name: notes-members
         # A StatefulSet mounts the same volumes in all pods, so each pod can read every node's key.
-        # If that is unacceptable, run a separate single-replica StatefulSet for each node.
-        # For more than five pods, add further entries.
         - name: tls
           projected:
             defaultMode: 0440
             sources:
-              # The revocation list, which nodes load as soon as this ConfigMap is created.
+              # The CRL, which nodes load as soon as this ConfigMap is created.
               - configMap:
                   name: notes-crl
                   optional: true
@@ -168,6 +225,8 @@ spec:
                     - { key: crl.pem, path: notes-2/crl.pem }
                     - { key: crl.pem, path: notes-3/crl.pem }
                     - { key: crl.pem, path: notes-4/crl.pem }
+                    - { key: crl.pem, path: notes-5/crl.pem }
+                    - { key: crl.pem, path: notes-6/crl.pem }
               - secret:
                   name: notes-0
                   optional: true
@@ -203,6 +262,20 @@ spec:
                     - { key: ca.crt, path: notes-4/ca.crt }
                     - { key: tls.crt, path: notes-4/tls.crt }
                     - { key: tls.key, path: notes-4/tls.key }
+              - secret:
+                  name: notes-5
+                  optional: true
+                  items:
+                    - { key: ca.crt, path: notes-5/ca.crt }
+                    - { key: tls.crt, path: notes-5/tls.crt }
+                    - { key: tls.key, path: notes-5/tls.key }
+              - secret:
+                  name: notes-6
+                  optional: true
+                  items:
+                    - { key: ca.crt, path: notes-6/ca.crt }
+                    - { key: tls.crt, path: notes-6/tls.crt }
+                    - { key: tls.key, path: notes-6/tls.key }
   volumeClaimTemplates:
     - metadata:
         name: data
