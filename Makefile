@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api released-load latest-deps openraft-alpha openraft-stable slow-tests platforms readme release pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline ir-lines test
+.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api released-load latest-deps openraft-alpha openraft-stable slow-tests platforms readme release kubernetes pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline ir-lines test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -84,13 +84,18 @@ release: ## Package the crates, run the failover demo from them, and tag the ver
 	tests/packages/run
 	tests/packages/tag
 
-ROUNDS ?= 20
 BUILD_NOTES := cargo build --release --locked --bin quicraft-certs --bin quicraft --example notes \
 	&& cp target/release/examples/notes target/release/
 
-pods: ## Test examples/kubernetes with simulated pods (needs Linux namespaces and root).
+# STEPS selects steps, as in `make kubernetes STEPS="scale backup"`.
+kubernetes: ## Test examples/kubernetes on real Kubernetes (tests/kubernetes/cluster says what it needs).
 	$(BUILD_NOTES)
-	tests/kubernetes/run target/release $(ROUNDS)
+	cargo build --release --locked --example hello_admin
+	cp target/release/examples/hello_admin target/release/
+	tests/kubernetes/run target/release $(STEPS)
+
+# The earlier name of the target that tests the manifests.
+pods: kubernetes
 
 year: ## Operate a cluster for a year on an accelerated clock (needs Linux and libfaketime).
 	$(BUILD_NOTES)
@@ -167,12 +172,14 @@ alert-faults: ## Cause the fault behind each alert in real processes (needs prom
 	cp target/release/examples/hello target/release/examples/notes target/release/
 	tests/alerts/run target/release
 
-manifests: ## Validate the manifests in examples/kubernetes (needs kubernetes-validate).
-	@if ! kubernetes-validate --version >/dev/null 2>&1; then \
-		echo "skipped: the manifests, because kubernetes-validate is not installed"; \
-		echo "         (pip install kubernetes-validate)"; \
+manifests: ## Lint the Helm chart, and check that the plain manifests match it (needs helm).
+	@if ! helm version >/dev/null 2>&1; then \
+		echo "skipped: the Helm chart and the manifests, because helm is not installed"; \
 	else \
-		kubernetes-validate --strict examples/kubernetes/notes.yaml; \
+		helm lint --quiet --strict examples/kubernetes/chart --set zones.enabled=true,backup.enabled=true \
+			--set podMonitor.enabled=true,prometheusRule.enabled=true && \
+		helm lint --quiet --strict examples/kubernetes/chart --values tests/kubernetes/counters.yaml && \
+		examples/kubernetes/generate --check; \
 	fi
 
 fmt: ## Check the formatting (part of verify).
