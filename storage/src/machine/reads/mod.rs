@@ -26,7 +26,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, RwLock, Semaphore,
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::queue::{Next, Queue};
-use self::starts::{COMPUTING_TIME_MAX, STARTING_MAX, Starts, thread_cpu_time};
+use self::starts::{COMPUTING_TIME_MAX, STARTING_MAX, Starts, runnable_threads, thread_cpu_time};
 use crate::StorageError;
 use crate::limits::SHORT_WORK_MAX;
 use crate::lock::lock;
@@ -240,9 +240,11 @@ impl<S: Send + Sync + 'static> Reads<S> {
                 let requested = Instant::now();
                 drop(spawn_blocking(move || {
                     let now = Instant::now();
-                    lock(&reads.backlog)
-                        .starts
-                        .record_start(now - requested, now);
+                    lock(&reads.backlog).starts.record_start(
+                        now - requested,
+                        runnable_threads,
+                        now,
+                    );
                     drop(starting);
                     reads.run_turns(&guard, budget);
                 }));

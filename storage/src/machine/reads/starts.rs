@@ -17,6 +17,10 @@ const BUSY_DELAY: Duration = Duration::from_millis(5);
 /// The same delay if the reads have been waiting, in case the next ones compute.
 const BUSY_DELAY_IF_WAITING: Duration = Duration::from_millis(50);
 
+/// The number of runnable threads up to which that delay is not blamed on reads that have been waiting. It
+/// covers the threads that are starting, and other work on the machine.
+const RUNNABLE_MAX: u32 = 3 * STARTING_MAX;
+
 /// While the CPUs are busy, the pause after a start is this many times its delay.
 const PAUSE_FACTOR: u32 = 16;
 
@@ -44,15 +48,21 @@ impl Starts {
         self.paused_until.filter(|&until| until > now)
     }
 
-    /// Records that a thread has started at the time `now`, after this `delay`.
-    pub(super) fn record_start(&mut self, delay: Duration, now: Instant) {
-        let busy_delay = if self.are_reads_waiting {
-            BUSY_DELAY_IF_WAITING
+    /// Records that a thread has started at the time `now`, after this `delay`. `runnable` returns the
+    /// number of threads that want a CPU, if that is known.
+    pub(super) fn record_start(
+        &mut self,
+        delay: Duration,
+        runnable: impl FnOnce() -> Option<u32>,
+        now: Instant,
+    ) {
+        let are_cpus_busy = if self.are_reads_waiting {
+            delay > BUSY_DELAY_IF_WAITING && runnable().is_none_or(|count| count > RUNNABLE_MAX)
         } else {
-            BUSY_DELAY
+            delay > BUSY_DELAY
         };
         let pause = COMPUTING_TIME_MAX.min(delay * PAUSE_FACTOR);
-        self.paused_until = (delay > busy_delay).then(|| now + pause);
+        self.paused_until = are_cpus_busy.then(|| now + pause);
     }
 
     /// Records the CPU time of a turn that has used up its time, if that is known.
@@ -72,6 +82,14 @@ pub(super) fn thread_cpu_time() -> Option<Duration> {
     Some(Duration::from_nanos(nanoseconds))
 }
 
+/// Returns the number of the machine's threads that are running or want to. Only Linux reports it in this
+/// way.
+pub(super) fn runnable_threads() -> Option<u32> {
+    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+    let (runnable, _all) = load.split(' ').nth(3)?.split_once('/')?;
+    runnable.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,7 +102,7 @@ mod tests {
         let pause_millis = |cpu_time, delay| {
             let mut starts = Starts::default();
             starts.record_slow_turn(cpu_time);
-            starts.record_start(delay, now);
+            starts.record_start(delay, || Some(RUNNABLE_MAX + 1), now);
             starts.pause(now).map(|until| (until - now).as_millis())
         };
         for cpu_time in [None, Some(COMPUTING_CPU_TIME)] {
@@ -93,5 +111,14 @@ mod tests {
         }
         assert_eq!(pause_millis(Some(MS / 10), 50 * MS), None);
         assert_eq!(pause_millis(Some(MS / 10), 51 * MS), Some(500));
+    }
+
+    #[test]
+    fn other_work_on_the_machine_does_not_hold_back_reads_that_wait() {
+        let now = Instant::now();
+        let mut starts = Starts::default();
+        starts.record_slow_turn(Some(MS / 10));
+        starts.record_start(200 * MS, || Some(RUNNABLE_MAX), now);
+        assert_eq!(starts.pause(now), None);
     }
 }
