@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io, iter};
@@ -15,6 +16,9 @@ use quicraft_manager::{ClusterError, GroupName, InvalidConfig, NewFamilyError, R
 use quicraft_storage::StorageError;
 use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::{IncarnationError, StartError};
+
+/// See [`Error::exit_code`]. Neither systemd nor `sysexits.h` gives this code a meaning.
+const REMOVED_EXIT_CODE: u8 = 10;
 
 /// The category of an [`Error`], which tells the caller what to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -73,6 +77,17 @@ impl Error {
     /// Returns whether the request may succeed later, and repeating it cannot apply it twice.
     pub fn is_retryable(&self) -> bool {
         self.kind == ErrorKind::Unavailable
+    }
+
+    /// Returns the code with which a process should exit if its node has stopped with this error.
+    ///
+    /// The code is 10 if the node was removed from its cluster, so that a service manager can stop
+    /// restarting it. It is 1 for every other error.
+    pub fn exit_code(&self) -> ExitCode {
+        match self.downcast_ref() {
+            Some(ClusterError::Gone { .. }) => ExitCode::from(REMOVED_EXIT_CODE),
+            _ => ExitCode::FAILURE,
+        }
     }
 
     /// Returns the error of the lower level, such as a [`RequestError`], if it has the type `E`.

@@ -1,5 +1,10 @@
 //! Mishaps of the `notes` example that only real processes can show.
 
+use std::fs::File;
+use std::io::Write as _;
+
+use tokio::net::UnixDatagram;
+
 use crate::backup::runbook::run_on_practice_cluster;
 
 #[tokio::test]
@@ -80,4 +85,46 @@ async fn taken_port_is_named_and_a_missing_crl_is_logged_once() {
         test "$(grep -c 'crl.pem does not exist' log)" = 1
     "#;
     run_on_practice_cluster(commands).await;
+}
+
+/// The socket stands in for systemd. `make systemd` tests the unit on the real one.
+#[tokio::test]
+async fn service_manager_hears_of_readiness_only_with_a_majority_and_of_a_removal_by_the_exit_code()
+{
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    let log = directory.path().join("messages");
+    let commands = format!(
+        r#"
+        messages={log}
+        stop_node 1; stop_node 2; stop_node 3
+        NOTIFY_SOCKET={socket} notes $(cat node-3/arguments) 2>> node-3/log &
+        node=$!
+        is_alive() {{ [ "$(grep -c '^WATCHDOG=1' $messages)" -ge 30 ]; }}
+        retry is_alive
+        grep '^STATUS=not ready' $messages
+        if grep '^READY=1' $messages; then exit 1; fi
+        start_node 1; start_node 2
+        retry grep '^READY=1' $messages
+        wait_ready 1 2
+        quicraft --data node-1/data remove 3 --yes
+        wait $node || code=$?
+        [ $code = 10 ]
+        retry grep '^STOPPING=1' $messages
+        "#,
+        log = log.display(),
+        socket = path.display(),
+    );
+    let record = async {
+        let mut log = File::create(&log).unwrap();
+        let mut message = [0; 4096];
+        while let Ok(length) = socket.recv(&mut message).await {
+            log.write_all(&message[..length]).unwrap();
+        }
+    };
+    tokio::select! {
+        () = record => panic!("the socket has failed"),
+        _ = run_on_practice_cluster(&commands) => {}
+    }
 }

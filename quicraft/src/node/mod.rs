@@ -14,6 +14,8 @@ mod replicas;
 mod scaling;
 #[cfg(feature = "admin")]
 mod serve;
+#[cfg(all(unix, feature = "admin"))]
+mod service_manager;
 mod shard_sets;
 #[cfg(feature = "admin")]
 mod signals;

@@ -1,5 +1,6 @@
 //! Runs an application's HTTP service for as long as its node runs.
 
+use std::convert::Infallible;
 use std::future::IntoFuture as _;
 use std::io;
 use std::pin::pin;
@@ -15,6 +16,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
+#[cfg(unix)]
+use super::service_manager;
 use super::signals::StopSignals;
 use crate::{Error, ErrorKind};
 
@@ -30,6 +33,10 @@ impl Node {
     ///
     /// From the first poll on, those signals no longer end the process. The first process of a container is
     /// never ended by them, so there this method also obeys a signal that arrived while the node started.
+    ///
+    /// Under systemd, this method also reports the node's state with `sd_notify`. The start ends once the
+    /// node is [ready](crate::Health::is_ready), or after 2 s if the node has no cluster yet. The watchdog
+    /// is reset for as long as the node is [live](crate::Health::is_live).
     ///
     /// Handlers can return an [`Error`], which becomes a response with a suitable status.
     ///
@@ -55,11 +62,24 @@ impl Node {
                 signal = self.follow_signals() => signal.map_err(invalid),
                 reason = self.stopped() => Err(reason),
                 served = &mut server => return served.map_err(invalid),
+                never = self.report_health() => match never {},
             };
+            #[cfg(unix)]
+            service_manager::report_stopping();
             closing.cancel();
             drop(timeout(REQUESTS_TIMEOUT, server).await);
             ended.and(self.shutdown().await)
         })
+    }
+
+    #[cfg(unix)]
+    async fn report_health(&self) -> Infallible {
+        service_manager::report_health(self.manager()).await
+    }
+
+    #[cfg(not(unix))]
+    async fn report_health(&self) -> Infallible {
+        std::future::pending().await
     }
 
     /// Waits for a signal with which an operator or a service manager stops a process, and handles SIGHUP

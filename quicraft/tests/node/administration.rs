@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::UdpSocket;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, ExitCode};
 
 use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
@@ -81,10 +81,12 @@ async fn removed_node_stops_and_the_others_continue() {
     assert_error(&error, ErrorKind::Stopped, "node 3 is removed");
     let error = cluster.node(3).stopped().await;
     assert_error(&error, ErrorKind::Stopped, "node 3 is removed");
+    assert_eq!(error.exit_code(), ExitCode::from(10));
     cluster.node(2).remove_node(2).await.unwrap();
     assert_eq!(increment(cluster.node(1), "a").await, 2);
     let error = cluster.node(1).remove_node(1).await.unwrap_err();
     assert_error(&error, ErrorKind::Rejected, "node 1");
+    assert_eq!(error.exit_code(), ExitCode::FAILURE);
     cluster.shutdown().await.unwrap();
 }
 

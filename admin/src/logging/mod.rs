@@ -4,9 +4,13 @@
 //! if the disk is full. Here, lines wait in a bounded queue for a thread of their own. They are dropped
 //! while the queue is full or the output fails, and the log reports their number when it continues.
 //!
+//! If standard error is systemd's journal, each line has the priority of its level.
+//!
 //! ```no_run
 //! let _log = quicraft_admin::logging::start("info");
 //! ```
+
+mod journal;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
@@ -21,6 +25,8 @@ use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuild
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+
+use self::journal::Prioritized;
 
 /// The number of lines that can wait to be written: 8,192.
 pub const QUEUED_LINES_MAX: usize = 8_192;
@@ -44,9 +50,11 @@ pub struct Log {
 
 impl Log {
     /// Writes `text` and a line break after the lines logged so far, whatever the filter is. Use this
-    /// instead of `eprintln!`, for example for the error with which the process exits.
+    /// instead of `eprintln!`, for example for the error with which the process exits. In the journal,
+    /// the line counts as an error.
     pub fn write_line(&self, text: impl Display) {
-        push_line(&self.queue, text);
+        let priority = journal::prefix(Level::ERROR);
+        push_line(&self.queue, format_args!("{priority}{text}"));
     }
 }
 
@@ -90,7 +98,7 @@ fn install(default_filter: &str) -> NonBlocking {
         default_filter.parse().unwrap_or(fallback)
     });
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(queue.clone())
+        .with_writer(Prioritized(queue.clone()))
         .with_ansi(false);
     let subscriber = tracing_subscriber::registry().with(lines).with(filter);
     // A panic that aborts the process leaves no time to write the queue.
@@ -218,7 +226,9 @@ impl<W: Write> Write for Output<W> {
         let dropped = self.failed + self.overflow.get().map_or(0, ErrorCounter::dropped_lines);
         let unreported = dropped - self.reported;
         if unreported > 0 {
-            let line = format!("dropped {unreported} log lines that could not be written\n");
+            let priority = journal::prefix(Level::WARN);
+            let line =
+                format!("{priority}dropped {unreported} log lines that could not be written\n");
             if self.output.write_all(line.as_bytes()).is_ok() {
                 self.reported = dropped;
             }
