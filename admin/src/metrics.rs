@@ -17,12 +17,12 @@ static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 /// How often the recorder aggregates its buffered samples.
 const UPKEEP: Duration = Duration::from_secs(1);
 
-/// The name of the only histogram with a series for each group, and the upper bounds of its buckets in
-/// seconds. The exporter's default is a summary, which needs far more memory for each series.
-const COMMAND_SECONDS: (&str, &[f64]) = (
-    "quicraft_command_seconds",
-    &[0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0],
-);
+/// The histograms that are exported in buckets. The exporter's default is a summary, which cannot be
+/// aggregated, and needs far more memory for each series.
+const BUCKETED: [&str; 2] = ["quicraft_command_seconds", "quicraft_log_sync_seconds"];
+
+/// The upper bounds of those buckets, in seconds.
+const BUCKETS: [f64; 8] = [0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 
 /// Installs the recorder, and starts a thread that maintains it. Call this before you start the
 /// transport, because each metric is registered only once.
@@ -47,16 +47,25 @@ pub fn start() {
 }
 
 fn builder() -> Option<PrometheusBuilder> {
-    let (name, bounds) = COMMAND_SECONDS;
-    PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Full(name.into()), bounds)
-        .ok()
+    let mut builder = PrometheusBuilder::new();
+    for name in BUCKETED {
+        let matcher = Matcher::Full(name.into());
+        builder = builder.set_buckets_for_metric(matcher, &BUCKETS).ok()?;
+    }
+    Some(builder)
 }
 
 /// Renders the metrics recorded since [`start`], or returns `None` if our recorder is not
-/// installed.
+/// installed. On Linux, the text includes the usual `process_` metrics.
 pub fn text() -> Option<String> {
-    Some(RECORDER.get()?.as_ref()?.render())
+    let recorder = RECORDER.get()?.as_ref()?;
+    #[cfg(target_os = "linux")]
+    {
+        let process = metrics_process::Collector::default();
+        process.describe();
+        process.collect();
+    }
+    Some(recorder.render())
 }
 
 /// Periodically aggregates the recorder's buffered samples.

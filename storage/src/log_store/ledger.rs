@@ -54,6 +54,7 @@ pub(super) struct Ledger {
     /// The memory of all groups' maps from log index to location, in bytes.
     index_bytes: usize,
     size: metrics::Gauge,
+    sync_seconds: metrics::Histogram,
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
@@ -85,6 +86,7 @@ impl Ledger {
             journal,
             usage: recovered.usage,
             size: metrics::gauge!("quicraft_log_bytes"),
+            sync_seconds: metrics::histogram!("quicraft_log_sync_seconds"),
             options,
             carry: Vec::new(),
             deleted_at: None,
@@ -137,7 +139,9 @@ impl Ledger {
         let places: Vec<_> = records.map(|record| self.journal.put(record)).collect();
         self.journal.write()?;
         if work().any(Queued::is_durable) {
+            let began = Instant::now();
             self.journal.sync()?;
+            self.sync_seconds.record(began.elapsed());
             self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         }
         self.usage.written(self.current(), self.journal.size());

@@ -327,6 +327,60 @@ fn every_health_reason_has_an_alert() {
     assert_eq!(covered, reasons, "alerts.yml and `Reason::LABELS`");
 }
 
+/// Each effect that the status can warn of, and the alerts for its causes, without their common prefix.
+const STATUS_ALERTS: [(&str, &[&str]); 22] = [
+    ("RefusingRequests", &["OtherCluster"]),
+    ("Unavailable", &["GroupWithoutLeader"]),
+    ("RefusingData", &["DiskFull"]),
+    ("Differing", &["ReplicasDiffer"]),
+    ("LockedOut", &["CertificateEnds", "CrlOverdue", "CaNearEnd"]),
+    (
+        "Degraded",
+        &[
+            "NodeDown",
+            "GroupFailed",
+            "GroupStuck",
+            "ReplicaContradicted",
+            "ReplicasMissing",
+        ],
+    ),
+    ("Unready", &["NotReady", "ClusterNotFormed"]),
+    ("Unlinked", &["LinkDown", "PeerParked"]),
+    ("AcceptingRevoked", &["CrlMissing", "CrlOutdated"]),
+    ("RefusingCertificates", &["ClockWrong"]),
+    ("MayNotRestart", &["CannotRestart", "CredentialsUnreadable"]),
+    (
+        "Expiring",
+        &["CertificateNearEnd", "CrlNearEnd", "CaNearEnd"],
+    ),
+    ("RunningOut", &["ResourceLow"]),
+    ("Filling", &["DiskFull", "ResourceLow"]),
+    ("Uncopyable", &["NoRoomForCopy"]),
+    ("Growing", &["SnapshotFailed"]),
+    ("Lagging", &["FollowerBehind", "GroupStuck"]),
+    ("Unsettled", &["GroupWithoutLeader", "FollowerBehind"]),
+    ("Undialable", &["AddressWrong"]),
+    ("Unstable", &["TimingUnsafe"]),
+    ("Unwell", &["TaskFailed", "RestoreUnfinished"]),
+    ("Unused", &["ShardsUnused"]),
+];
+
+#[test]
+fn every_warning_of_the_status_has_an_alert() {
+    let code = read("admin/src/diagnosis/effects.rs").text;
+    let (_, variants) = code.split_once("enum Effect {").expect("missing `Effect`");
+    let (variants, _) = variants.split_once('}').expect("missing end of enum");
+    let effects: Vec<_> = names(variants).collect();
+    assert_eq!(effects, STATUS_ALERTS.map(|(effect, _)| effect));
+
+    let rules = read("examples/monitoring/alerts.yml").text;
+    let shipped = fields(&rules, "alert");
+    for alert in STATUS_ALERTS.iter().flat_map(|(_, alerts)| *alerts) {
+        let alert = format!("Quicraft{alert}");
+        assert!(shipped.contains(&alert.as_str()), "{alert} is gone");
+    }
+}
+
 #[test]
 fn dashboard_uses_documented_metrics() {
     let known = Known::read(&documented());

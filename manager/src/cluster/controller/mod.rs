@@ -5,8 +5,10 @@
 //! - `voters` records and carries out the changes that the voter planner proposes.
 //! - `leaders` evens out the leaders once the cluster has stopped changing.
 //! - `audit` corrects the groups whose membership differs from their record.
+//! - `gauges` publishes the cluster state as metrics, on every node.
 
 mod audit;
+mod gauges;
 mod leaders;
 mod operations;
 mod voters;
@@ -16,6 +18,7 @@ use std::sync::Arc;
 use futures_util::future::join5;
 use tokio::time::sleep;
 
+use self::gauges::StateGauges;
 use super::operations::planner::Planner;
 use super::replicas::Replicas;
 use super::settings::factors;
@@ -33,16 +36,16 @@ impl Controller {
     /// Works whenever this node leads the meta group. Runs until the cluster stops.
     pub(super) async fn run(self, meta: Arc<dyn MetaGroup>) {
         let cluster = &self.cluster;
-        let mut in_progress = None;
+        let mut gauges = StateGauges::new();
         let mut wait_until_leading_is = async |desired: bool| {
             while (meta.leader() == Some(cluster.me())) != desired {
-                if let Some(replication) = &cluster.meta.state().replication {
+                let state = cluster.meta.state();
+                gauges.update(&state, &cluster.progress);
+                if state.replication.is_some() {
                     // A follower observes too, so that a new leader knows how long a node has been down.
                     drop(cluster.peers().table());
-                    let gauge = in_progress
-                        .get_or_insert_with(|| metrics::gauge!("quicraft_replica_moves"));
-                    gauge.set(replication.moves.len() as f64);
                 }
+                drop(state);
                 sleep(cluster.config().watch_interval).await;
             }
         };

@@ -15,6 +15,7 @@ pub(super) struct HealthGauges {
 
 impl HealthGauges {
     pub(super) fn new() -> Self {
+        metrics::gauge!("quicraft_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1);
         Self {
             ready: metrics::gauge!("quicraft_ready"),
             without_leader: metrics::gauge!("quicraft_groups_without_leader"),

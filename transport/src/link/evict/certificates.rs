@@ -181,12 +181,8 @@ const _: () = assert!(
     "a link must be closed within a second of its certificate expiring"
 );
 
-/// Updates the certificate gauges:
-///
-/// - `quicraft_certificate_seconds_left`, labelled by `peer` (`self` for this node).
-/// - `quicraft_crl_seconds_left`, for the CRL that expires first. It is negative if the CRL is
-///   overdue, and infinite if there is no CRL.
-/// - `quicraft_links`, labelled by `issuer`. An old CA can be removed once it has no links.
+/// Updates the gauges of the credentials. The time left is infinite for a CRL that does not exist, and
+/// negative for one that is overdue. An old CA can be removed once `quicraft_links` shows no links for it.
 ///
 /// `issuers` holds the issuers from the previous call, so that their gauges can be reset to 0.
 fn set_gauges(local: &Arc<LocalNode>, issuers: &mut BTreeMap<String, u32>) {
@@ -198,6 +194,14 @@ fn set_gauges(local: &Arc<LocalNode>, issuers: &mut BTreeMap<String, u32>) {
     let list_ends = own.trust().crl_next_update();
     metrics::gauge!("quicraft_crl_seconds_left")
         .set(list_ends.map_or(f64::INFINITY, |ends| ends as f64 - now as f64));
+    let revocations: usize = own.trust().crl_summaries().map(|crl| crl.revoked).sum();
+    metrics::gauge!("quicraft_crl_revocations").set(revocations as f64);
+    let mut expiries = own.expiries().into_iter();
+    let authority = expiries.find(|expiry| expiry.part == CredentialPart::Authority);
+    metrics::gauge!("quicraft_ca_seconds_left")
+        .set(authority.map_or(f64::INFINITY, |expiry| left(expiry.at)));
+    let is_unreadable = local.credentials.reload_error().is_some();
+    metrics::gauge!("quicraft_credentials_unreadable").set(u8::from(is_unreadable));
     for links in issuers.values_mut() {
         *links = 0;
     }

@@ -1,0 +1,54 @@
+//! Publishes the gauges that describe the cluster state. Every node reports the same values.
+
+use std::sync::{Arc, Weak};
+
+use metrics::Gauge;
+
+use crate::MetaState;
+use crate::node::directory::Progress;
+
+/// The gauges of the cluster state.
+pub(super) struct StateGauges {
+    /// This gauge exists only in a cluster that has a replication factor.
+    replica_moves: Option<Gauge>,
+    under_replicated: Gauge,
+    unused: Gauge,
+    /// The state that the gauges describe.
+    published: Weak<MetaState>,
+}
+
+impl StateGauges {
+    pub(super) fn new() -> Self {
+        Self {
+            replica_moves: None,
+            under_replicated: metrics::gauge!("quicraft_groups_under_replicated"),
+            unused: metrics::gauge!("quicraft_groups_unused"),
+            published: Weak::new(),
+        }
+    }
+
+    /// Updates the gauges, unless the `state` has not changed.
+    pub(super) fn update(&mut self, state: &Arc<MetaState>, progress: &Progress) {
+        if self.published.as_ptr() == Arc::as_ptr(state) {
+            return;
+        }
+        self.published = Arc::downgrade(state);
+
+        if let Some(replication) = &state.replication {
+            self.replica_moves
+                .get_or_insert_with(|| metrics::gauge!("quicraft_replica_moves"))
+                .set(replication.moves.len() as f64);
+        }
+        let mut unused = 0;
+        let mut under_replicated = 0;
+        for (name, group) in &state.groups {
+            if progress.is_unused(state, name) {
+                unused += 1;
+            } else if group.voters.len() < state.voters_wanted(name) {
+                under_replicated += 1;
+            }
+        }
+        self.unused.set(unused);
+        self.under_replicated.set(under_replicated);
+    }
+}
