@@ -476,7 +476,11 @@ fn copy_progress() -> crate::data::health::CopyProgress {
 }
 
 fn row_of_outcome() -> Row {
-    let parked = crate::requests::forward::parked(9);
+    use crate::requests::forward::{Awaited, parked};
+
+    assert_eq!(hex(&parked(9, Awaited::Majority, 8)), "050900000000000000");
+    assert_eq!(hex(&parked(9, Awaited::Majority, 9)), "060900000000000000");
+    let parked = parked(9, Awaited::StateMachine, 9);
     assert_eq!(hex(&parked), "050900000000000000");
     let ticket = (parked[1..].to_vec(), "0900000000000000");
     ("OUTCOME", 0x10c, ticket, (done(7_u64), "00 07"))
@@ -484,6 +488,7 @@ fn row_of_outcome() -> Row {
 
 fn row_of_batch() -> Row {
     use crate::requests::forward::batch::{Commands, put_response};
+    use crate::requests::forward::{Awaited, parked};
 
     let command = (Duration::from_millis(258), value(&"a".to_owned()).into());
     let batch = Commands {
@@ -491,7 +496,7 @@ fn row_of_batch() -> Row {
         commands: vec![command; 2],
     };
     let mut reply = BytesMut::new();
-    put_response(&mut reply, Ok(&crate::requests::forward::parked(9)));
+    put_response(&mut reply, Ok(&parked(9, Awaited::StateMachine, 8)));
     let refusal = quicraft_transport::Refusal::new(quicraft_transport::RefusalCode::TooLarge, "b");
     put_response(&mut reply, Err(&refusal));
     (
@@ -611,6 +616,15 @@ fn row_of_whereabouts() -> Row {
     )
 }
 
+fn row_of_diagnostics() -> Row {
+    (
+        "DIAGNOSTICS",
+        21,
+        (encoded(&"a"), "01 61"),
+        (encoded(&Some("b")), "01 01 62"),
+    )
+}
+
 fn check(rows: &[Row], source: &'static str) {
     let found = rows
         .iter()
@@ -664,6 +678,7 @@ fn every_method_of_a_node_has_golden_bytes() {
     rows.extend(rows_of_nodes_since_version_5());
     rows.extend(rows_of_repairs());
     rows.push(row_of_whereabouts());
+    rows.push(row_of_diagnostics());
     rows.sort_by_key(|row| row.1);
     check(&rows, include_str!("requests/control.rs"));
     assert_eq!(CONTROL.get(), u64::MAX);

@@ -143,6 +143,8 @@ mod golden;
 pub use data::{backup, health, operations, replication, zones};
 
 #[doc(hidden)]
+pub use api::manager::diagnostics::Diagnostics;
+#[doc(hidden)]
 pub use api::manager::inspector::{Inspector, Internals};
 #[expect(deprecated, reason = "this exports the deprecated name")]
 #[doc(hidden)]
@@ -191,6 +193,8 @@ pub use observation::peers::{GroupVerdict, Voter, VoterState};
 pub use quicraft_storage::{self as storage, log_store};
 pub use quicraft_transport::openraft_010::raft_config;
 pub use requests::forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
+#[doc(hidden)]
+pub use requests::trace;
 // The manager plans changes and assembles reports with these. Applications call `RaftManager` instead.
 #[doc(hidden)]
 pub use {

@@ -23,8 +23,8 @@ use super::parked::Parked;
 use super::writes::Writer;
 use crate::requests::forward::batch::{Commands, ITEM_BYTES, put_response};
 use crate::requests::forward::{
-    Answer, Checked, LAST_WORD, MemberError, Outcome, Submission, Written, answer_bytes_max,
-    fits_log, parked,
+    Answer, Awaited, Checked, LAST_WORD, MemberError, Outcome, Submission, Written,
+    answer_bytes_max, fits_log, parked,
 };
 
 /// The first protocol version in which a caller can collect the outcome of a parked proposal.
@@ -86,11 +86,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         let outcome = self.write(batch).await.next();
         match outcome.unwrap_or_else(|| Outcome::Ready(Err(MemberError::late()))) {
             Outcome::Ready(written) => encoder.encode(written),
-            Outcome::Parked(written) if form == ValueForm::Named && version >= PARKING_SINCE => {
-                self.park(self.respond_later(written, encoder), deadline)
-                    .await
+            Outcome::Parked(awaited, written)
+                if form == ValueForm::Named && version >= PARKING_SINCE =>
+            {
+                let later = self.respond_later(written, encoder);
+                self.park(later, awaited, version, deadline).await
             }
-            Outcome::Parked(written) => encoder.encode(written.await),
+            Outcome::Parked(_, written) => encoder.encode(written.await),
         }
     }
 
@@ -125,8 +127,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
                 Some((_, refusal)) => Err(refusal.clone()),
                 None => match outcomes.next() {
                     Some(Outcome::Ready(written)) => encoder.write(written, &mut response),
-                    Some(Outcome::Parked(written)) => {
-                        let parked = self.park(self.respond_later(written, encoder), deadline);
+                    Some(Outcome::Parked(awaited, written)) => {
+                        let later = self.respond_later(written, encoder);
+                        let parked = self.park(later, awaited, version, deadline);
                         parked.await.map(|it| response.extend_from_slice(&it))
                     }
                     None => break,
@@ -137,7 +140,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
             if reply.len() + reserved > bytes_max {
                 reply.truncate(start);
                 let encoded = encoded.map(|()| response.split().freeze());
-                put_response(&mut reply, self.defer(encoded, deadline).as_deref());
+                put_response(
+                    &mut reply,
+                    self.defer(encoded, version, deadline).as_deref(),
+                );
             }
         }
         Ok(reply.freeze())
@@ -222,20 +228,31 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
     }
 
     /// Returns a ticket for `response`, or waits for it if too many proposals are parked.
-    async fn park(&self, response: Responding, deadline: Instant) -> Result<Bytes, Refusal> {
+    async fn park(
+        &self,
+        response: Responding,
+        awaited: Awaited,
+        version: u16,
+        deadline: Instant,
+    ) -> Result<Bytes, Refusal> {
         match self.parked.insert(response, deadline) {
-            Ok(ticket) => Ok(parked(ticket)),
+            Ok(ticket) => Ok(parked(ticket, awaited, version)),
             Err(response) => response.await,
         }
     }
 
     /// Returns a ticket for a `response` that does not fit into the reply to its batch.
-    fn defer(&self, response: Result<Bytes, Refusal>, deadline: Instant) -> Result<Bytes, Refusal> {
+    fn defer(
+        &self,
+        response: Result<Bytes, Refusal>,
+        version: u16,
+        deadline: Instant,
+    ) -> Result<Bytes, Refusal> {
         let response = self.unanswered.track_future(ready(response));
         let ticket = self.parked.insert(response.boxed(), deadline);
         let text = "too many responses are waiting to be collected";
         ticket
-            .map(parked)
+            .map(|ticket| parked(ticket, Awaited::StateMachine, version))
             .map_err(|_| Refusal::new(RefusalCode::Internal, text))
     }
 }

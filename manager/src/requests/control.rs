@@ -68,6 +68,8 @@ pub(crate) mod method {
     pub(crate) const HOLDING: u16 = 19;
     /// Protocol rule M22: asks for the address at which the node has a link to another node.
     pub(crate) const WHEREABOUTS: u16 = 20;
+    /// Protocol rule M23: asks for one of the node's files for a bug report.
+    pub(crate) const DIAGNOSTICS: u16 = 21;
 }
 
 /// The response to an identity request: which cluster the responding node belongs to, and what it

@@ -2,3 +2,4 @@
 
 pub(crate) mod control;
 pub(crate) mod forward;
+pub mod trace;

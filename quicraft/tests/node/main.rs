@@ -30,6 +30,7 @@ mod replicas;
 mod request_ids;
 mod requests;
 mod scaling;
+mod slow_requests;
 mod slow_shards;
 mod sql;
 #[path = "../../examples/sqlite.rs"]

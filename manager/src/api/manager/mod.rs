@@ -5,9 +5,11 @@
 //! membership, `operations` covers leadership, health, status and backups, and `replicas` covers
 //! the releases and comparisons that keep replicas equal. `replication` covers rebalancing,
 //! `repair` and `restore` the loss of a majority, and `recorded` the list of operations.
-//! `factory` and `service` connect the cluster to the application and to requests from other nodes.
+//! `diagnostics` carries the files of a bug report. `factory` and `service` connect the cluster to the
+//! application and to requests from other nodes.
 
 mod cluster;
+pub(crate) mod diagnostics;
 mod factory;
 pub(crate) mod inspector;
 mod operations;
@@ -31,6 +33,7 @@ use quicraft_transport::{GroupId, TransportHandle};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
+use self::diagnostics::Diagnostics;
 pub use self::factory::{GroupFactory, group_factory};
 use crate::cluster::settings::releases::Switches;
 use crate::cluster::{ClusterRuntime, needs_cluster};
@@ -71,6 +74,7 @@ struct Shared {
     clock: Arc<ClusterClock>,
     /// The latest release and protocol version that this node has known to be active.
     switches: Switches,
+    diagnostics: Mutex<Option<Weak<dyn Diagnostics>>>,
 }
 
 /// The result of shutting down one group.
@@ -126,6 +130,7 @@ impl RaftManager {
                 directory,
                 cluster: Mutex::default(),
                 switches: Switches::default(),
+                diagnostics: Mutex::default(),
             }
         });
         // Start the watcher last: its task exits if it runs before `shared` exists.

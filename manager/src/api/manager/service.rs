@@ -109,6 +109,9 @@ impl Service for ControlService {
                     encoded(&(report, &condition, &condition.doubts))
                 }
                 method::WHEREABOUTS => encoded(&whereabouts(cluster.transport(), decoded(&body)?)),
+                method::DIAGNOSTICS => {
+                    encoded(&manager.diagnostic_file(&decoded::<String>(&body)?))
+                }
                 method::VITALS => vitals(&manager, context.version, deadline).await,
                 method::HEALTH => encoded(&manager.monitor().peer_report()),
                 other => Err(Refusal::new(

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
-use crate::requests::forward::{MemberError, Outcome};
+use crate::requests::forward::{Awaited, MemberError, Outcome};
 
 /// Returns the error for a command whose channel was dropped.
 pub(super) fn abandoned() -> MemberError {
@@ -71,11 +71,11 @@ impl<R: Send + 'static> Callers<R> {
     }
 
     /// Responds to every caller now. Each remaining command gets a channel of its own for its result.
-    pub(super) fn park(&mut self) {
+    pub(super) fn park(&mut self, awaited: Awaited) {
         while !self.waiting.is_empty() {
             let (response, result) = oneshot::channel();
             let result = result.map(|it| it.unwrap_or_else(|_| Err(abandoned())));
-            self.push(Outcome::Parked(result.boxed()));
+            self.push(Outcome::Parked(awaited, result.boxed()));
             self.parked.push_back(response);
         }
     }
@@ -101,7 +101,7 @@ mod tests {
     fn results(outcomes: Vec<Outcome<u8>>) -> Vec<(Result<u8, MemberError>, bool)> {
         let result = |outcome| match outcome {
             Outcome::Ready(result) => (result, false),
-            Outcome::Parked(result) => (result.now_or_never().unwrap(), true),
+            Outcome::Parked(_, result) => (result.now_or_never().unwrap(), true),
         };
         outcomes.into_iter().map(result).collect()
     }
@@ -117,7 +117,7 @@ mod tests {
         let second = results(second.try_recv().unwrap());
         assert_eq!(second, [(Ok(2), false), (Ok(3), false)]);
 
-        callers.park();
+        callers.park(Awaited::StateMachine);
         let third = third.try_recv().unwrap();
         assert_eq!(callers.len(), 2);
         callers.respond(Ok(5));

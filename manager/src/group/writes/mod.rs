@@ -35,7 +35,7 @@ use super::{LocalRaft, errors};
 use crate::lock::lock;
 use crate::observation::clock::{ClockReading, ClusterClock, Stamping};
 use crate::requests::forward::{
-    MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written,
+    Awaited, MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written,
 };
 
 pub(crate) use self::cycle::Cycles;
@@ -234,7 +234,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
                 if callers.len() < count {
                     record_applied(entries - callers.len());
                 }
-                callers.park();
+                callers.park(match committed {
+                    Some(_) => Awaited::StateMachine,
+                    None => Awaited::Majority,
+                });
                 let ended = timeout_at(deadline, deliver(&mut responses, &mut callers)).await;
                 record_applied(entries);
                 ended

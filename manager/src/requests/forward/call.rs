@@ -127,7 +127,9 @@ impl Call {
 
     fn outcome(&self, response: &Bytes) -> Outcome<Response> {
         match parked_ticket(response).filter(|_| self.method == method::PROPOSE_NAMED) {
-            Some(ticket) => Outcome::Parked(self.clone().collect(ticket).boxed()),
+            Some((awaited, ticket)) => {
+                Outcome::Parked(awaited, self.clone().collect(ticket).boxed())
+            }
             None => Outcome::Ready(self.result(response)),
         }
     }

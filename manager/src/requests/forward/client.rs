@@ -15,6 +15,7 @@ use super::group_queue::GroupQueue;
 use super::pending::{Pending, Question, Response, Served};
 use super::{Guide, MemberError, Origin, encoded, method};
 use crate::data::change::JointChange;
+use crate::requests::trace::Trace;
 use crate::{
     Changed, GroupGoal, GroupName, GroupProgress, GroupRefusal, GroupStep, OperationError,
     RequestError, Transferred,
@@ -241,6 +242,7 @@ impl GroupClient {
             started: Instant::now(),
             number: 0,
             lost: None,
+            trace: Trace::current(),
             permit,
             caller,
         });

@@ -179,7 +179,10 @@ impl GroupQueue {
             match outcome {
                 Outcome::Ready(Ok(response)) => pending.finish(Ok((sent.node, response, now))),
                 Outcome::Ready(Err(error)) => self.record_missed(sent, pending, error, now),
-                Outcome::Parked(result) => waiting.push((pending, result)),
+                Outcome::Parked(awaited, result) => {
+                    pending.trace_stage(awaited.stage(), now);
+                    waiting.push((pending, result));
+                }
             }
         }
         waiting
@@ -196,6 +199,15 @@ impl GroupQueue {
         let Sent { node, leader, .. } = sent;
         let is_late = now >= pending.question.deadline;
         let is_overload = self.is_overload(sent, &pending, &error, is_late);
+        // A request that is merely late may be waiting anywhere.
+        let is_unanswered = matches!(error, MemberError::Unreachable(_))
+            || matches!(error, MemberError::Unknown(_)) && !is_late;
+        if let Some(trace) = &pending.trace
+            && is_unanswered
+            && node != pending.client.origin.me()
+        {
+            trace.record_unanswered();
+        }
         if is_overload || error.is_behind() {
             pending.client.guide.note(node, true);
         } else if is_late || !pending.caller.is_closed() {
@@ -249,6 +261,9 @@ impl GroupQueue {
                 (_, delay) => delay,
             };
             return state.expire(pending, Some(&delay));
+        }
+        if let Some(trace) = &pending.trace {
+            trace.record_retry(now);
         }
         state.delay = Some(delay);
         self.wake_by(&mut state, pending.question.deadline);
@@ -409,6 +424,7 @@ impl State {
             if batch.is_empty() {
                 batch.reserve_exact(REQUESTS_MAX.min(1 + self.waiting.len()));
             }
+            head.trace_sent(node, now);
             batch.push(head);
         }
         (batch, None)

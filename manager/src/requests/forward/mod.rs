@@ -42,7 +42,7 @@ pub(crate) use leader_queue::LeaderQueues;
 pub(crate) use member_error::MemberError;
 pub(crate) use numbers::{Number, Numbers};
 pub(crate) use origin::{Concerns, Origin, link_problem, reaches};
-pub(crate) use outcome::Outcome;
+pub(crate) use outcome::{Awaited, Outcome};
 pub(crate) use pace::BEHIND_RESERVE;
 pub(crate) use pending::{Replying, Response};
 pub(crate) use request::{Held, ProposeHere, Submission, Written};

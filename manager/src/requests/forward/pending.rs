@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::{GroupClient, MemberError, Outcome, method};
 use crate::RequestError;
+use crate::requests::trace::{Stage, Trace};
 
 /// A request for a group's leader.
 pub(super) struct Question {
@@ -110,6 +111,7 @@ pub(super) struct Pending {
     pub(super) number: u64,
     /// The error of the latest attempt whose outcome is unknown.
     pub(super) lost: Option<Box<RequestError>>,
+    pub(super) trace: Option<Trace>,
     /// Counts the request towards `RaftManagerConfig::requests_max`.
     pub(super) permit: OwnedSemaphorePermit,
     pub(super) caller: oneshot::Sender<Result<Served, RequestError>>,
@@ -133,9 +135,36 @@ impl Pending {
         self.question.deadline - self.started
     }
 
+    /// Records in the request's trace that it is being sent to `node`.
+    pub(super) fn trace_sent(&self, node: u64, now: Instant) {
+        let Some(trace) = &self.trace else {
+            return;
+        };
+        let stage = match self.question.method {
+            method::QUERY => Stage::Query,
+            _ => Stage::Commit,
+        };
+        trace.record_sent(node, self.bytes().unwrap_or(0), stage, now);
+    }
+
+    /// Records in the request's trace that it has reached `stage`.
+    pub(super) fn trace_stage(&self, stage: Stage, now: Instant) {
+        if let Some(trace) = &self.trace {
+            trace.enter(stage, now);
+        }
+    }
+
     /// Sends the caller an error, or the response of a node and the time at which that arrived.
     pub(super) fn finish(self, result: Result<(u64, Response, Instant), RequestError>) {
         let (method, was_repeated) = (self.question.method, self.lost.is_some());
+        if let Ok((_, _, now)) = result {
+            // The caller of a read point goes on to wait for its replica.
+            let stage = match method {
+                method::READ_POINT => Stage::Apply,
+                _ => Stage::Queue,
+            };
+            self.trace_stage(stage, now);
+        }
         let result = result.map_err(|error| reported(method, error, self.lost.map(|it| *it)));
         let is_measured = match &result {
             Ok((_, Response::Encoded(bytes, _), _)) => (self.question.is_measured)(bytes),

@@ -11,7 +11,7 @@ use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec, ValueE
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::MemberError;
+use super::{Awaited, MemberError};
 
 /// The method numbers of the requests that the manager sends to a group. Numbers below 256 belong
 /// to the Raft RPCs.
@@ -98,14 +98,32 @@ const DONE: u8 = 0;
 /// The first byte of a response that has a ticket in place of an [`Answer`].
 const PARKED: u8 = 5;
 
-/// Returns the response that tells the caller to request [`method::OUTCOME`] with `ticket`.
-pub(crate) fn parked(ticket: u64) -> Bytes {
-    [&[PARKED][..], &ticket.to_le_bytes()].concat().into()
+/// Replaces [`PARKED`] if the proposal waits for a majority.
+const PARKED_UNCOMMITTED: u8 = 6;
+
+/// The first protocol version with [`PARKED_UNCOMMITTED`].
+const UNCOMMITTED_SINCE: u16 = 9;
+
+/// Returns the response that tells a caller with this protocol `version` to request [`method::OUTCOME`]
+/// with `ticket`.
+pub(crate) fn parked(ticket: u64, awaited: Awaited, version: u16) -> Bytes {
+    let tag = if awaited == Awaited::Majority && version >= UNCOMMITTED_SINCE {
+        PARKED_UNCOMMITTED
+    } else {
+        PARKED
+    };
+    [&[tag][..], &ticket.to_le_bytes()].concat().into()
 }
 
-/// Returns the encoded ticket in a response from [`parked`], or `None` for any other response.
-pub(super) fn parked_ticket(response: &Bytes) -> Option<Bytes> {
-    (response.first() == Some(&PARKED)).then(|| response.slice(1..))
+/// Returns the reason and the encoded ticket in a response from [`parked`], or `None` for any other
+/// response.
+pub(super) fn parked_ticket(response: &Bytes) -> Option<(Awaited, Bytes)> {
+    let awaited = match *response.first()? {
+        PARKED => Awaited::StateMachine,
+        PARKED_UNCOMMITTED => Awaited::Majority,
+        _ => return None,
+    };
+    Some((awaited, response.slice(1..)))
 }
 
 impl<T> From<Result<T, MemberError>> for Answer<T> {
