@@ -35,7 +35,7 @@ impl Admin {
     /// Adapts the routes to `application`.
     #[must_use]
     pub fn with_application(mut self, application: impl Application) -> Self {
-        self.0.application = Arc::new(application);
+        self.0.set_application(Arc::new(application));
         self
     }
 

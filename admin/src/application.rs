@@ -83,6 +83,12 @@ pub trait Application: Send + Sync + 'static {
     fn metrics(&self) -> Option<String> {
         crate::metrics::text()
     }
+
+    /// Returns the application's own settings as text, for `quicraft report`. The text must hold no secret.
+    /// Defaults to an empty string.
+    fn settings(&self) -> String {
+        String::new()
+    }
 }
 
 /// An application that overrides nothing.

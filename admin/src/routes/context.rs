@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, StatusCode};
 use quicraft_manager::{ChangeOptions, RaftManager};
 use tokio::sync::Semaphore;
 
+use super::report::ReportFiles;
 use crate::events::Events;
 use crate::{Application, Refusal, deadline_of};
 
@@ -41,17 +42,27 @@ pub(crate) struct Context {
     pub(crate) application: Arc<dyn Application>,
     pub(crate) host_name: Option<Arc<str>>,
     pub(super) backups: Arc<Semaphore>,
+    /// The manager serves these files for as long as a context holds them.
+    report_files: Arc<ReportFiles>,
 }
 
 impl Context {
     pub(crate) fn new(manager: RaftManager) -> Self {
+        let events = Events::follow(&manager);
+        let application: Arc<dyn Application> = Arc::new(());
         Self {
-            events: Events::follow(&manager),
+            report_files: ReportFiles::serve(&manager, &events, &application),
             manager,
-            application: Arc::new(()),
+            events,
+            application,
             host_name: None,
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
         }
+    }
+
+    pub(crate) fn set_application(&mut self, application: Arc<dyn Application>) {
+        self.report_files = ReportFiles::serve(&self.manager, &self.events, &application);
+        self.application = application;
     }
 
     /// Returns the name under which browsers may reach this node.

@@ -20,6 +20,7 @@ mod operations;
 mod probes;
 mod repair;
 mod replicas;
+mod report;
 mod shards;
 mod status;
 
@@ -59,6 +60,7 @@ pub(crate) fn router(context: Context, access: Access) -> Router {
         .route("/admin/rebuild", post(replicas::rebuild))
         .route("/admin/repair", post(repair::repair))
         .route("/admin/operations/{id}", delete(operations::cancel))
+        .route("/admin/report/{node}/{file}", get(report::file))
         .route("/admin/backup", get(backup::backup));
     if access == Access::ReadOnly {
         changes = changes.route_layer(from_fn(refuse));

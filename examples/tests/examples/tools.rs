@@ -2,8 +2,10 @@
 //! the cluster's members, and those for backups and recovery.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
 use std::process::{Output, Stdio};
 
+use futures_util::future::select_all;
 use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, StateMachine};
 use reqwest::{Method, StatusCode};
@@ -14,7 +16,10 @@ use tokio::process::Command;
 use crate::support::{program, search_path, wait_for};
 
 /// Metrics from each crate that a node consists of.
-const METRICS: [&str; 5] = [
+const METRICS: [&str; 8] = [
+    "quicraft_build_info{version=",
+    "quicraft_groups_under_replicated",
+    "quicraft_log_sync_seconds_bucket",
     "quicraft_links",
     "quicraft_apply_seconds",
     "quicraft_log_bytes",
@@ -258,6 +263,81 @@ async fn command_checks_names_and_changes_shards_leaders_and_addresses() {
     cluster.shutdown().await.unwrap();
 }
 
+/// Runs `tar` with `flags` on `archive`, and returns its output.
+async fn tar(flags: &str, archive: &Path) -> String {
+    let output = Command::new("tar").arg(flags).arg(archive).output();
+    let output = output.await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn report_covers_the_reachable_nodes_and_holds_no_data_even_after_a_panic() {
+    let mut cluster = TestCluster::start(3, names).await.unwrap();
+    let shards = cluster.node(1).shards::<Names>("names").unwrap();
+    let shard = shards.for_key("");
+    shard.propose("confidential".to_owned()).await.unwrap();
+    cluster.kill(3).await.unwrap();
+    let invalid = shard.propose("<confidential".to_owned());
+    let failed = select_all([1, 2].map(|id| Box::pin(cluster.node(id).failed())));
+    drop(tokio::join!(invalid, failed));
+    let status = quicraft(&cluster, "status --json").output().await.unwrap();
+    assert!(String::from_utf8_lossy(&status.stdout).contains("confidential"));
+
+    let archive = cluster.directory(1).with_file_name("report.tar.gz");
+    let command = format!("report --out {}", archive.display());
+    let result = prints_json(&cluster, &command).await;
+    let missing = result["missing"].as_array().unwrap();
+    assert!(
+        missing.len() == 1 && missing[0].as_str().unwrap().starts_with("node-3"),
+        "{result}"
+    );
+
+    let listing = tar("-tzf", &archive).await.replace("quicraft-report/", "");
+    let expected = "status.txt versions.txt overview.json status.json operations.json \
+                    node-1/events.json node-1/metrics.txt node-1/settings.txt \
+                    node-2/events.json node-2/metrics.txt node-2/settings.txt missing.txt";
+    assert!(listing.lines().eq(expected.split(' ')), "{listing}");
+    let contents = tar("-xzOf", &archive).await;
+    for present in ["panicked", "requests_max", "tools::Names", "quicraft_ready"] {
+        assert!(contents.contains(present), "{present}");
+    }
+    let leak = contents
+        .lines()
+        .find(|line| line.contains("confidential") || line.contains("PRIVATE KEY"));
+    assert_eq!(leak, None);
+
+    let refused = quicraft(&cluster, &command).output().await.unwrap();
+    assert_fails(&refused, "already exists");
+}
+
+#[tokio::test]
+async fn both_commands_complete_their_subcommands_in_bash() {
+    for (name, typed, completed) in [
+        ("quicraft", "repo", "report"),
+        ("quicraft-certs", "revo", "revoke"),
+    ] {
+        let script = format!(
+            r#"source <({name} completions bash)
+            function=$(complete -p {name} | sed 's/.* -F //; s/ .*//')
+            COMP_WORDS=({name} {typed}) COMP_CWORD=1
+            $function {name} {typed} {name}
+            echo "${{COMPREPLY[@]}}""#
+        );
+        let mut bash = Command::new("bash");
+        let output = bash
+            .args(["-c", &script])
+            .env("PATH", search_path())
+            .output();
+        let output = output.await.unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout).trim(),
+            completed,
+            "{output:?}"
+        );
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn unauthorised_or_unconfirmed_caller_changes_nothing() {
     let cluster = TestCluster::start(2, names).await.unwrap();
@@ -286,11 +366,15 @@ async fn unauthorised_or_unconfirmed_caller_changes_nothing() {
         (Method::DELETE, "nodes/2"),
         (Method::DELETE, "operations/1"),
         (Method::GET, "backup"),
+        (Method::GET, "report/2/settings.txt"),
     ]) {
         let refused = status(method, &format!("/admin/{route}")).await;
         assert_eq!(refused, StatusCode::FORBIDDEN, "{route}");
     }
     let over_http = format!("remove 2 --yes --url {address}");
+    let refused = quicraft(&cluster, &over_http).output().await.unwrap();
+    assert_fails(&refused, "read-only");
+    let over_http = format!("report --out - --url {address}");
     let refused = quicraft(&cluster, &over_http).output().await.unwrap();
     assert_fails(&refused, "read-only");
 
@@ -355,7 +439,9 @@ async fn node_serves_its_metrics_on_the_configured_port() {
     wait_for("the metrics", async || {
         let response = client.get(format!("http://{address}/metrics")).send().await;
         let text = response.unwrap().text().await.unwrap();
-        let has_all = METRICS.iter().all(|name| text.contains(name));
+        let has_process = text.contains("\nprocess_start_time_seconds ");
+        let has_all = METRICS.iter().all(|name| text.contains(name))
+            && has_process == cfg!(target_os = "linux");
         has_all.then_some(()).ok_or(text)
     })
     .await;

@@ -126,7 +126,10 @@ impl Tools {
         if !settings.is_enabled {
             return Ok(tools);
         }
-        let admin = Admin::new(manager.clone()).with_application(Running(Arc::clone(host)));
+        let admin = Admin::new(manager.clone()).with_application(Running {
+            host: Arc::clone(host),
+            settings: describe_settings(builder),
+        });
         let invalid = |error| Error::new(ErrorKind::Config, error);
         if cfg!(unix) {
             match admin.serve_socket(&builder.directory.0).await {
@@ -158,11 +161,37 @@ fn is_unsupported(error: &ServeError) -> bool {
     matches!(source.kind(), PermissionDenied | Unsupported | InvalidInput)
 }
 
-struct Running(Arc<Host>);
+/// Describes the settings that are not the manager's or the transport's, and leaves out the credentials.
+fn describe_settings(builder: &NodeBuilder) -> String {
+    let NodeBuilder {
+        directory,
+        members,
+        shards,
+        factors,
+        bind,
+        zone,
+        settings,
+        raft,
+        ..
+    } = builder;
+    format!(
+        "{directory:?}\nbind: {bind:?}\nzone: {zone:?}\nmembers: {members:#?}\nshards: {shards:#?}\n\
+         replicas: {factors:#?}\n{settings:#?}\nopenraft: {raft:#?}\n"
+    )
+}
+
+struct Running {
+    host: Arc<Host>,
+    settings: String,
+}
 
 impl Application for Running {
     fn check_all_groups(&self) -> Result<(), String> {
-        check_all_declared(&self.0).map_err(|error| error.to_string())
+        check_all_declared(&self.host).map_err(|error| error.to_string())
+    }
+
+    fn settings(&self) -> String {
+        self.settings.clone()
     }
 
     fn change_shards<'a>(
@@ -173,8 +202,8 @@ impl Application for Running {
     ) -> BoxFuture<'a, Result<(), Refusal>> {
         Box::pin(async move {
             let changed = match change {
-                ShardChange::Create => create(&self.0, manager, name).await,
-                ShardChange::Retire => retire(&self.0, manager, name).await.map(drop),
+                ShardChange::Create => create(&self.host, manager, name).await,
+                ShardChange::Retire => retire(&self.host, manager, name).await.map(drop),
             };
             changed.map_err(|error| {
                 let status = match error.is_retryable() {

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::builder::RangedU64ValueParser;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap_complete::Shell;
 use quicraft_manager::GroupName;
 use quicraft_manager::zones::Zone;
 
@@ -21,6 +22,17 @@ pub(crate) struct Arguments {
     pub(crate) options: Options,
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+impl Arguments {
+    /// Returns a script that completes the command line in `shell`.
+    pub(crate) fn completions(shell: Shell) -> String {
+        let mut command = Self::command();
+        let name = command.get_name().to_owned();
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut command, name, &mut script);
+        String::from_utf8_lossy(&script).into_owned()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -181,6 +193,18 @@ pub(crate) enum Command {
     Verify {
         /// The backup, or - for standard input
         file: PathBuf,
+    },
+    /// Collect the status, events, metrics, settings and versions of all nodes for a bug report
+    Report {
+        /// Archive to create, or - for standard output
+        #[arg(long, value_name = "FILE", default_value = "quicraft-report.tar.gz")]
+        out: PathBuf,
+    },
+    /// Print a script that completes this command's arguments in a shell
+    Completions {
+        /// Name of the shell
+        #[arg(ignore_case = true)]
+        shell: Shell,
     },
 }
 

@@ -5,6 +5,7 @@
 #![expect(clippy::print_stderr, reason = "this is a command-line program")]
 
 mod arguments;
+mod bug_report;
 mod changes;
 mod files;
 mod names;
@@ -103,6 +104,11 @@ async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {
         Command::FinishRestore => changes::finish_restore(session).await,
         Command::Backup { out, partial } => files::backup(session, &out, partial).await,
         Command::Verify { file } => files::verify(session, &file).await,
+        Command::Report { out } => bug_report::run(session, &out).await,
+        Command::Completions { shell } => {
+            let script = Arguments::completions(shell);
+            session.print(&script, script.trim_end())
+        }
     };
     result.map(|()| ExitCode::SUCCESS)
 }

@@ -49,7 +49,7 @@ pub(crate) async fn run(
     }))
 }
 
-fn render(overview: &Overview, diagnosis: &Diagnosis, is_verbose: bool) -> String {
+pub(crate) fn render(overview: &Overview, diagnosis: &Diagnosis, is_verbose: bool) -> String {
     let severity = match diagnosis.severity {
         Severity::Ok => "OK",
         Severity::Warning => "WARNING",

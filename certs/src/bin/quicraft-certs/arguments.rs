@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{ArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory as _, Parser, Subcommand};
 
 use crate::commands::{
-    bundle, ca_adopt, ca_init, crl, doctor, fingerprint, init, inspect, needs_renewal, node_csr,
-    node_issue, node_sign, refresh, renew, revoke, verify,
+    bundle, ca_adopt, ca_init, completions, crl, doctor, fingerprint, init, inspect, needs_renewal,
+    node_csr, node_issue, node_sign, refresh, renew, revoke, verify,
 };
 use crate::failure::Failure;
 use crate::report::{Report, write_both};
@@ -49,6 +49,7 @@ enum Command {
     NeedsRenewal(needs_renewal::NeedsRenewal),
     Fingerprint(fingerprint::Fingerprint),
     Doctor(doctor::Doctor),
+    Completions(completions::Completions),
 }
 
 #[derive(Debug, Subcommand)]
@@ -83,6 +84,7 @@ impl Arguments {
             Command::NeedsRenewal(command) => command.run(),
             Command::Fingerprint(command) => command.run(),
             Command::Doctor(command) => command.run(),
+            Command::Completions(command) => Ok(command.run(Self::command())),
         }
     }
 }
@@ -147,7 +149,6 @@ fn one_line(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
     use proptest::prelude::*;
 
     use super::*;

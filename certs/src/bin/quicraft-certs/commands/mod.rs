@@ -3,6 +3,7 @@
 pub(crate) mod bundle;
 pub(crate) mod ca_adopt;
 pub(crate) mod ca_init;
+pub(crate) mod completions;
 pub(crate) mod crl;
 pub(crate) mod doctor;
 pub(crate) mod fingerprint;
