@@ -6,10 +6,11 @@
 #include <unistd.h>
 
 // No sync completes while the file `hang` exists, and each one takes 1.1 s while `slow` exists.
+// Nothing is really synced, so that a busy disk raises no alert of its own.
 int fdatasync(int fd) {
     while (access("hang", F_OK) == 0) usleep(50000);
     if (access("slow", F_OK) == 0) usleep(1100000);
-    return syscall(SYS_fdatasync, fd);
+    return 0;
 }
 
 // The wall clock is ahead by SECONDS_AHEAD. Creating the file `panic` makes one reading of that

@@ -246,7 +246,7 @@ def factor_exceeds_the_nodes(cluster: Cluster, prometheus: Prometheus) -> None:
 
 
 def release_drops_its_shards(cluster: Cluster, prometheus: Prometheus) -> None:
-    # `hello` acts as the earlier release. It declares other shards, and stops when its input ends.
+    # `hello` acts as the earlier release. It declares other shards, and counts its lines of input.
     addresses = [f"127.0.0.1:{port}" for port in cluster.listen.values()]
     for node in NODES:
         (cluster.directory / f"node-{node}").symlink_to(str(node))
@@ -258,9 +258,12 @@ def release_drops_its_shards(cluster: Cluster, prometheus: Prometheus) -> None:
                 stdout=log,
                 stderr=log,
             )
-    for node in NODES:
-        log = cluster.directory / f"{node}.log"
-        until("the start of hello", lambda: "is running" in log.read_text())
+
+    def has_counted(node: int) -> bool:
+        os.write(cluster.processes[str(node)].stdin.fileno(), b"visits\n")
+        return "visits = " in (cluster.directory / f"{node}.log").read_text()
+
+    until("a write through each node", lambda: all(map(has_counted, NODES)))
     cluster.kill()
     for node in NODES:
         (cluster.directory / f"data-{node}").rename(cluster.directory / f"{node}/data")

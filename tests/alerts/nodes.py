@@ -101,8 +101,10 @@ class Cluster:
         self.create_ca()
 
     def create_ca(self, flags: str = "") -> None:
-        """Creates a CA, and gives each node new credentials from it."""
-        self.certs(f"ca init --cluster {CLUSTER} --out certs --overwrite {flags}", ca=False)
+        """Creates a CA, and gives each node a new directory with credentials from it."""
+        for name in ["certs", "safe", *map(str, NODES)]:
+            shutil.rmtree(self.directory / name, ignore_errors=True)
+        self.certs(f"ca init --cluster {CLUSTER} --out certs {flags}", ca=False)
         self.certs("crl")
         for node in NODES:
             self.issue(node)

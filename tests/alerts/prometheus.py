@@ -31,6 +31,9 @@ class Prometheus:
         self.process.kill()
         self.process.wait()
 
+    def wait_until_ready(self) -> None:
+        until("the start of Prometheus", lambda: request(self.port, "-/ready"))
+
     def query(self, expression: str) -> list[dict[str, str]]:
         """Returns the labels of each series in the result."""
         response = request(self.port, f"api/v1/query?{urlencode({'query': expression})}")
@@ -40,7 +43,6 @@ class Prometheus:
 
     def wait_for(self, expression: str) -> None:
         """Waits until `expression` has a result."""
-        until("the start of Prometheus", lambda: request(self.port, "-/ready"))
         until(expression, lambda: self.query(expression))
 
     def alerts(self, expression: str = "ALERTS") -> set[str]:
@@ -49,7 +51,6 @@ class Prometheus:
     def expect(self, *names: str) -> None:
         """Waits until all of these alerts are firing."""
         began = time.monotonic()
-        self.wait_for("up")
         firing = 'ALERTS{alertstate="firing"}'
         until(" and ".join(names), lambda: self.alerts(firing).issuperset(names))
         print(f"  {', '.join(names)} after {time.monotonic() - began:.0f} s", flush=True)
