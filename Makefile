@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api released-load latest-deps openraft-alpha openraft-stable slow-tests platforms readme release kubernetes pods year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline ir-lines test
+.PHONY: help verify checks verify-aws fix main-job bench plots scale interrupted repair wan seeds soak upgrade released-api released-load latest-deps openraft-alpha openraft-stable slow-tests platforms readme release kubernetes pods systemd year fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline ir-lines test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -96,6 +96,10 @@ kubernetes: ## Test examples/kubernetes on real Kubernetes (tests/kubernetes/clu
 
 # The earlier name of the target that tests the manifests.
 pods: kubernetes
+
+systemd: ## Test examples/systemd and its manual on real systemd (needs root and debootstrap).
+	$(BUILD_NOTES)
+	tests/systemd/run target/release $(CASES)
 
 year: ## Operate a cluster for a year on an accelerated clock (needs Linux and libfaketime).
 	$(BUILD_NOTES)
