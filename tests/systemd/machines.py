@@ -111,8 +111,8 @@ class Machine:
         self.process.wait()
 
     def path(self, path: str) -> Path:
-        """Returns the host's path to a file on the running machine."""
-        return Path(f"/proc/{self.pid}/root{path}")
+        """Returns the host's path to a file on the running machine. Relative paths begin at /root."""
+        return Path(f"/proc/{self.pid}/root{Path('/root', path)}")
 
     def spawn(self, script: str) -> subprocess.Popen[str]:
         """Starts a shell script as root, in /root."""
