@@ -13,7 +13,7 @@ help: ## List the available targets.
 # Tests on real sockets leave the cores idle for much of the time, so the remaining checks run
 # alongside them at the lowest priority. Their output is shown only if they fail.
 verify: ## Run all CI checks and tests, without modifying any source file.
-	@$(MAKE) --no-print-directory fmt deny clippy
+	@$(MAKE) --no-print-directory fmt deny alerts manifests clippy
 	cargo test --locked --no-run
 	@$(MAKE) --no-print-directory readme
 	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; \
@@ -23,7 +23,7 @@ verify: ## Run all CI checks and tests, without modifying any source file.
 	grep '^skipped' "$$log"; exit $$tested
 
 checks: ## Run all CI checks except the tests.
-	@$(MAKE) --no-print-directory fmt deny clippy features doc readme guard
+	@$(MAKE) --no-print-directory fmt deny alerts manifests clippy features doc readme guard
 
 verify-aws: ## Lint and test with the optional aws-lc-rs crypto provider (not part of verify).
 	cargo clippy $(AWS_PACKAGES) --all-targets --locked --features $(AWS) -- -D warnings
