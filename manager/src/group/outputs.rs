@@ -5,28 +5,28 @@
 //! their outputs faster than the link carries them.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
+use quicraft_transport::GroupId;
 use quicraft_transport::limits::REPLY_FREE_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
 
 use crate::lock::lock;
 
 /// The total size of the large outputs that may wait for one peer: 32 MiB. A larger output waits alone.
 const WAITING_BYTES_MAX: u32 = 32 << 20;
 
-/// How long the room is kept for a query that runs again. The groups share the room, so a slow query must
-/// not hold it while the link is idle.
-const RESERVATION_TIME: Duration = Duration::from_millis(100);
+/// The part of that room that one group may reserve for queries that run again. Such a query may be slow,
+/// and must not keep the link from the other groups.
+const RERUN_BYTES_MAX: u32 = WAITING_BYTES_MAX / 2;
 
-/// The room that is left for each peer that has outputs waiting.
+/// The room for the outputs that wait for each peer.
 #[derive(Debug, Default)]
 pub(crate) struct Outputs {
-    rooms: Mutex<BTreeMap<u64, Weak<Semaphore>>>,
+    rooms: Budgets<u64>,
+    /// The reservations of each group in the room for each peer.
+    reruns: Budgets<(u64, GroupId)>,
 }
 
 /// The room for one output.
@@ -34,23 +34,17 @@ pub(crate) struct Outputs {
 pub(super) struct Reserved(Option<OwnedSemaphorePermit>);
 
 impl Outputs {
-    /// Calls `query` until its output fits into the room for `peer`.
+    /// Calls `query` of `group` until its output fits into the room for `peer`. That takes at most two
+    /// calls, unless the output keeps growing.
     pub(super) async fn produce<E, F: Future<Output = Result<Bytes, E>>>(
         &self,
         peer: u64,
+        group: GroupId,
         query: impl Fn() -> F,
     ) -> Result<(Bytes, Reserved), E> {
+        let mut output = query().await?;
         let mut reserved = Reserved::default();
         loop {
-            let mut running = pin!(query());
-            let output = if reserved.bytes() == 0 {
-                running.await?
-            } else if let Ok(output) = timeout(RESERVATION_TIME, &mut running).await {
-                output?
-            } else {
-                reserved = Reserved::default();
-                running.await?
-            };
             if output.len() <= REPLY_FREE_BYTES_MAX {
                 return Ok((output, Reserved::default()));
             }
@@ -61,24 +55,41 @@ impl Outputs {
                 return Ok((output, reserved));
             }
             drop(reserved);
-            let room = self.room(peer);
+            let room = self.rooms.get(peer, WAITING_BYTES_MAX);
             if let Ok(permit) = Arc::clone(&room).try_acquire_many_owned(bytes) {
                 return Ok((output, Reserved(Some(permit))));
             }
             drop(output);
+
+            let reruns = self.reruns.get((peer, group), RERUN_BYTES_MAX);
+            let _share = reruns.acquire_many(bytes.min(RERUN_BYTES_MAX)).await;
             reserved = Reserved(room.acquire_many_owned(bytes).await.ok());
+            output = query().await?;
         }
     }
+}
 
-    fn room(&self, peer: u64) -> Arc<Semaphore> {
-        let mut rooms = lock(&self.rooms);
-        if let Some(room) = rooms.get(&peer).and_then(Weak::upgrade) {
-            return room;
+/// Budgets of bytes, each of which exists only while it is in use.
+#[derive(Debug)]
+struct Budgets<K>(Mutex<BTreeMap<K, Weak<Semaphore>>>);
+
+impl<K> Default for Budgets<K> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Ord> Budgets<K> {
+    /// Returns the budget for `key`. A new one has this number of `bytes`.
+    fn get(&self, key: K, bytes: u32) -> Arc<Semaphore> {
+        let mut budgets = lock(&self.0);
+        if let Some(budget) = budgets.get(&key).and_then(Weak::upgrade) {
+            return budget;
         }
-        rooms.retain(|_, room| room.strong_count() > 0);
-        let room = Arc::new(Semaphore::new(WAITING_BYTES_MAX as usize));
-        rooms.insert(peer, Arc::downgrade(&room));
-        room
+        budgets.retain(|_, budget| budget.strong_count() > 0);
+        let budget = Arc::new(Semaphore::new(bytes as usize));
+        budgets.insert(key, Arc::downgrade(&budget));
+        budget
     }
 }
 
@@ -111,27 +122,41 @@ impl AsRef<[u8]> for Reply {
 mod tests {
     use std::cell::Cell;
     use std::future::ready;
+    use std::pin::pin;
+    use std::time::Duration;
 
     use futures_util::FutureExt as _;
-    use tokio::task::yield_now;
+    use futures_util::future::join_all;
     use tokio::time::sleep;
 
     use super::*;
 
+    const GROUP: GroupId = GroupId::new(1);
+
     #[tokio::test(start_paused = true)]
-    async fn slow_query_that_runs_again_keeps_its_room_only_briefly() {
+    async fn slow_queries_run_at_most_twice_and_leave_room_for_another_group() {
+        const QUERIES: u32 = 100;
+        const QUERY_TIME: Duration = Duration::from_secs(1);
+
         let outputs = Outputs::default();
-        let output = || Ok::<_, ()>(Bytes::from(vec![0; WAITING_BYTES_MAX as usize]));
-        let first = outputs.produce(2, || ready(output())).await;
-        let slow = outputs.produce(2, || sleep(100 * RESERVATION_TIME).map(|()| output()));
-        let quick = async {
-            sleep(101 * RESERVATION_TIME).await;
-            drop(first);
-            yield_now().await;
-            timeout(2 * RESERVATION_TIME, outputs.produce(2, || ready(output()))).await
+        let output = || Ok::<_, ()>(Bytes::from(vec![0; 1 << 20]));
+        let runs = Cell::new(0);
+        let slow_query = || {
+            runs.set(runs.get() + 1);
+            sleep(QUERY_TIME).map(|()| output())
         };
-        let (slow, quick) = tokio::join!(slow, quick.map(|result| result.is_ok()));
-        assert!(slow.is_ok() && quick);
+        let slow = join_all((0..QUERIES).map(|_| async {
+            let _sent = outputs.produce(2, GROUP, slow_query).await.unwrap();
+            sleep(QUERY_TIME / 10).await;
+        }));
+        let quick = async {
+            sleep(QUERY_TIME * 3 / 2).await;
+            let produced = outputs.produce(2, GroupId::new(2), || ready(output()));
+            produced.now_or_never().is_some()
+        };
+        let (_, had_room) = tokio::join!(slow, quick);
+        assert!(had_room);
+        assert_eq!(runs.get(), 2 * QUERIES - (WAITING_BYTES_MAX >> 20));
     }
 
     #[tokio::test]
@@ -139,7 +164,7 @@ mod tests {
         let outputs = Outputs::default();
         let runs = &Cell::new(0);
         let produce = |peer, bytes| {
-            outputs.produce(peer, move || {
+            outputs.produce(peer, GROUP, move || {
                 runs.set(runs.get() + 1);
                 ready(Ok::<_, ()>(Bytes::from(vec![0; bytes])))
             })

@@ -10,6 +10,7 @@ use futures_util::{FutureExt as _, TryFutureExt as _};
 use openraft::metrics::Metric;
 use openraft::storage::RaftStateMachine;
 use openraft::{RaftTypeConfig, ReadPolicy};
+use quicraft_transport::GroupId;
 use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
@@ -81,11 +82,20 @@ impl Queries {
     }
 
     /// Calls the function, and gives up shortly before the deadline.
-    async fn respond(&self, incoming: &Incoming<'_>) -> Result<(Bytes, Reserved), MemberError> {
+    async fn respond(
+        &self,
+        group: GroupId,
+        incoming: &Incoming<'_>,
+    ) -> Result<(Bytes, Reserved), MemberError> {
         let left = incoming.deadline.saturating_duration_since(Instant::now());
         let deadline = incoming.deadline - MARGIN_MAX.min(left / MARGIN_DIVISOR);
         let run = || (self.0)(incoming.query.clone(), deadline);
-        match timeout_at(deadline, incoming.outputs.produce(incoming.from, run)).await {
+        match timeout_at(
+            deadline,
+            incoming.outputs.produce(incoming.from, group, run),
+        )
+        .await
+        {
             Ok(Ok(output)) => Ok(output),
             Ok(Err(NotServed::NotNow(reason))) => Err(MemberError::NotNow(reason)),
             Ok(Err(NotServed::Overloaded)) | Err(_) => Err(MemberError::busy()),
@@ -108,7 +118,7 @@ impl Queries {
             let applied = Metric::Applied(Some(point.log_id().clone()));
             let applied = wait.ge(applied, "a query").await;
             applied.map_err(|_| not_now(&"its state machine has not caught up"))?;
-            self.respond(&incoming).await
+            self.respond(raft.origin.id, &incoming).await
         };
         // The state machine may be stuck, and a caller without a replica sees no election.
         let response = tokio::select! {
