@@ -16,7 +16,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use crate::{PATIENCE, transfer};
+use crate::{PATIENCE, eventually, transfer};
 
 /// Long enough to be the longest stage on a busy machine too.
 const SLOW: Duration = Duration::from_secs(2);
@@ -185,14 +185,12 @@ async fn lost_majority_is_told_apart_from_a_lost_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn request_that_finds_no_leader_has_waited_in_the_queue() {
-    let mut setup = Setup::new(Duration::from_millis(500)).await;
-    let survivor = setup.replicas[2];
-    for node in setup.replicas[..2].to_vec() {
-        setup.cluster.kill(node).await.unwrap();
-    }
-    let shard = setup.shard(survivor).with_timeout(SLOW);
-    crate::eventually(|| shard.leader().is_none()).await;
+async fn request_that_the_leader_keeps_refusing_has_waited_in_the_queue() {
+    let mut setup = Setup::new(Duration::from_secs(2)).await;
+    let shard = setup.shard(setup.replicas[0]).with_timeout(SLOW);
+    setup.cluster.partition([setup.replicas[0]]);
+    let leader = setup.cluster.node(setup.replicas[0]);
+    eventually(|| leader.health().groups_without_leader.contains(shard.name())).await;
     let log = log_of(Level::WARN, shard.propose(Duration::ZERO)).await;
     assert_slow(&log, "queue", "unavailable");
 }

@@ -3,9 +3,10 @@
 use std::sync::{Condvar, LazyLock, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quicraft::testing::TestCluster;
-use quicraft::{Node, NodeBuilder, Queryable, Shard, StateMachine};
+use quicraft::{ErrorKind, Node, NodeBuilder, Queryable, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::block_in_place;
@@ -274,4 +275,26 @@ async fn stuck_shard_keeps_commands_out_of_its_log_once_its_backlog_is_full() {
     join_all(applied).await;
     assert_eq!(shard(node, 0).propose(command()).await.unwrap(), 4);
     cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_behind_a_stuck_command_ends_when_the_shutdown_begins() {
+    let cluster = cluster(1, 1 << 20).await;
+    let node = cluster.node(1);
+    let shard = shard(node, 0).with_timeout(4 * PATIENCE);
+    let hold = Hold::new(64);
+    let stuck = shard.clone();
+    let stuck = tokio::spawn(async move { stuck.propose((64, String::new())).await });
+    let is_blocked = || shard.read_local(0, |_| ()).now_or_never().is_none();
+    eventually(is_blocked).await;
+
+    let read = async {
+        let result = timeout(PATIENCE, shard.read_local(0, |_| ())).await;
+        drop(hold);
+        result.unwrap()
+    };
+    let (read, stopped) = tokio::join!(read, node.shutdown());
+    assert_eq!(read.unwrap_err().kind(), ErrorKind::Stopped);
+    stopped.unwrap();
+    drop(stuck.await);
 }
