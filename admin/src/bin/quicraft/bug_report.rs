@@ -102,7 +102,7 @@ async fn collect(session: &Session) -> Result<Report, Failure> {
     let mut overview_json: Value = session.get("/admin/overview").await?;
     remove_panic_messages(&mut overview_json);
     let overview: Overview =
-        serde_json::from_value(overview_json.clone()).map_err(io::Error::from)?;
+        serde_json::from_value(overview_json.clone()).map_err(Failure::Malformed)?;
     let diagnosis = overview
         .diagnosis
         .clone()
@@ -115,6 +115,32 @@ async fn collect(session: &Session) -> Result<Report, Failure> {
     report.add("overview.json", Ok(json_file(overview_json)));
     for (path, route) in CLUSTER_FILES {
         report.add(path, session.get(route).await.map(json_file));
+    }
+
+    add_node_files(session, &overview, &mut report).await?;
+
+    if !report.missing.is_empty() {
+        let lines = printable(&report.missing.join("\n"));
+        report.add("missing.txt", Ok(lines + "\n"));
+    }
+    Ok(report)
+}
+
+async fn add_node_files(
+    session: &Session,
+    overview: &Overview,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    // Every node that can collect files has settings of its own.
+    if let Err(error) = node_file(session, overview.node, "settings.txt").await {
+        if refusal_status(&error) != Some(StatusCode::NOT_FOUND) {
+            return Err(error);
+        }
+        report.missing.push(format!(
+            "the files of all nodes: node {} runs an older version; run this command on an upgraded node",
+            overview.node
+        ));
+        return Ok(());
     }
 
     let mut wanted = NODE_FILES.map(|name| (overview.node, name)).to_vec();
@@ -130,17 +156,9 @@ async fn collect(session: &Session) -> Result<Report, Failure> {
         .map(async |(node, name)| (node, name, node_file(session, node, name).await))
         .buffered(CONCURRENT_REQUESTS);
     while let Some((node, name, contents)) = responses.next().await {
-        match contents {
-            Err(error) if is_forbidden(&error) => return Err(error),
-            contents => report.add(&format!("node-{node}/{name}"), contents),
-        }
+        report.add(&format!("node-{node}/{name}"), contents);
     }
-
-    if !report.missing.is_empty() {
-        let lines = printable(&report.missing.join("\n"));
-        report.add("missing.txt", Ok(lines + "\n"));
-    }
-    Ok(report)
+    Ok(())
 }
 
 async fn node_file(session: &Session, node: u64, name: &str) -> Result<String, Failure> {
@@ -148,15 +166,15 @@ async fn node_file(session: &Session, node: u64, name: &str) -> Result<String, F
     if !name.ends_with(".json") {
         return Ok(text);
     }
-    let value = serde_json::from_str(&text).map_err(io::Error::from)?;
+    let value = serde_json::from_str(&text).map_err(Failure::Malformed)?;
     Ok(json_file(value))
 }
 
-fn is_forbidden(failure: &Failure) -> bool {
-    let Failure::Client(ClientError::Refused { status, .. }) = failure else {
-        return false;
-    };
-    *status == StatusCode::FORBIDDEN
+const fn refusal_status(failure: &Failure) -> Option<StatusCode> {
+    match failure {
+        Failure::Client(ClientError::Refused { status, .. }) => Some(*status),
+        _ => None,
+    }
 }
 
 fn json_file(mut value: Value) -> String {
@@ -210,8 +228,15 @@ fn check_output(path: &Path) -> io::Result<()> {
         }
     } else if path.try_exists()? {
         return Err(io::Error::other("it already exists; choose another name"));
+    } else if !directory_of(path).is_dir() {
+        return Err(io::Error::other("its directory does not exist"));
     }
     Ok(())
+}
+
+fn directory_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|parent| *parent != Path::new(""));
+    parent.unwrap_or_else(|| Path::new("."))
 }
 
 /// Writes the archive. A file gets its name only once it is complete.
@@ -221,8 +246,7 @@ fn write(path: &Path, archive: &[u8]) -> io::Result<()> {
         stdout.write_all(archive)?;
         return stdout.flush();
     }
-    let directory = path.parent().unwrap_or_else(|| Path::new(""));
-    let mut file = NamedTempFile::new_in(directory)?;
+    let mut file = NamedTempFile::new_in(directory_of(path))?;
     file.write_all(archive)?;
     file.persist_noclobber(path)?;
     Ok(())

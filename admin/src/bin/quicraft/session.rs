@@ -39,6 +39,8 @@ pub(crate) enum Failure {
     NotConfirmed,
     #[error("cannot write the result")]
     Output(#[from] io::Error),
+    #[error("the node has sent an invalid response")]
+    Malformed(#[source] serde_json::Error),
     #[error("cannot write the report to {}", path.display())]
     Report { path: PathBuf, source: io::Error },
     /// The command has run, and has found a problem.
