@@ -38,10 +38,14 @@ use crate::StreamingStateMachine;
 pub trait Queryable: StreamingStateMachine {
     /// A question about the state. Use an enum for several kinds. Like a command, a new kind may be
     /// used only once the release that introduces it is [active](crate::Node::active_release).
+    ///
+    /// A query is encoded in some calls and not in others, even on a node with a replica. It must
+    /// therefore have no field that serde skips, unless it is [quick](Self::is_quick) and every node has
+    /// a replica.
     type Query: Serialize + DeserializeOwned;
     /// The result of a query. Use a `Result` for queries that can fail.
     ///
-    /// Queries and outputs may be encoded on any node, so a field that serde skips may be lost.
+    /// Like a [query](Self::Query), an output must have no field that serde skips.
     type Output: Serialize + DeserializeOwned;
 
     /// Runs a query. The shard's commands wait until this method returns, so keep it short.

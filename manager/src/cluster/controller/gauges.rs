@@ -1,4 +1,4 @@
-//! Publishes the gauges that describe the cluster state. Every node reports the same values.
+//! Publishes the gauges that describe the cluster state.
 
 use std::sync::{Arc, Weak};
 
