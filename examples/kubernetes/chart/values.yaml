@@ -1,5 +1,6 @@
 # The name of the StatefulSet and of the clients' Service, and the prefix of all other names. The
-# default is the name of the release.
+# default is the name of the release. It must begin with a letter, and have at most 45 lowercase
+# letters, digits and hyphens.
 name: ""
 
 # The image needs the program, the `quicraft` command, `sh`, `cat` and `sleep`. Scheduled backups

@@ -1,5 +1,13 @@
+{{/*
+Helm creates the certificates before Kubernetes would refuse an invalid name, and never deletes them. A CronJob's
+name has at most 52 characters, including "-backup". YAML would read a name such as "no" as a boolean.
+*/}}
 {{- define "quicraft.name" -}}
-{{ .Values.name | default .Release.Name }}
+{{- $name := .Values.name | default .Release.Name | toString }}
+{{- if not (and (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) (kindIs "string" (first (fromYamlArray (print "- " $name))))) }}
+{{- fail (printf "the name %q is invalid; set `name` to at most 45 lowercase letters, digits and hyphens that begin with a letter and are not a YAML keyword" $name) }}
+{{- end }}
+{{- $name }}
 {{- end }}
 
 {{/*

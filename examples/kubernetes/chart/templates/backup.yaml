@@ -53,6 +53,8 @@ spec:
                 - sh
                 - -ec
                 - |
+                  # A backup that was killed has left its temporary file.
+                  rm -f /backups/*.backup.part
                   quicraft --data /data backup --out "/backups/$(date -u +%Y-%m-%dT%H%M%SZ).backup"
                   set -- /backups/*.backup
                   while [ $# -gt {{ int .Values.backup.keep }} ]; do
