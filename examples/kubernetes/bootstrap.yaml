@@ -23,7 +23,8 @@ spec:
   isCA: true
   commonName: notes.example CA
   duration: 87600h
-  privateKey: { algorithm: ECDSA, size: 256 }
+  # With a new key, the nodes' certificates would no longer be trusted.
+  privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Never }
   issuerRef:
     name: notes-root
 ---

@@ -33,8 +33,6 @@ metadata:
 spec:
   selector:
     app: notes
-    # `operate` changes this label to move the clients off a pod before it removes the pod's node.
-    serving: "true"
   ports:
     - { name: http, port: 80, targetPort: http }
 ---
@@ -54,6 +52,7 @@ spec:
     metadata:
       labels:
         app: notes
+        # While `operate` removes pods, the Service selects only those that still have this value.
         serving: "true"
       annotations:
         kubectl.kubernetes.io/default-container: notes

@@ -210,7 +210,7 @@ groups:
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftReplicasDiffer
-        expr: max without (instance) (quicraft_replica_differs) == 1
+        expr: max without (instance, pod) (quicraft_replica_differs) == 1
         labels:
           severity: critical
         annotations:
@@ -274,7 +274,7 @@ groups:
 
       # One alert per follower, regardless of how many groups and leaders it has.
       - alert: QuicraftFollowerBehind
-        expr: max without (instance, group) (quicraft_replication_lag_seconds) > 30
+        expr: max without (instance, pod, group) (quicraft_replication_lag_seconds) > 30
         for: 10m
         labels:
           severity: warning
@@ -323,7 +323,7 @@ groups:
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftUpgradeUnfinished
-        expr: min without (instance) (quicraft_lowest_release < quicraft_release)
+        expr: min without (instance, pod) (quicraft_lowest_release < quicraft_release)
         for: 1d
         labels:
           severity: warning

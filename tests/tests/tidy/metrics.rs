@@ -130,8 +130,8 @@ fn event_tables_match_the_code() {
     }
 }
 
-/// The labels that Prometheus adds to every series that it scrapes.
-const TARGET_LABELS: [&str; 2] = ["instance", "job"];
+/// The labels that Prometheus adds to every series that it scrapes, and `pod` on Kubernetes.
+const TARGET_LABELS: [&str; 3] = ["instance", "job", "pod"];
 
 /// The metrics and events that METRICS.md documents.
 struct Known {

@@ -37,8 +37,6 @@ metadata:
 spec:
   selector:
     app: {{ $name }}
-    # `operate` changes this label to move the clients off a pod before it removes the pod's node.
-    serving: "true"
   ports:
     - { name: http, port: {{ .Values.ports.service }}, targetPort: http }
 ---
@@ -58,6 +56,7 @@ spec:
     metadata:
       labels:
         app: {{ $name }}
+        # While `operate` removes pods, the Service selects only those that still have this value.
         serving: "true"
       annotations:
         kubectl.kubernetes.io/default-container: {{ $name }}
