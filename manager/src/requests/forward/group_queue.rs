@@ -134,7 +134,7 @@ impl GroupQueue {
             return Turn::Sent(Attempt::new(sent, requests));
         }
         if let Some(full) = full {
-            state.delay = Some(Delay::Full(window.calls(), window.limit.applied_at));
+            state.delay = Some(Delay::Full(window.calls(), window.limit.applied_at()));
             if full == Full::Bytes {
                 state.held_back = state.last_number;
             }
@@ -401,12 +401,15 @@ impl State {
         window: &mut Window,
         now: Instant,
     ) -> (Vec<Pending>, Option<Full>) {
+        if let (Some(Delay::Full(..)), Some(newest)) = (&self.delay, self.waiting.back()) {
+            window.limit.record_waiting(newest.question.deadline);
+        }
         let (mut batch, mut bytes, mut bytes_max) = (Vec::<Pending>::new(), 0, None);
         while batch.len() < REQUESTS_MAX
             && self.retry.as_ref().is_none_or(Retry::has_credit)
             && let Some(head) = self.waiting.pop_front()
         {
-            if now + self.reserve(&head, window) >= head.question.deadline {
+            if now + self.reserve(&head, window, now) >= head.question.deadline {
                 self.expire(head, self.delay.as_ref());
                 continue;
             }
@@ -433,11 +436,11 @@ impl State {
     /// Returns the time that a `request` must have left to be sent after the queue's delay. With less, a
     /// read would probably be late, and a proposal would end with an unknown outcome instead of a definite
     /// one.
-    fn reserve(&self, request: &Pending, window: &Window) -> Duration {
+    fn reserve(&self, request: &Pending, window: &Window, now: Instant) -> Duration {
         let reserve = match &self.delay {
             Some(Delay::Full(..)) if request.is_read() => self.pace.read_reserve(),
             _ if request.bytes().is_none() => return Duration::ZERO,
-            Some(Delay::Full(..)) => window.limit.reserve(),
+            Some(Delay::Full(..)) => window.limit.reserve(now),
             Some(Delay::Behind(_)) => self.pace.behind_reserve(request.timeout()),
             Some(Delay::Missed(_, Some(reserve))) => *reserve,
             _ => return Duration::ZERO,

@@ -137,7 +137,7 @@ impl Sender {
         }
         queue.task = None;
         // A peer can name any node as the leader, so only real leaders are remembered.
-        if queue.window.limit.applied_at.is_none() {
+        if queue.window.limit.applied_at().is_none() {
             queues.remove(&self.node);
         }
         false

@@ -43,19 +43,34 @@ pub(super) struct Sample {
     pub(super) is_limited: bool,
 }
 
+/// The time for which an applied proposal was in flight, and when it ended.
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    latency: Duration,
+    at: Instant,
+}
+
+impl Measurement {
+    /// Returns whether `latest` replaces this measurement as the longest recent one.
+    fn is_replaced_by(self, latest: Self) -> bool {
+        let memory = MEMORY_MIN.max(2 * self.latency.min(OUTLIER_FACTOR * latest.latency));
+        latest.latency >= self.latency || latest.at - self.at > memory
+    }
+}
+
 /// The limit for one node, and the latencies from which it is derived.
 #[derive(Debug)]
 pub(super) struct Limit {
     pub(super) bytes: usize,
     /// The shortest latency since proposals began to wait.
     base: Option<Duration>,
-    /// The longest recent latency, and when it was measured.
-    longest: Option<(Duration, Instant)>,
+    longest: Option<Measurement>,
+    latest: Option<Measurement>,
     /// The longest time for which a proposal was in flight without being applied, since the latest
     /// one that was.
     overdue: Duration,
-    /// When the latest proposal was applied.
-    pub(super) applied_at: Option<Instant>,
+    /// The last deadline among the requests that have had to wait, in any group.
+    last_deadline: Option<Instant>,
 }
 
 impl Default for Limit {
@@ -64,21 +79,42 @@ impl Default for Limit {
             bytes: LIMIT_START,
             base: None,
             longest: None,
+            latest: None,
             overdue: Duration::ZERO,
-            applied_at: None,
+            last_deadline: None,
         }
     }
 }
 
 impl Limit {
+    /// Returns when the latest proposal was applied.
+    pub(super) fn applied_at(&self) -> Option<Instant> {
+        self.latest.map(|latest| latest.at)
+    }
+
     /// Returns the time that a proposal should have left when it is admitted.
     ///
     /// In an overload, each proposal is admitted with just this time left. If that is too short, none
     /// is applied, so only the overdue ones can show that the latency has risen. They at most double
     /// the reserve, because an outage must not cause all waiting proposals to be refused.
-    pub(super) fn reserve(&self) -> Duration {
-        let latency = self.longest.map_or(Duration::ZERO, |it| it.0);
-        self.overdue.clamp(latency, latency * 2) * 3 / 2
+    pub(super) fn reserve(&self, now: Instant) -> Duration {
+        let (Some(longest), Some(latest)) = (self.longest, self.latest) else {
+            return Duration::ZERO;
+        };
+        let with_margin = |latency| self.overdue.clamp(latency, longest.latency * 2) * 3 / 2;
+        let reserve = with_margin(longest.latency);
+
+        // If this would refuse every waiting request, a burst has ended. The latency is then unlikely to
+        // rise above its peak, and no other proposal could use the room.
+        if self.last_deadline.is_some_and(|last| last <= now + reserve) {
+            return longest.latency.max(with_margin(latest.latency));
+        }
+        reserve
+    }
+
+    /// Records that a request with this `deadline` has to wait.
+    pub(super) fn record_waiting(&mut self, deadline: Instant) {
+        self.last_deadline = self.last_deadline.max(Some(deadline));
     }
 
     /// Records that no proposal waits any more. The next queue may have another base latency.
@@ -101,14 +137,23 @@ impl Limit {
             self.overdue = self.overdue.max(took);
             return;
         }
-        (self.applied_at, self.overdue) = (Some(now), Duration::ZERO);
-        self.longest.take_if(|&mut (longest, at)| {
-            let memory = MEMORY_MIN.max(2 * longest.min(OUTLIER_FACTOR * took));
-            took >= longest || now - at > memory
-        });
-        self.longest.get_or_insert((took, now));
+
+        let latest = Measurement {
+            latency: took,
+            at: now,
+        };
+        self.latest = Some(latest);
+        self.overdue = Duration::ZERO;
+        if self
+            .longest
+            .is_none_or(|longest| longest.is_replaced_by(latest))
+        {
+            self.longest = Some(latest);
+        }
+
         if sample.is_limited {
-            let base = *self.base.insert(self.base.map_or(took, |it| it.min(took)));
+            let base = self.base.map_or(took, |base| base.min(took));
+            self.base = Some(base);
             // One large proposal more or less changes the latency of all others.
             let afterwards = took.mul_f64(1.0 + bytes as f64 / in_flight.max(1) as f64);
             if took <= base + slow / QUEUE_DIVISOR && afterwards <= slow {
@@ -176,8 +221,9 @@ mod tests {
     fn reserves(latencies: [(u32, u32); 3]) -> [u128; 3] {
         let (mut limit, start) = (Limit::default(), Instant::now());
         latencies.map(|(millis, at)| {
-            limit.update(sample(1, millis, false), 1, start + at * MS);
-            limit.reserve().as_millis()
+            let now = start + at * MS;
+            limit.update(sample(1, millis, false), 1, now);
+            limit.reserve(now).as_millis()
         })
     }
 
@@ -185,6 +231,24 @@ mod tests {
     fn reserve_covers_the_longest_recent_latency() {
         let latencies = [(600, 0), (200, 1_200), (400, 1_201)];
         assert_eq!(reserves(latencies), [900, 900, 600]);
+    }
+
+    #[test]
+    fn end_of_a_burst_needs_no_margin_above_an_earlier_peak() {
+        let mut limit = Limit::default();
+        let now = Instant::now();
+        limit.update(sample(1, 1_400, false), 1, now);
+        limit.update(sample(1, 900, false), 1, now);
+        limit.record_waiting(now + 2_100 * MS);
+        assert_eq!(limit.reserve(now), 1_400 * MS);
+
+        limit.update(sample(1, 1_200, false), 1, now);
+        assert_eq!(limit.reserve(now), 1_800 * MS);
+
+        // One request that has the whole reserve left shows that the load continues.
+        limit.record_waiting(now + 2_101 * MS);
+        limit.record_waiting(now + 2_100 * MS);
+        assert_eq!(limit.reserve(now), 2_100 * MS);
     }
 
     #[test]
@@ -198,7 +262,7 @@ mod tests {
         let mut limit = Limit::default();
         limit.update(sample(1, 2_000, false), 1, Instant::now());
         limit.relax();
-        assert_eq!(limit.reserve(), 3_000 * MS);
+        assert_eq!(limit.reserve(Instant::now()), 3_000 * MS);
     }
 
     #[test]
@@ -217,7 +281,7 @@ mod tests {
                 ..sample(1, millis, false)
             };
             limit.update(sample, 1, now);
-            limit.reserve().as_millis()
+            limit.reserve(now).as_millis()
         });
         assert_eq!(reserves, [900, 900, 1_350, 1_800, 900]);
     }
