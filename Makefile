@@ -74,9 +74,6 @@ latest-deps: ## Build and run the README's example with the newest dependencies 
 openraft-alpha: ## Test the libraries with openraft 0.10.0-alpha.37, and a cluster of both versions.
 	tests/openraft-alpha/run
 
-# The earlier name of the target that tests the other openraft version.
-openraft-stable: openraft-alpha
-
 platforms: ## Type-check the libraries with the minimum Rust version, and for macOS and Windows.
 	tests/platforms/run
 
@@ -93,9 +90,6 @@ kubernetes: ## Test examples/kubernetes on real Kubernetes (tests/kubernetes/clu
 	cargo build --release --locked --example hello_admin
 	cp target/release/examples/hello_admin target/release/
 	tests/kubernetes/run target/release $(STEPS)
-
-# The earlier name of the target that tests the manifests.
-pods: kubernetes
 
 systemd: ## Test examples/systemd and its manual on real systemd (needs root and debootstrap).
 	$(BUILD_NOTES)

@@ -19,7 +19,6 @@ mod report;
 mod resources;
 mod rpc;
 mod scale;
-mod simulated;
 mod snapshot_memory;
 mod stores;
 mod suite;
@@ -85,8 +84,6 @@ enum Command {
     SnapshotMemory(snapshot_memory::Options),
     /// Measure the cost of 5,000 unfinished handshakes, and whether a real peer can still connect.
     HandshakeFlood(handshake_flood::Options),
-    #[command(flatten)]
-    Simulated(simulated::Check),
 
     // The child processes of the benchmarks.
     #[command(hide = true)]
@@ -130,7 +127,6 @@ async fn run(command: Command, json: bool) -> Result<(), Failure> {
         Command::Scale(options) => scale::run(options).await,
         Command::SnapshotMemory(options) => snapshot_memory::run(options).await,
         Command::HandshakeFlood(options) => handshake_flood::run(options).await,
-        Command::Simulated(check) => check.run(),
         Command::All(options) => return suite::run(options).await,
         Command::Plot(options) => return pages::run(&options),
         Command::ScaleMesh(options) => return scale::run_mesh(options).await,
