@@ -8,8 +8,9 @@ import os
 import re
 import sys
 
-CRATES = ("identity", "certs", "transport", "manager")
-TESTS_ONLY = re.compile(r"/(tests|golden|golden_table|heartbeat_golden|testing|\w+_tests)(\.rs|/)")
+CRATES = ("identity", "certs", "transport", "storage", "manager", "admin", "quicraft")
+# The `testing` module of the `quicraft` crate is public, unlike those of the other crates.
+TESTS_ONLY = re.compile(r"/(tests|golden|golden_table|heartbeat_golden|explored|(?<!quicraft/src/)testing|\w+_tests)(\.rs|/)")
 BELOW = 95
 
 
@@ -63,7 +64,7 @@ def main():
         print("\nlines that no test reaches:")
         for path in sorted(known):
             missed = [line for line, count in sorted(known[path].items()) if not count]
-            if missed and not path.startswith(("identity", "certs")):
+            if missed:
                 print(f"{path}: {', '.join(map(str, missed))}")
 
 
