@@ -62,6 +62,18 @@ fn every_link_resolves() {
     assert_eq!(dead_links(&sample).len(), 2);
 }
 
+#[test]
+fn feature_index_names_existing_files() {
+    let page = read("ARCHITECTURE.md").text;
+    let (_, from_index) = page.split_once("## Where each feature is").unwrap();
+    let (index, _) = from_index.split_once("\n## ").unwrap();
+    let paths: Vec<_> = index.split('`').skip(1).step_by(2).collect();
+    assert!(paths.len() > 100, "{} paths", paths.len());
+
+    let missing = paths.iter().filter(|path| !repo_root().join(path).exists());
+    assert_none(missing.map(|path| format!("ARCHITECTURE.md: {path} does not exist")));
+}
+
 /// Returns the directory of a package.
 fn directory_of(package: &str) -> Option<&'static str> {
     let named = format!("name = \"{package}\"\n");
