@@ -100,6 +100,7 @@ GUARD := CARGO_INCREMENTAL=0 cargo build --quiet --bin quicraft-guard --locked \
 	$(foreach crate,quicraft-transport quicraft-guard,\
 		--config 'profile.dev.package.$(crate).opt-level=3' \
 		--config 'profile.dev.package.$(crate).codegen-units=1' \
+		--config 'profile.dev.package.$(crate).debug-assertions=false' \
 		--config 'profile.dev.package.$(crate).overflow-checks=false') \
 	&& $${CARGO_TARGET_DIR:-target}/debug/quicraft-guard
 
