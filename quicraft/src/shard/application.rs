@@ -38,12 +38,15 @@ impl dyn Application {
     /// Returns the state machine if it has the type `S`.
     pub(super) fn get<S: StreamingStateMachine>(&self) -> Option<&S> {
         let any: &dyn Any = self;
-        any.downcast_ref().map(|Typed { state, .. }| state)
+        let typed = any.downcast_ref::<Typed<S>>()?;
+        Some(&typed.state)
     }
 }
 
+/// The [`Application`] for a state machine of the type `S`.
 struct Typed<S> {
     state: S,
+    /// Returns the state if it was declared as durable. The bounds on `S` do not show that.
     as_durable: fn(&mut S) -> Option<&mut dyn DurableApplication>,
 }
 
@@ -56,6 +59,7 @@ impl<S: StreamingStateMachine> Application for Typed<S> {
                 "{error}; run a release of the application that knows this command"
             ))
         })?;
+
         self.state.observe(context);
         let response = self.state.apply_with_context(command, context)?;
         Ok(match encode_response(&response) {
@@ -147,9 +151,10 @@ impl Constructor {
                     as_durable: |_| None,
                 }))
             }),
-            kind: match S::IN_MEMORY {
-                true => Kind::InMemory,
-                false => Kind::Streaming,
+            kind: if S::IN_MEMORY {
+                Kind::InMemory
+            } else {
+                Kind::Streaming
             },
         }
     }

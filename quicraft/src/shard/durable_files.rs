@@ -92,16 +92,22 @@ impl History {
         let was_written = listing
             .iter()
             .any(|(path, facts)| facts.bytes > 0 && before.get(path) != Some(facts));
+
         // A database may keep a deleted file open for a moment, so only a second check reports it.
         self.suspects.retain(|path, suspicion| {
+            if has_data(path) {
+                return false;
+            }
             let is_needed = *suspicion == Suspicion::Emptied && listing.contains_key(path);
-            !has_data(path) && (is_needed || !has_any_data || is_still_open(path))
+            is_needed || !has_any_data || is_still_open(path)
         });
         let lost = self.suspects.keys().next().cloned();
-        for (path, _) in before
-            .iter()
-            .filter(|(path, facts)| facts.bytes > 0 && !has_data(path))
-        {
+
+        for (path, facts) in &before {
+            let has_lost_data = facts.bytes > 0 && !has_data(path);
+            if !has_lost_data {
+                continue;
+            }
             let is_emptied = listing.contains_key(path) && !was_written;
             let suspicion = if is_emptied {
                 Suspicion::Emptied
@@ -110,6 +116,7 @@ impl History {
             };
             self.suspects.insert(path.clone(), suspicion);
         }
+
         if let Some(path) = lost {
             return Err(LostFile::new(path, "has been deleted or emptied"));
         }
@@ -131,7 +138,9 @@ fn list(directory: &Path) -> std::io::Result<Listing> {
     for entry in entries.flatten() {
         match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => listing.append(&mut list(&entry.path())?),
-            Ok(metadata) => drop(listing.insert(entry.path(), Facts::of(&metadata))),
+            Ok(metadata) => {
+                listing.insert(entry.path(), Facts::of(&metadata));
+            }
             // The application has just deleted the file.
             Err(_) => {}
         }
@@ -155,30 +164,32 @@ impl Facts {
 
 /// Returns whether this process has a file open that was at `path` and has been deleted.
 fn is_still_open(path: &Path) -> bool {
-    // Linux shows the canonical path, and the file's own directory may be gone too.
-    let canonical = |existing: &Path| {
-        Some(
-            existing
-                .canonicalize()
-                .ok()?
-                .join(path.strip_prefix(existing).ok()?),
-        )
-    };
-    let Some(mut deleted) = path
-        .ancestors()
-        .skip(1)
-        .find_map(canonical)
-        .map(PathBuf::into_os_string)
-    else {
+    // Linux shows the canonical path with a suffix.
+    let Some(canonical) = canonicalize_deleted(path) else {
         return false;
     };
+    let mut deleted = canonical.into_os_string();
     deleted.push(" (deleted)");
-    let descriptors = with_reserve(|| fs::read_dir("/proc/self/fd"))
-        .into_iter()
+
+    let Ok(descriptors) = with_reserve(|| fs::read_dir("/proc/self/fd")) else {
+        return false;
+    };
+    descriptors
         .flatten()
-        .flatten();
-    let mut targets = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
-    targets.any(|target| target.as_os_str() == deleted)
+        .filter_map(|descriptor| fs::read_link(descriptor.path()).ok())
+        .any(|target| target.as_os_str() == deleted)
+}
+
+/// Returns the canonical path of a deleted file, whose directory may be gone too.
+fn canonicalize_deleted(path: &Path) -> Option<PathBuf> {
+    for ancestor in path.ancestors().skip(1) {
+        if let Ok(canonical) = ancestor.canonicalize()
+            && let Ok(rest) = path.strip_prefix(ancestor)
+        {
+            return Some(canonical.join(rest));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::any::{TypeId, type_name};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 use quicraft_manager::{GroupName, MetaState, ShardFamily};
@@ -12,12 +13,26 @@ use super::slot::{Replica, Slot};
 use crate::Error;
 use crate::error::Problem;
 
+/// The type of an application's state machine.
+#[derive(Clone, Copy)]
+struct StateType {
+    id: TypeId,
+    name: &'static str,
+}
+
+/// The operator's tools show this as part of a node's settings.
+impl fmt::Debug for StateType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("").field(&self.id).field(&self.name).finish()
+    }
+}
+
 /// The arguments of [`NodeBuilder::shards`](crate::NodeBuilder::shards).
 #[derive(Clone, Debug)]
 pub(crate) struct Declaration {
     name: String,
     count: u32,
-    state: (TypeId, &'static str),
+    state: StateType,
     constructor: Constructor,
 }
 
@@ -26,12 +41,16 @@ impl Declaration {
         Self {
             name: name.to_owned(),
             count,
-            state: (TypeId::of::<S>(), type_name::<S>()),
+            state: StateType {
+                id: TypeId::of::<S>(),
+                name: type_name::<S>(),
+            },
             constructor,
         }
     }
 }
 
+/// One named set of shards.
 #[derive(Debug)]
 pub(crate) struct Family {
     pub(crate) keys: ShardFamily,
@@ -39,7 +58,7 @@ pub(crate) struct Family {
     pub(super) responder: Option<Responder>,
     /// The shards, in the order of their numbers.
     pub(crate) slots: Vec<Arc<Slot>>,
-    state: (TypeId, &'static str),
+    state: StateType,
 }
 
 impl Family {
@@ -52,7 +71,7 @@ impl Family {
             responder: responders
                 .iter()
                 .copied()
-                .find(|it| it.state == declaration.state.0),
+                .find(|responder| responder.state == declaration.state.id),
             state: declaration.state,
         })
     }
@@ -63,16 +82,16 @@ impl Family {
 
     /// Checks that the shards were declared with the state machine `S`.
     pub(crate) fn check_type<S: 'static>(&self) -> Result<(), Error> {
-        match self.state.0 == TypeId::of::<S>() {
-            true => Ok(()),
-            false => Err(self.other_type::<S>()),
+        if self.state.id != TypeId::of::<S>() {
+            return Err(self.other_type::<S>());
         }
+        Ok(())
     }
 
     pub(crate) fn other_type<S>(&self) -> Error {
         Error::from(Problem::OtherType {
             name: self.keys.name().to_owned(),
-            declared: self.state.1,
+            declared: self.state.name,
             requested: type_name::<S>(),
         })
     }
@@ -82,27 +101,34 @@ impl Family {
     /// The last shard is always created first, so its number gives the count even while the others
     /// are still being created.
     pub(crate) fn check_count(&self, cluster: &MetaState) -> Result<(), Error> {
-        let beyond = GroupName::parse(&format!("{}/{}", self.keys.name(), u32::MAX));
-        let last = beyond
-            .ok()
-            .and_then(|it| cluster.groups.range(..=it).next_back());
-        self.check_last(last.map(|it| it.0))
+        let Ok(upper_bound) = GroupName::parse(&format!("{}/{}", self.keys.name(), u32::MAX))
+        else {
+            return Ok(());
+        };
+        let last = cluster.groups.range(..=upper_bound).next_back();
+        self.check_last(last.map(|(name, _)| name))
     }
 
     /// Checks the count, given the last of the groups whose names do not sort after these shards.
     fn check_last(&self, last: Option<&GroupName>) -> Result<(), Error> {
-        let (name, declared) = (self.keys.name(), self.keys.shards());
-        let last = last
-            .filter(|it| it.family() == name)
+        let name = self.keys.name();
+        let last_number = last
+            .filter(|group| group.family() == name)
             .and_then(GroupName::shard);
-        match last.map(|last| last.saturating_add(1)) {
-            Some(actual) if actual != declared => Err(Error::from(Problem::OtherCount {
+        let Some(last_number) = last_number else {
+            return Ok(());
+        };
+
+        let declared = self.keys.shards();
+        let actual = last_number.saturating_add(1);
+        if actual != declared {
+            return Err(Error::from(Problem::OtherCount {
                 name: name.to_owned(),
                 declared,
                 actual,
-            })),
-            _ => Ok(()),
+            }));
         }
+        Ok(())
     }
 }
 
@@ -120,18 +146,20 @@ impl Families {
             let family = Family::new(declaration, responders)?;
             let name = family.keys.name().to_owned();
             let is_reserved = name == GroupName::meta().family();
-            if is_reserved || families.insert(name.clone(), Arc::new(family)).is_some() {
+            if is_reserved || families.contains_key(&name) {
                 return Err(Problem::NameTaken { name }.into());
             }
+            families.insert(name, Arc::new(family));
         }
         Ok(Self(families))
     }
 
     pub(crate) fn get(&self, name: &str) -> Result<&Arc<Family>, Error> {
-        let undeclared = || Problem::Undeclared {
-            name: name.to_owned(),
-        };
-        Ok(self.0.get(name).ok_or_else(undeclared)?)
+        self.0.get(name).ok_or_else(|| {
+            Error::from(Problem::Undeclared {
+                name: name.to_owned(),
+            })
+        })
     }
 
     pub(crate) fn slots(&self) -> impl Iterator<Item = &Arc<Slot>> {
@@ -140,28 +168,36 @@ impl Families {
 
     /// Returns the running replicas whose states are of the given kind.
     pub(crate) fn running(&self, kind: Kind) -> Vec<Arc<Replica>> {
-        let families = self.0.values().filter(|it| it.constructor.kind == kind);
-        let slots = families.flat_map(|family| &family.slots);
-        slots.filter_map(|slot| slot.running()).collect()
+        self.0
+            .values()
+            .filter(|family| family.constructor.kind == kind)
+            .flat_map(|family| &family.slots)
+            .filter_map(|slot| slot.running())
+            .collect()
     }
 
     /// Returns whether any state has files.
     pub(super) fn has_files(&self) -> bool {
-        let mut families = self.0.values();
-        families.any(|family| family.constructor.kind != Kind::InMemory)
+        self.0
+            .values()
+            .any(|family| family.constructor.kind != Kind::InMemory)
     }
 
     /// Checks [the count](Family::check_count) of every set of shards.
     pub(super) fn check_counts(&self, cluster: &MetaState) -> Result<(), Error> {
-        self.0.values().try_for_each(|it| it.check_count(cluster))
+        for family in self.0.values() {
+            family.check_count(cluster)?;
+        }
+        Ok(())
     }
 
     /// Works like [`check_counts`](Self::check_counts) for a cluster that has the groups `names`.
     pub(crate) fn check_names(&self, names: &BTreeSet<GroupName>) -> Result<(), Error> {
-        let last_of = |set: &str| names.iter().rfind(|it| it.family() == set);
-        self.0
-            .iter()
-            .try_for_each(|(set, it)| it.check_last(last_of(set)))
+        for (family_name, family) in &self.0 {
+            let last = names.iter().rfind(|name| name.family() == family_name);
+            family.check_last(last)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn declares(&self, name: &str) -> bool {
@@ -173,9 +209,11 @@ impl Families {
         &'a self,
         cluster: &'a MetaState,
     ) -> impl Iterator<Item = &'a str> {
-        let shards = cluster.groups.keys();
-        let shards = shards.filter(|&name| cluster.meta.as_ref() != Some(name));
-        let names = shards.map(GroupName::family);
-        names.filter(|name| !self.declares(name))
+        cluster
+            .groups
+            .keys()
+            .filter(|&name| cluster.meta.as_ref() != Some(name))
+            .map(GroupName::family)
+            .filter(|name| !self.declares(name))
     }
 }

@@ -78,11 +78,12 @@ impl Files {
         if !self.marker().try_exists()? {
             return Ok(());
         }
-        // Each of these directories may be new.
-        let durable = self.durable();
-        let directories = durable.ancestors().take(3);
-        for directory in directories.filter(|it| !it.as_os_str().is_empty()) {
-            sync_directory(directory)?;
+
+        // The state's directory, its parent and the data directory may all be new.
+        for directory in self.durable().ancestors().take(3) {
+            if !directory.as_os_str().is_empty() {
+                sync_directory(directory)?;
+            }
         }
         fs::remove_file(self.marker())?;
         sync_directory(self.parent())
@@ -110,22 +111,26 @@ fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
 
 fn sync_directory(directory: &Path) -> io::Result<()> {
     // A directory can be synced only on systems that can open it as a file.
-    match cfg!(unix) {
-        true => with_reserve(|| File::open(directory))?.sync_all(),
-        false => Ok(()),
+    if cfg!(unix) {
+        with_reserve(|| File::open(directory))?.sync_all()?;
     }
+    Ok(())
 }
 
 /// Returns the size in bytes of the files under `directory`. A file that cannot be read, usually
 /// because it has just been deleted, counts as empty.
 pub(crate) fn size_of_files(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => size_of_files(&entry.path()),
-        Ok(metadata) => metadata.len(),
-        Err(_) => 0,
-    });
-    sizes.sum()
+    let Ok(entries) = fs::read_dir(directory) else {
+        return 0;
+    };
+    entries
+        .flatten()
+        .map(|entry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => size_of_files(&entry.path()),
+            Ok(metadata) => metadata.len(),
+            Err(_) => 0,
+        })
+        .sum()
 }
 
 #[cfg(test)]

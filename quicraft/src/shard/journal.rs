@@ -19,14 +19,23 @@ const PARTIAL: u8 = 2;
 /// The size up to which partial bookmarks may accumulate, however small the tables are.
 const PARTIAL_BYTES_MIN: usize = 64 << 10;
 
-/// The arguments of one call of [`Tables::respond`]: the log index and the time, the origin, and
-/// the response if the command was applied. These are tuples, so that no field names are stored.
+/// The arguments of one call of [`Tables::respond`], and the response if the command was applied. A
+/// step and its parts are tuples, so that no field names are stored.
 type Step = (
-    (u64, u64),
-    (u128, u64, u64, u64),
-    Option<(u128, u64, u64)>,
+    StoredPosition,
+    StoredSession,
+    Option<StoredRequest>,
     Option<Response>,
 );
+
+/// The log index and the time.
+type StoredPosition = (u64, u64);
+
+/// The three fields of a [`CommandId`], and [`Origin::oldest`].
+type StoredSession = (u128, u64, u64, u64);
+
+/// The three fields of a [`Request`].
+type StoredRequest = (u128, u64, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Journal {
@@ -38,22 +47,34 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Records a call of [`Tables::respond`], and the result of `apply` if that was called.
-    pub(super) fn record(&mut self, origin: Origin, at: (u64, u64), applied: Option<Response>) {
+    pub(super) fn record(
+        &mut self,
+        origin: Origin,
+        index: u64,
+        time: u64,
+        applied: Option<Response>,
+    ) {
         let Origin { id, oldest, .. } = origin;
         let session = (id.client, id.opened, id.sequence, oldest);
         // A replay must only repeat the decision, whichever limit has led to it.
         let bytes_max = if applied.is_some() { u64::MAX } else { 0 };
-        let request = origin.request.map(|it| (it.key, it.seconds, bytes_max));
-        self.steps.push((at, session, request, applied));
+        let request = origin
+            .request
+            .map(|request| (request.key, request.seconds, bytes_max));
+        self.steps.push(((index, time), session, request, applied));
     }
 
     /// Returns the bookmark for everything that has been recorded since the previous one.
     pub(super) fn bookmark(&mut self, tables: &Tables, position: &[u8]) -> io::Result<Bookmark> {
-        let (steps, is_complete) = (mem::take(&mut self.steps), self.allowance == 0);
-        let mut bytes = vec![if is_complete { COMPLETE } else { PARTIAL }];
+        let steps = mem::take(&mut self.steps);
+        let is_complete = self.allowance == 0;
+        let kind = if is_complete { COMPLETE } else { PARTIAL };
+
+        let mut bytes = vec![kind];
         write_section(encode(&Payload::concat(&[position]))?, &mut bytes)?;
         if is_complete {
-            tables.checkpoint()?(&mut bytes)?;
+            let write_tables = tables.checkpoint()?;
+            write_tables(&mut bytes)?;
             self.allowance = bytes.len().max(PARTIAL_BYTES_MIN);
         } else {
             write_section(encode(&(tables.header, steps))?, &mut bytes)?;
@@ -68,23 +89,14 @@ impl Journal {
 
 /// Returns the tables and the position that `bookmarks` end with, or `None` if there are none.
 pub(super) fn replay(bookmarks: &[Vec<u8>]) -> io::Result<Option<(Tables, Vec<u8>)>> {
-    let invalid = || io::Error::other("the bookmarks are incomplete or out of order");
-    let mut replayed = None::<(Tables, Vec<u8>)>;
+    let mut replayed: Option<(Tables, Vec<u8>)> = None;
     for bookmark in bookmarks {
         let (&kind, mut input) = bookmark.split_first().ok_or_else(invalid)?;
         let position: Payload = read_section(&mut input)?;
         let tables = match (kind, replayed) {
             (COMPLETE, _) => Tables::read(&mut input)?,
             (PARTIAL, Some((mut tables, _))) => {
-                let (header, steps): (Header, Vec<Step>) = read_section(&mut input)?;
-                for ((index, time), session, request, applied) in steps {
-                    if time < mem::replace(&mut tables.header.time, time) {
-                        return Err(invalid());
-                    }
-                    let origin = origin(session, request);
-                    tables.respond(origin, None, index, || applied.ok_or_else(invalid))?;
-                }
-                tables.header = header;
+                replay_partial(&mut tables, input)?;
                 tables
             }
             _ => return Err(invalid()),
@@ -94,7 +106,26 @@ pub(super) fn replay(bookmarks: &[Vec<u8>]) -> io::Result<Option<(Tables, Vec<u8
     Ok(replayed)
 }
 
-fn origin(session: (u128, u64, u64, u64), request: Option<(u128, u64, u64)>) -> Origin {
+/// Applies the header and the steps of a partial bookmark to `tables`.
+fn replay_partial(tables: &mut Tables, mut input: &[u8]) -> io::Result<()> {
+    let (header, steps): (Header, Vec<Step>) = read_section(&mut input)?;
+    for ((index, time), session, request, applied) in steps {
+        if time < tables.header.time {
+            return Err(invalid());
+        }
+        tables.header.time = time;
+        let origin = origin(session, request);
+        tables.respond(origin, None, index, || applied.ok_or_else(invalid))?;
+    }
+    tables.header = header;
+    Ok(())
+}
+
+fn invalid() -> io::Error {
+    io::Error::other("the bookmarks are incomplete or out of order")
+}
+
+fn origin(session: StoredSession, request: Option<StoredRequest>) -> Origin {
     let (client, opened, sequence, oldest) = session;
     Origin {
         id: CommandId {
@@ -144,7 +175,7 @@ mod tests {
             let (response, mut applied) = (Payload::concat(&[&index.to_le_bytes()]), None);
             let apply = || Ok(applied.insert(Response::Value(response)).clone());
             tables.respond(origin, ids_max, index, apply).unwrap();
-            journal.record(origin, (index, time), applied);
+            journal.record(origin, index, time, applied);
             if random % 4 != 0 {
                 continue;
             }

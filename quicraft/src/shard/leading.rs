@@ -55,7 +55,7 @@ impl<S> Shard<S> {
         mut work: impl FnMut(u64) -> F,
     ) -> Result<F::Output, Error> {
         loop {
-            let (token, deposed) = self.client.lead().await?;
+            let Leadership { token, deposed } = self.client.lead().await?;
             tokio::select! {
                 biased;
                 () = deposed => {}
@@ -65,8 +65,13 @@ impl<S> Shard<S> {
     }
 }
 
-/// A fencing token, and a future that completes when the leadership has ended.
-type Leadership<'a> = (u64, BoxFuture<'a, ()>);
+/// One term in which this node leads a shard.
+struct Leadership<'a> {
+    /// The term's fencing token.
+    token: u64,
+    /// A future that completes when the leadership has ended.
+    deposed: BoxFuture<'a, ()>,
+}
 
 impl Client {
     /// Waits until this node leads the shard.
@@ -79,7 +84,10 @@ impl Client {
                     () = self.slot().replaced(&replica) => continue,
                     elected = self.elected(&replica) => elected,
                 };
-                return Ok((token, self.deposed(replica, term).boxed()));
+                return Ok(Leadership {
+                    token,
+                    deposed: self.deposed(replica, term).boxed(),
+                });
             }
         }
         .boxed()
@@ -89,7 +97,8 @@ impl Client {
     async fn elected(&self, replica: &Replica) -> (u64, u64) {
         loop {
             if let Some(term) = replica.group.leadership_change(None).await {
-                let (active, deadline) = (self.active_release(), Instant::now() + TIMEOUT);
+                let active = self.active_release();
+                let deadline = Instant::now() + TIMEOUT;
                 // If another leader has committed the marker, its own token may be lower.
                 if let Ok(marker) = commit_marker(&replica.group, active, deadline).await
                     && marker.log_id.leader_id.term() == term

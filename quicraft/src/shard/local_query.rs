@@ -43,9 +43,11 @@ type Run = fn(&GroupState, &[u8]) -> Option<Encoded>;
 
 fn run_encoded<S: Queryable>(state: &GroupState, query: &[u8]) -> Option<Encoded> {
     let query = decode(query).ok()?;
+
     let began = Instant::now();
     let output = state.get::<S>()?.query(&query);
     let query_time = began.elapsed();
+
     let output = encode_response(&output).ok()?;
     let encoding_time = began.elapsed().saturating_sub(query_time);
     let is_costly = EncodingCost::is_costly(encoding_time, query_time);
@@ -63,9 +65,10 @@ impl<S: Queryable> Shard<S> {
         in_place_until: Instant,
     ) -> Result<S::Output, Error> {
         if S::is_quick(query) {
-            let run = |state: &GroupState, _| Some(state.get::<S>()?.query(query));
+            let run = |state: &GroupState, _index| state.get::<S>().map(|state| state.query(query));
             return self.inspect(replica, deadline, run).await;
         }
+
         if self.client.runtime().runtime_flavor() == RuntimeFlavor::MultiThread {
             if replica.encoding_cost.is_too_high()
                 && Instant::now() < in_place_until
@@ -73,17 +76,20 @@ impl<S: Queryable> Shard<S> {
             {
                 return Ok(output);
             }
-            let encoded = encode_command(query, usize::MAX).ok();
-            if let Some(query) = encoded
-                && let Some(output) = self
+
+            // If the query or its output cannot be encoded, the query runs in place after all.
+            let encoded_query = encode_command(query, usize::MAX).ok();
+            if let Some(encoded_query) = encoded_query
+                && let Some(encoded_output) = self
                     .client
-                    .query_on_thread(replica, query, run_encoded::<S>, deadline)
+                    .query_on_thread(replica, encoded_query, run_encoded::<S>, deadline)
                     .await?
-                && let Some(output) = decode_output(&output)
+                && let Some(output) = decode_output(&encoded_output)
             {
                 return Ok(output);
             }
         }
+
         // A semaphore would give its permit to a caller that may have stopped polling, so this retries.
         loop {
             if let Some(output) = self.try_in_place(replica, query, deadline).await? {
@@ -103,10 +109,13 @@ impl<S: Queryable> Shard<S> {
         query: &S::Query,
         deadline: Instant,
     ) -> Result<Option<S::Output>, Error> {
-        let run = |state: &GroupState, _| {
+        let run = |state: &GroupState, _index| {
             let state = state.get::<S>()?;
-            let permit = replica.encoding_cost.try_in_place();
-            Some(permit.map(|_permit| shield(|| state.query(query))))
+            let output = replica
+                .encoding_cost
+                .try_in_place()
+                .map(|_permit| shield(|| state.query(query)));
+            Some(output)
         };
         self.inspect(replica, deadline, run).await
     }
@@ -121,6 +130,8 @@ fn decode_output<T: DeserializeOwned>(output: &[u8]) -> Option<T> {
 }
 
 impl Client {
+    /// Runs an encoded query on another thread, and records the cost of the encoding. Returns the encoded
+    /// output, or `None` if `run` does.
     fn query_on_thread<'a>(
         &'a self,
         replica: &'a Replica,

@@ -114,9 +114,15 @@ impl<'a> Observed<'a> {
         mut self,
         request: Pin<&mut impl Future<Output = Result<T, Error>>>,
     ) -> Result<T, Error> {
-        let traced = self.trace.scope(request);
-        let result = traced.instrument(self.span.clone()).await;
-        self.outcome = result.as_ref().map_or_else(failure_label, |_| "done");
+        let result = self
+            .trace
+            .scope(request)
+            .instrument(self.span.clone())
+            .await;
+        self.outcome = match &result {
+            Ok(_) => "done",
+            Err(error) => failure_label(error),
+        };
         result
     }
 }

@@ -51,29 +51,43 @@ impl Pace {
 
     /// Returns the pace at an entry that was stamped with `reading`.
     pub(super) fn advance(self, reading: Reading) -> Self {
+        let is_same_clock = reading.clock_id == self.clock_id;
         // A leader's commands may reach its log in another order than they were stamped.
-        let since = match reading.clock_id == self.clock_id {
-            true if reading.uptime < self.uptime => return self,
-            true => self.uptime,
-            false => reading.uptime,
+        if is_same_clock && reading.uptime < self.uptime {
+            return self;
+        }
+
+        // The monotonic clock of a new leader has counted nothing yet.
+        let since = if is_same_clock {
+            self.uptime
+        } else {
+            reading.uptime
         };
         let counted = reading.uptime - since;
         let steady = self.time.saturating_add(counted);
-        let latest = match reading.is_agreed {
-            true => reading.time.saturating_add(reading.uncertainty),
-            false => u64::MAX,
+        let latest = if reading.is_agreed {
+            reading.time.saturating_add(reading.uncertainty)
+        } else {
+            u64::MAX
         };
+
         let time = if self.time == 0 {
             reading.time
         } else if reading.is_agreed {
             // Dividing the difference would always give 0 on a busy shard.
             let slack = reading.uptime / SLEW - since / SLEW;
             let shown = reading.time.saturating_sub(self.latest);
-            let fastest = counted
-                .saturating_add(slack)
-                .max(shown.saturating_add(shown / SLEW));
+
+            // Each of the two proofs of real time allows a step, and the longer one applies.
+            let step_by_uptime = counted.saturating_add(slack);
+            let step_by_cluster_clock = shown.saturating_add(shown / SLEW);
+            let slowest = steady - slack;
+            let fastest = self
+                .time
+                .saturating_add(step_by_uptime.max(step_by_cluster_clock));
+
             let desired = steady.clamp(reading.time, latest);
-            desired.clamp(steady - slack, self.time.saturating_add(fastest))
+            desired.clamp(slowest, fastest)
         } else {
             steady
         };

@@ -38,7 +38,8 @@ impl Payload {
 
     /// Copies `parts` into one byte string, unless that needs an allocation.
     pub(crate) fn inline(parts: &[&[u8]]) -> Option<Self> {
-        let (mut bytes, mut end) = ([0; INLINE_BYTES], 0);
+        let mut bytes = [0; INLINE_BYTES];
+        let mut end = 0;
         for part in parts {
             bytes.get_mut(end..end + part.len())?.copy_from_slice(part);
             end += part.len();

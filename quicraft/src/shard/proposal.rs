@@ -92,8 +92,10 @@ impl<S: StreamingStateMachine> Proposal<S> {
         let result = match &self.result {
             Some(result) => result.clone(),
             None => {
-                let (client, progress) = (&self.shard.client, &mut self.progress);
-                client.propose(&self.command, progress).await
+                self.shard
+                    .client
+                    .propose(&self.command, &mut self.progress)
+                    .await
             }
         };
         if matches!(self.progress, Progress::Finished) {

@@ -53,12 +53,16 @@ pub(super) struct ActiveRelease {
 
 impl ActiveRelease {
     pub(super) fn get(&self, manager: &RaftManager) -> Active {
-        let (release, is_paced) = (manager.transport().release(), true);
+        let own_release = manager.transport().release();
         if self.is_own.load(Ordering::Relaxed) {
-            return Active { release, is_paced };
+            return Active {
+                release: own_release,
+                is_paced: true,
+            };
         }
+
         let active = Active::of(manager);
-        if active.release == release && active.is_paced {
+        if active.release == own_release && active.is_paced {
             self.is_own.store(true, Ordering::Relaxed);
         }
         active
@@ -84,14 +88,13 @@ pub(super) async fn commit_markers(
     manager: &RaftManager,
     applied: &AtomicU64,
 ) {
-    let (me, mut active) = (
-        manager.transport().node_id().get(),
-        manager.watch_active_release(),
-    );
-    let is_newer = |&release: &u64| release > applied.load(Ordering::Acquire);
-    while active.wait_for(is_newer).await.is_ok() {
+    let me = manager.transport().node_id().get();
+    let mut active_release = manager.watch_active_release();
+    let is_newer = |release: &u64| *release > applied.load(Ordering::Acquire);
+    while active_release.wait_for(is_newer).await.is_ok() {
         if group.status().leader == Some(me) {
-            let (active, deadline) = (Active::of(manager), Instant::now() + TIMEOUT);
+            let active = Active::of(manager);
+            let deadline = Instant::now() + TIMEOUT;
             // Boxed, because an idle shard would otherwise hold this large future.
             drop(Box::pin(commit_marker(group, active, deadline)).await);
         }

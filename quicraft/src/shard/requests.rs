@@ -39,6 +39,7 @@ impl Usage {
 pub(super) struct Requests {
     /// The time at which each response expires, and the response.
     responses: BTreeMap<u128, (u64, Response)>,
+    /// The same times with their keys, in the order in which the responses expire.
     #[serde(skip)]
     expiries: BTreeSet<(u64, u128)>,
     #[serde(skip)]
@@ -54,8 +55,11 @@ struct Stored {
 impl From<Stored> for Requests {
     fn from(Stored { responses }: Stored) -> Self {
         Self {
-            expiries: responses.iter().map(|(&key, it)| (it.0, key)).collect(),
-            bytes: responses.values().map(|it| cost(&it.1)).sum(),
+            expiries: responses
+                .iter()
+                .map(|(&key, &(expires, _))| (expires, key))
+                .collect(),
+            bytes: responses.values().map(|(_, response)| cost(response)).sum(),
             responses,
         }
     }
@@ -76,8 +80,10 @@ impl Requests {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        let (ids, bytes) = (self.responses.len() as u64, self.bytes);
-        Usage { ids, bytes }
+        Usage {
+            ids: self.responses.len() as u64,
+            bytes: self.bytes,
+        }
     }
 
     /// Returns the IDs and the times at which they expire.
@@ -91,7 +97,9 @@ impl Requests {
             && expires <= time
         {
             self.expiries.pop_first();
-            self.bytes -= self.responses.remove(&key).map_or(0, |it| cost(&it.1));
+            if let Some((_, response)) = self.responses.remove(&key) {
+                self.bytes -= cost(&response);
+            }
         }
     }
 
@@ -110,12 +118,19 @@ impl Requests {
         if let Some((_, response)) = self.responses.get(&request.key) {
             return Ok(response.clone());
         }
-        let Usage { ids, bytes } = self.usage();
-        if ids_max.map_or(bytes >= request.bytes_max, |ids_max| ids >= ids_max) {
+
+        let usage = self.usage();
+        let is_full = match ids_max {
+            Some(ids_max) => usage.ids >= ids_max,
+            None => usage.bytes >= request.bytes_max,
+        };
+        if is_full {
             return Ok(Response::TooManyIds);
         }
+
         let response = apply()?;
-        let expires = time.saturating_add(request.seconds.saturating_mul(MICROS_PER_SECOND));
+        let retention = request.seconds.saturating_mul(MICROS_PER_SECOND);
+        let expires = time.saturating_add(retention);
         self.bytes += cost(&response);
         self.expiries.insert((expires, request.key));
         self.responses
@@ -160,7 +175,10 @@ mod tests {
             ids: 3,
             bytes: 1_000,
         };
-        assert_eq!([0, 1_000, 1_001].map(|it| usage.ids_in(it)), [0, 3, 4]);
+        assert_eq!(
+            [0, 1_000, 1_001].map(|bytes_max| usage.ids_in(bytes_max)),
+            [0, 3, 4]
+        );
         assert_eq!(Usage::default().ids_in(2 * ID_BYTES), 2);
     }
 

@@ -74,13 +74,16 @@ impl Retained {
     /// Records a response of `bytes` bytes to the command `id`.
     pub(super) fn insert(&mut self, id: CommandId, bytes: usize, now: Instant) {
         self.latest = self.latest.max(Some(id));
+        if id.sequence < self.acknowledged {
+            return;
+        }
+
         let response = Response {
             bytes,
             arrived: now,
         };
-        if id.sequence >= self.acknowledged
-            && self.responses.insert(id.sequence, response).is_none()
-        {
+        let previous = self.responses.insert(id.sequence, response);
+        if previous.is_none() {
             self.bytes += bytes;
         }
     }
@@ -90,23 +93,27 @@ impl Retained {
         let Some((&first_sequence, first)) = self.responses.first_key_value() else {
             return Step::None;
         };
-        let last_bytes = self
-            .responses
-            .values()
-            .next_back()
-            .map_or(0, |last| last.bytes);
+
         match in_flight {
-            // A lone client's next command releases the last response at no cost.
-            None if self.bytes - last_bytes >= WORTH_RELEASING_BYTES => Step::Release,
-            Some(oldest)
-                if oldest < first_sequence
-                    && self.bytes > HELD_BACK_BYTES_MAX
-                    && now - first.arrived > HELD_BACK_GRACE =>
-            {
-                Step::Replace
+            None => {
+                // A lone client's next command releases the last response at no cost.
+                let last_bytes = self
+                    .responses
+                    .last_key_value()
+                    .map_or(0, |(_, last)| last.bytes);
+                if self.bytes - last_bytes >= WORTH_RELEASING_BYTES {
+                    return Step::Release;
+                }
             }
-            _ => Step::None,
+            Some(oldest) => {
+                let holds_back_too_much =
+                    oldest < first_sequence && self.bytes > HELD_BACK_BYTES_MAX;
+                if holds_back_too_much && now - first.arrived > HELD_BACK_GRACE {
+                    return Step::Replace;
+                }
+            }
         }
+        Step::None
     }
 }
 

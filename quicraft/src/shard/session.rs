@@ -69,19 +69,23 @@ impl Session {
         bytes: usize,
     ) -> bool {
         let is_large = bytes > INLINE_BYTES;
-        let is_counted = is_large || self.has_retained.load(Ordering::Relaxed);
-        let Some(Opened { client, .. }) = self.opened.get().filter(|_| is_counted) else {
+        if !is_large && !self.has_retained.load(Ordering::Relaxed) {
+            return true;
+        }
+        let Some(Opened { client, .. }) = self.opened.get() else {
             return true;
         };
+
         let now = Instant::now();
         let mut retained = self.retained();
         retained.acknowledge(origin.oldest);
         if is_large {
             retained.insert(origin.id, bytes, now);
         }
+
         let step = retained.step(client.oldest_in_flight(), now);
         if step == Step::Release
-            && let Some(origin) = self.release(&retained)
+            && let Some(origin) = self.releasing_origin(&retained)
         {
             retained.acknowledge(origin.oldest);
             detach(runtime, Arc::clone(self).send_release(origin));
@@ -93,7 +97,7 @@ impl Session {
 
     /// Returns the origin of a command that acknowledges the `retained` responses, and that the shard never
     /// applies.
-    fn release(&self, retained: &Retained) -> Option<Origin> {
+    fn releasing_origin(&self, retained: &Retained) -> Option<Origin> {
         let Opened { client, node, .. } = self.opened.get()?;
         let cluster = node.upgrade()?.manager().cluster_state().ok()?;
         if has_time(&cluster) {
@@ -104,6 +108,7 @@ impl Session {
                 request: Some(Request::ALWAYS_REFUSED),
             });
         }
+
         // Entries in format 1 have no request IDs. A repeated command ID is not applied either, unless a
         // repair has lost the original, and such a cluster has no repairs.
         let id = retained.latest()?;
@@ -116,12 +121,9 @@ impl Session {
 
     async fn send_release(self: Arc<Self>, origin: Origin) {
         if let Some(Opened { client, .. }) = self.opened.get() {
+            let deadline = Instant::now() + TIMEOUT;
             // After a failure, the responses are released by the next command or with the session.
-            drop(
-                client
-                    .send(Instant::now() + TIMEOUT, empty_command(origin))
-                    .await,
-            );
+            drop(client.send(deadline, empty_command(origin)).await);
         }
     }
 }
@@ -142,9 +144,11 @@ impl Drop for Session {
         let Ok(group) = node.manager().placed::<Types>(client.group()) else {
             return;
         };
-        let Some(command) = self.release(&self.retained()).map(empty_command) else {
+        let Some(origin) = self.releasing_origin(&self.retained()) else {
             return;
         };
+
+        let command = empty_command(origin);
         detach(node.manager().transport().runtime(), async move {
             let options = RequestOptions::until(Instant::now() + TIMEOUT).idempotent();
             drop(group.propose(command, options).await);

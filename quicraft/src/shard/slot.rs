@@ -41,9 +41,9 @@ impl Replica {
     pub(crate) async fn stored(&self, release: u64) {
         let is_stored = |metrics: &openraft::RaftMetrics<Types>| {
             let has_switched = self.published.latest().header.release >= release;
-            let covered = metrics.snapshot.as_ref().map_or(0, |it| it.index);
-            has_switched && covered >= *self.published.upgraded_at.borrow()
-                || self.machine.snapshot_error().is_some()
+            let covered = metrics.snapshot.as_ref().map_or(0, |log_id| log_id.index);
+            let has_snapshot = has_switched && covered >= *self.published.upgraded_at.borrow();
+            has_snapshot || self.machine.snapshot_error().is_some()
         };
         // A replica that has stopped reports that by itself.
         drop(self.group.raft().wait(None).metrics(is_stored, "").await);
@@ -121,9 +121,12 @@ impl Slot {
 
     /// Waits until `replica` is no longer the running one.
     pub(crate) async fn replaced(&self, replica: &Arc<Replica>) {
-        let is_current = |it: &Local| matches!(it, Local::Running(it) if Arc::ptr_eq(it, replica));
+        let is_replaced = |local: &Local| match local {
+            Local::Running(current) => !Arc::ptr_eq(current, replica),
+            Local::Absent | Local::Ended(_) => true,
+        };
         // The sender belongs to `self`, so the channel cannot close.
-        drop(self.changes().wait_for(|it| !is_current(it)).await);
+        drop(self.changes().wait_for(is_replaced).await);
     }
 
     /// Removes the replica, whose Raft must have stopped, and closes its files.
@@ -138,13 +141,14 @@ impl Slot {
     /// Changes the state, unless the shard has stopped.
     pub(crate) fn set(&self, mut local: Local) {
         self.local.send_if_modified(|current| {
-            let is_changed = !matches!(current, Local::Ended(_));
-            if is_changed {
-                // The old replica is dropped after the lock has been released.
-                std::mem::swap(current, &mut local);
+            if matches!(current, Local::Ended(_)) {
+                return false;
             }
-            is_changed
+            // The old replica is dropped after the lock has been released.
+            std::mem::swap(current, &mut local);
+            true
         });
+
         // A session is tied to the replica, or to the absence of one.
         self.discard_session(&self.session());
         self.subscriber.reset();

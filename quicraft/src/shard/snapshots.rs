@@ -25,7 +25,8 @@ use super::state::ShardMachine;
 const SHRINK_BYTES_MIN: u64 = 1 << 20;
 
 /// The first and the longest pause before a failed snapshot is attempted again.
-const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The number of snapshots that are taken concurrently when all shards need one, after a release
 /// switch and during a shutdown. The storage also limits the memory that they use.
@@ -101,12 +102,17 @@ impl Schedule<'_> {
     /// snapshot. The cost of snapshots is then proportional to the writes, whatever the size of the
     /// state. A snapshot that is being copied stays longer, so that the copy can resume.
     async fn limit_log(&self) -> Option<()> {
-        let (mut applied_bytes, mut covered) = (self.applied_bytes.clone(), 0);
+        let mut applied_bytes = self.applied_bytes.clone();
+        let mut covered = 0;
         loop {
             applied_bytes.changed().await.ok()?;
             let applied = *applied_bytes.borrow_and_update();
-            let (copies, usual) = (self.machine.copies(), self.machine.snapshot_bytes());
-            if applied - covered >= copies.log_limit(usual, self.held_bytes_max) {
+            let usual_limit = self.machine.snapshot_bytes();
+            let limit = self
+                .machine
+                .copies()
+                .log_limit(usual_limit, self.held_bytes_max);
+            if applied - covered >= limit {
                 covered = applied;
                 self.trigger().await?;
             }
@@ -138,7 +144,7 @@ impl Schedule<'_> {
             }
             // openraft ignores a trigger while it builds an earlier snapshot.
             self.trigger().await?;
-            if let Ok(changed) = timeout(RETRY_PAUSES.0, snapshots.changed()).await {
+            if let Ok(changed) = timeout(RETRY_PAUSE_MIN, snapshots.changed()).await {
                 changed.ok()?;
             }
         }
@@ -147,14 +153,17 @@ impl Schedule<'_> {
 
     /// Triggers a snapshot whenever it would be much smaller than the snapshot and log it replaces.
     async fn release_space(&self, measuring: &Semaphore) -> Option<()> {
-        let (disk, mut applies) = (self.log.disk(), self.raft.watch_apply_progress());
+        let disk = self.log.disk();
+        let mut applies = self.raft.watch_apply_progress();
         loop {
             tokio::select! {
                 biased;
                 () = disk.wait_until_low() => sleep(Urgency::LOW_DISK.delay).await,
                 () = sleep(Urgency::NORMAL.delay) => {}
             }
-            let (was_low, applied) = (disk.is_low(), applies.get());
+
+            let was_low = disk.is_low();
+            let applied = applies.get();
             // The file of a durable state is being sent, and is deleted afterwards.
             let is_large = !self.is_durable && self.machine.snapshot_bytes() >= SHRINK_BYTES_MIN;
             if !was_low && is_large && self.machine.copies().is_active() {
@@ -167,6 +176,8 @@ impl Schedule<'_> {
                     continue;
                 }
             }
+
+            // Another measurement is pointless until the state has changed or the disk has become low.
             while applies.get() == applied {
                 tokio::select! {
                     biased;
@@ -188,7 +199,9 @@ impl Schedule<'_> {
         if uncovered.is_empty() {
             return Some(false);
         }
-        let (disk, began) = (self.log.disk(), Instant::now());
+
+        let disk = self.log.disk();
+        let began = Instant::now();
         let is_low = disk.is_low();
         let urgency = if is_low {
             Urgency::LOW_DISK
@@ -201,6 +214,8 @@ impl Schedule<'_> {
         if is_worthwhile {
             self.trigger().await?;
         }
+
+        // The permit is held during the pause, which therefore applies to the whole node.
         tokio::select! {
             biased;
             () = disk.wait_until_low(), if !is_low => {}
@@ -217,11 +232,12 @@ impl Schedule<'_> {
             if self.machine.snapshot_error().is_none() {
                 failure.await;
             }
-            let (mut pause, longest) = RETRY_PAUSES;
+
+            let mut pause = RETRY_PAUSE_MIN;
             sleep(pause).await;
             while self.machine.snapshot_error().is_some() {
                 self.trigger().await?;
-                pause = longest.min(2 * pause);
+                pause = RETRY_PAUSE_MAX.min(2 * pause);
                 sleep(pause).await;
             }
         }
@@ -235,22 +251,26 @@ impl Schedule<'_> {
 /// another way, replaying them would undo their acknowledged results on all nodes alike, which no
 /// comparison could detect.
 pub(crate) async fn take_final_snapshots(replicas: Vec<Arc<Replica>>) {
-    let take = |replica: Arc<Replica>| async move {
-        let covered = replica
-            .group
-            .raft()
-            .metrics()
-            .borrow_watched()
-            .snapshot
-            .index();
-        let mut machine = replica.machine.clone();
-        let has_changed = machine.read(|state| state.has_changed_since(covered)).await;
-        if has_changed.unwrap_or(false) || machine.has_lost_snapshot().await {
-            // A failure is logged, and the log still has the commands.
-            drop(machine.build_snapshot().await);
-        }
-    };
     stream::iter(replicas)
-        .for_each_concurrent(CONCURRENT_SNAPSHOTS_MAX, take)
+        .for_each_concurrent(CONCURRENT_SNAPSHOTS_MAX, take_final_snapshot)
         .await;
+}
+
+async fn take_final_snapshot(replica: Arc<Replica>) {
+    let covered = replica
+        .group
+        .raft()
+        .metrics()
+        .borrow_watched()
+        .snapshot
+        .index();
+    let mut machine = replica.machine.clone();
+    let has_changed = machine
+        .read(|state| state.has_changed_since(covered))
+        .await
+        .unwrap_or(false);
+    if has_changed || machine.has_lost_snapshot().await {
+        // A failure is logged, and the log still has the commands.
+        drop(machine.build_snapshot().await);
+    }
 }

@@ -38,12 +38,15 @@ pub(super) struct Supervisor {
 impl Supervisor {
     /// Works until the replica's Raft stops, and reports the cause if that is a failure.
     pub(super) async fn run(self) {
-        let (raft, machine) = (self.group.raft(), &self.machine);
+        let raft = self.group.raft();
+        let machine = &self.machine;
         tokio::select! {
             _ = machine.failed() => {}
             () = self.group.stopped() => {}
+            // Even if the work ends, only the two branches above end the supervision.
             () = self.work().then(|()| pending()) => {}
         }
+
         let state = raft.metrics().borrow_watched().running_state.clone();
         let source: FactoryError = match (machine.failure(), state) {
             (Some(error), _) => error.clone().into(),
@@ -54,13 +57,17 @@ impl Supervisor {
             },
             // A failure of the log is reported once, for the whole node.
             (None, _) if self.host.storage.log().failed().now_or_never().is_some() => return,
+            (None, Err(fatal)) => fatal.into(),
             // A Raft that panics does not record its state.
-            (None, state) => state.err().unwrap_or(Fatal::Panicked).into(),
+            (None, Ok(())) => Fatal::<Types>::Panicked.into(),
         };
-        let shard = self.slot.name.clone();
+
+        let problem = Problem::ShardFailed {
+            shard: self.slot.name.clone(),
+            source,
+        };
         // This aborts the current task, so the files are closed by another one.
-        self.host
-            .fail(&self.slot, Problem::ShardFailed { shard, source }.into());
+        self.host.fail(&self.slot, problem.into());
         tokio::spawn(async move { self.machine.close().await });
     }
 
@@ -68,19 +75,19 @@ impl Supervisor {
     async fn adopt_proposals(&self, me: u64) {
         let is_arriving = |cluster: &MetaState| cluster.is_arriving(&self.slot.name, me);
         if is_arriving(&self.host.meta.state()) {
-            drop(
-                self.host
-                    .meta
-                    .changes()
-                    .wait_for(|it| !is_arriving(it))
-                    .await,
-            );
+            let mut changes = self.host.meta.changes();
+            drop(changes.wait_for(|cluster| !is_arriving(cluster)).await);
         }
         self.slot.discard_remote_session();
     }
 
     async fn work(&self) {
-        let (group, manager, published) = (&self.group, &self.manager, &self.published);
+        let Self {
+            group,
+            manager,
+            published,
+            ..
+        } = self;
         let snapshots = Schedule {
             id: group.id(),
             raft: group.raft(),

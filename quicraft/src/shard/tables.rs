@@ -61,22 +61,27 @@ impl Header {
                 if is_restore {
                     pace.time = pace.time.max(reading.time);
                 }
-                self.pace.insert(pace).time
+                self.pace = Some(pace);
+                pace.time
             }
             Time::Plain(time) if self.pace.is_none() => time.get(),
             // A new leader may not have known yet that the shard has moved on to format 3.
             Time::Plain(_) | Time::None => 0,
         };
+
         self.tick();
         self.time = self.time.max(time);
         if is_restore {
-            (self.cluster, self.restored_at) = (stamp.cluster, self.time);
+            self.cluster = stamp.cluster;
+            self.restored_at = self.time;
         }
     }
 
     /// Moves the time forward by a microsecond, if the shard has a time.
     pub(super) fn tick(&mut self) {
-        self.time = self.time.saturating_add(u64::from(self.time != 0));
+        if self.time != 0 {
+            self.time = self.time.saturating_add(1);
+        }
     }
 
     /// Returns the pace from which the next entry in format 3 continues.
@@ -110,8 +115,10 @@ impl Tables {
         index: u64,
         apply: impl FnOnce() -> io::Result<Response>,
     ) -> io::Result<Response> {
-        let (id, time) = (origin.id, self.header.time);
+        let id = origin.id;
+        let time = self.header.time;
         self.requests.expire(time);
+
         let response = match self.sessions.judge(id, index) {
             Delivery::Fresh => {
                 let response = match origin.request {
@@ -146,25 +153,34 @@ impl Tables {
             has_requests,
             ..self.header
         };
-        let requests = has_requests.then(|| encode(&self.requests)).transpose()?;
+        let requests = if has_requests {
+            Some(encode(&self.requests)?)
+        } else {
+            None
+        };
         let sessions = encode(&self.sessions)?;
+
         Ok(Box::new(move |output: &mut dyn Write| {
             // Without a header, nodes that only know format 1 can still load the snapshot.
             if header != Header::default() {
                 output.write_all(&HAS_HEADER.to_le_bytes())?;
                 write_section(encode(&header)?, output)?;
             }
-            requests.map_or(Ok(()), |requests| write_section(requests, output))?;
+            if let Some(requests) = requests {
+                write_section(requests, output)?;
+            }
             write_section(sessions, output)
         }))
     }
 
     pub(super) fn read(input: &mut dyn Read) -> io::Result<Self> {
-        let (mut length, mut header) = (read_length(input)?, Header::default());
+        let mut header = Header::default();
         let mut requests = Requests::default();
+        let mut length = read_length(input)?;
         if length == HAS_HEADER {
             header = read_section(input)?;
-            if std::mem::take(&mut header.has_requests) {
+            if header.has_requests {
+                header.has_requests = false;
                 requests = read_section(input)?;
             }
             length = read_length(input)?;
@@ -191,7 +207,8 @@ pub(super) fn write_section<T: Serialize + DeserializeOwned>(
 }
 
 pub(super) fn read_section<T: Serialize + DeserializeOwned>(input: &mut dyn Read) -> io::Result<T> {
-    read_value(read_length(input)?, input)
+    let length = read_length(input)?;
+    read_value(length, input)
 }
 
 fn read_length(input: &mut dyn Read) -> io::Result<u64> {

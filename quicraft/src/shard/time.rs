@@ -25,7 +25,7 @@ pub(super) const fn has_time(cluster: &MetaState) -> bool {
 
 /// Returns whether a cluster that has switched to `protocol` writes format 3.
 pub(super) fn is_paced(protocol: Option<u16>) -> bool {
-    protocol >= Some(PACED_SINCE)
+    protocol.is_some_and(|version| version >= PACED_SINCE)
 }
 
 /// Returns a number that changes whenever a shard may have lost commands, or 0 if that has never
@@ -35,9 +35,14 @@ pub(super) fn era_of(cluster: &MetaState, group: GroupId) -> u64 {
     if repair.is_none() && !cluster.is_restored {
         return 0;
     }
-    let [_, _, _, _, _, _, _, _, short_id @ ..] = cluster.uid.to_be_bytes();
-    let repair = repair.map_or(0, |it| it.operation);
-    u64::from_be_bytes(short_id).wrapping_add(repair).max(1)
+
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the short ID is the low half"
+    )]
+    let short_id = cluster.uid as u64;
+    let repair_id = repair.map_or(0, |repair| repair.operation);
+    short_id.wrapping_add(repair_id).max(1)
 }
 
 fn micros_in(duration: Duration) -> u64 {
@@ -85,7 +90,7 @@ impl ShardClock {
     /// Returns whether the shard's time was last set by another leader, or before a restart.
     pub(super) fn is_inherited(&self) -> bool {
         let pace = self.state.latest().header.pace;
-        pace.is_some_and(|it| it.clock_id != self.clock_id)
+        pace.is_some_and(|pace| pace.clock_id != self.clock_id)
     }
 
     /// Returns the time that a command would get if it was stamped with `reading`.
@@ -102,18 +107,23 @@ impl ShardClock {
         let latest = self.state.latest();
         let elapsed = micros_in(latest.at.elapsed());
         let steady = latest.header.time.saturating_add(elapsed - elapsed / SLEW);
-        NonZeroU64::new(micros_of(now).max(steady).min(TIME_MAX)).unwrap_or(NonZeroU64::MIN)
+        let time = micros_of(now).max(steady).min(TIME_MAX);
+        NonZeroU64::new(time).unwrap_or(NonZeroU64::MIN)
     }
 
     fn stamp(&self, parts: Parts<'_>, time: Time) -> Command {
-        let (latest, era) = (self.state.latest(), era_of(&self.meta.state(), self.group));
-        // After a restart, the cluster state may not have reached the shard's latest repair yet.
-        let is_recorded = latest.header.cluster.wrapping_sub(era) <= u64::from(u32::MAX);
+        let latest = self.state.latest();
+        let era = era_of(&self.meta.state(), self.group);
+        // After a restart, the cluster state may not have reached the shard's latest repair yet. The
+        // recorded era is then slightly ahead, whereas that of another cluster is far away.
+        let recorded_lead = latest.header.cluster.wrapping_sub(era);
+        let is_recorded = recorded_lead <= u64::from(u32::MAX);
+
         let request = parts.origin.request;
         let stamp = Stamp {
             time,
             cluster: if is_recorded { 0 } else { era },
-            ids_max: request.map(|it| latest.requests.ids_in(it.bytes_max)),
+            ids_max: request.map(|request| latest.requests.ids_in(request.bytes_max)),
         };
         Command::new(Parts { stamp, ..parts })
     }
@@ -144,8 +154,10 @@ impl Stamper<Command> for ShardStamper {
 
     fn stamp(&self, command: Command, now: SystemTime) -> Command {
         let time = Time::Plain(self.0.plain_time(now));
-        let stamped = command.parts().map(|parts| self.0.stamp(parts, time));
-        stamped.unwrap_or(command)
+        match command.parts() {
+            Some(parts) => self.0.stamp(parts, time),
+            None => command,
+        }
     }
 
     fn stamp_reading(&self, command: Command, reading: ClockReading) -> Command {

@@ -48,6 +48,7 @@ impl Timers<'_> {
             self.group.leadership_change(None).await;
             return;
         };
+
         if !self.clock.is_running() {
             tracing::warn!(
                 target: "quicraft::node",
@@ -55,25 +56,30 @@ impl Timers<'_> {
                 "timers cannot fire until the cluster has switched to a release; upgrade all nodes, \
                  and call activate_release"
             );
-            drop(self.meta.changes().wait_for(|it| has_time(it)).await);
+            let mut changes = self.meta.changes();
+            drop(changes.wait_for(|cluster| has_time(cluster)).await);
             return;
         }
+
         let corrected = self.manager.clock().corrected();
         let Some(due) = *self.due.borrow_and_update() else {
             return;
         };
         // A stamp without a majority cannot prove how long the shard has been stopped, and would
         // leave its time behind. Only a command is worth that.
-        let reading = self.manager.clock().read();
-        let reading = reading.filter(|it| it.is_agreed || !self.clock.is_inherited());
-        let wait = match reading.map(|it| due.saturating_sub(self.clock.at(it))) {
-            None => CLOCK_POLL_INTERVAL,
-            // This node's monotonic clock counts only from its first stamp.
-            Some(left) if left == 0 || self.clock.is_inherited() => {
-                return Box::pin(self.fire()).await;
+        let wait = match self.manager.clock().read() {
+            Some(reading) if reading.is_agreed || !self.clock.is_inherited() => {
+                let left = due.saturating_sub(self.clock.at(reading));
+                // This node's monotonic clock counts only from its first stamp.
+                if left == 0 || self.clock.is_inherited() {
+                    Box::pin(self.fire()).await;
+                    return;
+                }
+                Duration::from_micros(left - left / SLEW).min(WAIT_MAX)
             }
-            Some(left) => Duration::from_micros(left - left / SLEW).min(WAIT_MAX),
+            _ => CLOCK_POLL_INTERVAL,
         };
+
         tokio::select! {
             biased;
             () = sleep(wait) => {}
@@ -84,7 +90,8 @@ impl Timers<'_> {
     }
 
     async fn fire(&self) {
-        let committed = commit_marker(self.group, Active::NONE, Instant::now() + TIMEOUT).await;
+        let deadline = Instant::now() + TIMEOUT;
+        let committed = commit_marker(self.group, Active::NONE, deadline).await;
         if committed.is_err() {
             sleep(RETRY_PAUSE).await;
         }

@@ -35,18 +35,22 @@ impl TryFrom<Response> for MetaReply {
 }
 
 /// Encodes the contents of [`Command::Meta`].
-pub(super) fn serialize<S: Serializer>(command: &MetaCommand, into: S) -> Result<S::Ok, S::Error> {
-    let captured = command.to_captured(into.is_human_readable());
-    captured
-        .map_err(|error| ser::Error::custom(error.in_full()))
-        .and_then(|it| it.serialize(into))
+pub(super) fn serialize<S: Serializer>(
+    command: &MetaCommand,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    match command.to_captured(serializer.is_human_readable()) {
+        Ok(captured) => captured.serialize(serializer),
+        Err(error) => Err(ser::Error::custom(error.in_full())),
+    }
 }
 
 impl<'de> Deserialize<'de> for Command {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match deserializer.is_human_readable() {
-            true => deserializer.deserialize_any(CommandVisitor),
-            false => through_captured(deserializer, positional_command),
+        if deserializer.is_human_readable() {
+            deserializer.deserialize_any(CommandVisitor)
+        } else {
+            through_captured(deserializer, positional_command)
         }
     }
 }
@@ -86,13 +90,22 @@ fn meta_command(value: &Captured) -> Result<Command, CodecError> {
 /// client ID happens to be valid fields of that variant. The encoder never writes such a command in
 /// bincode, because it checks that every value decodes to the original.
 fn positional_command(value: &Captured) -> Result<Command, CodecError> {
-    meta_command(value).or_else(|error| value.decode().map(Command::Shard).map_err(|_| error))
+    let meta_error = match meta_command(value) {
+        Ok(command) => return Ok(command),
+        Err(error) => error,
+    };
+    match value.decode() {
+        Ok(payload) => Ok(Command::Shard(payload)),
+        Err(_) => Err(meta_error),
+    }
 }
 
 /// Decodes the contents of [`Response::Refused`]. A refusal always fits in a frame with its field
 /// names, so the different index of that variant in [`MetaReply`] is never sent.
-pub(super) fn refusal<'de, D: Deserializer<'de>>(from: D) -> Result<Box<MetaRefusal>, D::Error> {
-    through_captured(from, |value| value.decode())
+pub(super) fn refusal<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Box<MetaRefusal>, D::Error> {
+    through_captured(deserializer, |value| value.decode())
 }
 
 /// Deserializes a value with `decode`, which is not compiled again for each type of deserializer.
@@ -100,7 +113,8 @@ fn through_captured<'de, D: Deserializer<'de>, T>(
     deserializer: D,
     decode: fn(&Captured) -> Result<T, CodecError>,
 ) -> Result<T, D::Error> {
-    decode(&Captured::deserialize(deserializer)?).map_err(|error| D::Error::custom(error.in_full()))
+    let captured = Captured::deserialize(deserializer)?;
+    decode(&captured).map_err(|error| D::Error::custom(error.in_full()))
 }
 
 #[cfg(test)]
@@ -157,7 +171,7 @@ mod tests {
                 let stored = encoded(&command, encoding);
                 assert_eq!(encoded(&Command::from(command.clone()), encoding), stored);
                 let decoded = decode_value(encoding.0, &stored).unwrap();
-                assert!(matches!(decoded, Command::Meta(it) if *it == command));
+                assert!(matches!(decoded, Command::Meta(meta) if *meta == command));
             }
         }
     }
@@ -172,7 +186,7 @@ mod tests {
                 let stored = encoded(&bytes, encoding);
                 assert_eq!(encoded(&command, encoding), stored);
                 let decoded = decode_value(encoding.0, &stored).unwrap();
-                assert!(matches!(decoded, Command::Shard(it) if *it == *bytes));
+                assert!(matches!(decoded, Command::Shard(payload) if *payload == *bytes));
             }
         }
     }
@@ -184,8 +198,12 @@ mod tests {
             MetaRefusal::Founded { uid: u128::MAX },
             MetaRefusal::Invalid("reason".to_owned()),
         ];
-        let refused =
-            |it: MetaRefusal| (MetaReply::Refused(it.clone()), Response::Refused(it.into()));
+        let refused = |refusal: MetaRefusal| {
+            (
+                MetaReply::Refused(refusal.clone()),
+                Response::Refused(refusal.into()),
+            )
+        };
         for (reply, response) in refusals
             .map(refused)
             .into_iter()

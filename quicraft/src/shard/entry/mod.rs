@@ -38,6 +38,7 @@ const HAS_REQUEST: u8 = 2;
 /// The flags for the time and the cluster in a [`Stamp`].
 const HAS_TIME: u8 = 4;
 const HAS_CLUSTER: u8 = 8;
+const KNOWN_FLAGS: u8 = HAS_RELEASE | HAS_REQUEST | HAS_TIME | HAS_CLUSTER;
 /// The size of the longest header with its optional fields. A typical header has 45 bytes.
 const HEADER_BYTES_MAX: usize =
     (1 + 8 + 3 * 9) + 1 + 9 + (16 + 2 * 9) + 2 * 9 + (2 * 9 + 1 + 8) + 9;
@@ -85,6 +86,37 @@ pub(crate) struct Parts<'a> {
     pub(crate) is_paced: bool,
     pub(crate) stamp: Stamp,
     pub(crate) value: &'a [u8],
+}
+
+impl Parts<'_> {
+    /// Returns the flags of the optional fields that are present.
+    fn flags(&self) -> u8 {
+        let mut flags = 0;
+        if self.release != 0 {
+            flags |= HAS_RELEASE;
+        }
+        if self.origin.request.is_some() {
+            flags |= HAS_REQUEST;
+        }
+        if !matches!(self.stamp.time, Time::None) {
+            flags |= HAS_TIME;
+        }
+        if self.stamp.cluster != 0 {
+            flags |= HAS_CLUSTER;
+        }
+        flags
+    }
+
+    /// Returns the version of the layout. Once a command has a time, the format of that time decides.
+    fn version(&self) -> u8 {
+        match self.stamp.time {
+            Time::Paced(_) => PACED,
+            Time::Plain(_) => EXTENDED,
+            Time::None if self.is_paced => PACED,
+            Time::None if self.flags() != 0 => EXTENDED,
+            Time::None => PLAIN,
+        }
+    }
 }
 
 /// The values by which a shard recognises a command that it has applied before.
@@ -135,10 +167,14 @@ impl Request {
             .update(id)
             .finalize_xof()
             .fill(&mut key);
-        let partial_second = u64::from(retention.subsec_nanos() != 0);
+
+        let mut seconds = retention.as_secs();
+        if retention.subsec_nanos() != 0 {
+            seconds = seconds.saturating_add(1);
+        }
         Self {
             key: u128::from_be_bytes(key),
-            seconds: retention.as_secs().saturating_add(partial_second),
+            seconds,
             bytes_max,
         }
     }
@@ -169,52 +205,51 @@ pub(crate) enum Time {
 
 impl Command {
     pub(crate) fn new(parts: Parts<'_>) -> Self {
-        let (Origin { id, oldest, .. }, stamp) = (parts.origin, parts.stamp);
-        let request = parts.origin.request;
-        let request = request.map(|it| (it.key.to_be_bytes(), it.seconds, it.bytes_max));
-        let [release, cluster] = [parts.release, stamp.cluster].map(NonZeroU64::new);
-        let (time, reading, is_paced) = match stamp.time {
-            Time::None => (None, None, parts.is_paced),
-            Time::Plain(time) => (Some(time.get()), None, false),
-            Time::Paced(it) => {
-                let rest = (
-                    it.uncertainty,
-                    it.is_agreed,
-                    it.clock_id.to_be_bytes(),
-                    it.uptime,
-                );
-                (Some(it.time), Some(rest), true)
+        let Origin {
+            id,
+            oldest,
+            request,
+        } = parts.origin;
+        let version = parts.version();
+        #[expect(clippy::cast_possible_truncation, reason = "see `Header`")]
+        let client = id.client as u64;
+        let ahead = id.sequence - oldest;
+        let header: Header = (version, client.to_be_bytes(), id.opened, id.sequence, ahead);
+
+        let mut buffer = HeaderBuffer::new();
+        buffer.put(header);
+        if version != PLAIN {
+            buffer.put(parts.flags());
+        }
+        if parts.release != 0 {
+            buffer.put(parts.release);
+        }
+        if let Some(request) = request {
+            buffer.put(request.key.to_be_bytes());
+            buffer.put(request.seconds);
+            buffer.put(request.bytes_max);
+        }
+        match parts.stamp.time {
+            Time::None => {}
+            Time::Plain(time) => buffer.put(time.get()),
+            Time::Paced(reading) => {
+                buffer.put((
+                    reading.time,
+                    reading.uncertainty,
+                    reading.is_agreed,
+                    reading.clock_id.to_be_bytes(),
+                    reading.uptime,
+                ));
+                if request.is_some() {
+                    buffer.put(parts.stamp.ids_max.unwrap_or(0));
+                }
             }
-        };
-        let ids_max = request.and(reading).map(|_| stamp.ids_max.unwrap_or(0));
-        let flag = |flag, is_set: bool| flag * u8::from(is_set);
-        let flags = flag(HAS_RELEASE, release.is_some())
-            | flag(HAS_REQUEST, request.is_some())
-            | flag(HAS_TIME, time.is_some())
-            | flag(HAS_CLUSTER, cluster.is_some());
-        let version = match (is_paced, flags) {
-            (true, _) => PACED,
-            (false, 0) => PLAIN,
-            (false, _) => EXTENDED,
-        };
-        let [_, _, _, _, _, _, _, _, client @ ..] = id.client.to_be_bytes();
-        let header: Header = (
-            version,
-            client,
-            id.opened,
-            id.sequence,
-            id.sequence - oldest,
-        );
-        let mut bytes = [0; HEADER_BYTES_MAX];
-        let mut length = put(Some(header), &mut bytes);
-        length += put((version != PLAIN).then_some(flags), &mut bytes[length..]);
-        length += put(release, &mut bytes[length..]);
-        length += put(request, &mut bytes[length..]);
-        length += put(time, &mut bytes[length..]);
-        length += put(reading, &mut bytes[length..]);
-        length += put(ids_max, &mut bytes[length..]);
-        length += put(cluster, &mut bytes[length..]);
-        Self::Shard(Payload::concat(&[&bytes[..length], parts.value]))
+        }
+        if parts.stamp.cluster != 0 {
+            buffer.put(parts.stamp.cluster);
+        }
+
+        Self::Shard(Payload::concat(&[buffer.written(), parts.value]))
     }
 
     /// Creates an entry that has no command, and switches the shard to `release`.
@@ -234,40 +269,52 @@ impl Command {
         let (version, client, opened, sequence, ahead): Header = take(rest)?;
         let flags: u8 = match version {
             PLAIN => 0,
-            EXTENDED | PACED => take(rest).filter(|&flags| flags < 2 * HAS_CLUSTER)?,
+            EXTENDED | PACED => take(rest)?,
             _ => return None,
         };
-        let number = |flag, rest: &mut &[u8]| match flags & flag {
-            0 => Some(0),
-            _ => take(rest),
-        };
-        let release = number(HAS_RELEASE, rest)?;
-        let request = match flags & HAS_REQUEST {
-            0 => None,
-            _ => Some(Request {
+        if flags & !KNOWN_FLAGS != 0 {
+            return None;
+        }
+        let has_flag = |flag: u8| flags & flag != 0;
+        let is_paced = version == PACED;
+
+        let mut release = 0;
+        if has_flag(HAS_RELEASE) {
+            release = take(rest)?;
+        }
+
+        let mut request = None;
+        if has_flag(HAS_REQUEST) {
+            request = Some(Request {
                 key: u128::from_be_bytes(take(rest)?),
                 seconds: take(rest)?,
                 bytes_max: take(rest)?,
-            }),
-        };
-        let (time, is_paced) = (number(HAS_TIME, rest)?, version == PACED);
-        let mut stamp = Stamp::default();
-        if is_paced && flags & HAS_TIME != 0 {
-            let (uncertainty, is_agreed, clock_id, uptime) = take(rest)?;
-            stamp.time = Time::Paced(Reading {
-                time,
-                uncertainty,
-                is_agreed,
-                clock_id: u64::from_be_bytes(clock_id),
-                uptime,
             });
-            if request.is_some() {
-                stamp.ids_max = Some(take(rest)?);
-            }
-        } else if let Some(time) = NonZeroU64::new(time) {
-            stamp.time = Time::Plain(time);
         }
-        stamp.cluster = number(HAS_CLUSTER, rest)?;
+
+        let mut stamp = Stamp::default();
+        if has_flag(HAS_TIME) {
+            let time = take(rest)?;
+            if is_paced {
+                let (uncertainty, is_agreed, clock_id, uptime) = take(rest)?;
+                stamp.time = Time::Paced(Reading {
+                    time,
+                    uncertainty,
+                    is_agreed,
+                    clock_id: u64::from_be_bytes(clock_id),
+                    uptime,
+                });
+                if request.is_some() {
+                    stamp.ids_max = Some(take(rest)?);
+                }
+            } else if let Some(time) = NonZeroU64::new(time) {
+                stamp.time = Time::Plain(time);
+            }
+        }
+        if has_flag(HAS_CLUSTER) {
+            stamp.cluster = take(rest)?;
+        }
+
         let origin = Origin {
             id: CommandId {
                 client: u64::from_be_bytes(client).into(),
@@ -302,11 +349,31 @@ impl Command {
     }
 }
 
-/// Encodes a part of a header if it is present, and returns its length.
-#[expect(clippy::expect_used, reason = "the buffer fits the longest header")]
-fn put(value: Option<impl bincode::Encode>, bytes: &mut [u8]) -> usize {
-    let encode = |value| bincode::encode_into_slice(value, bytes, standard());
-    value.map_or(Ok(0), encode).expect("the header fits")
+/// The buffer into which a [`Header`] and its optional fields are encoded.
+struct HeaderBuffer {
+    bytes: [u8; HEADER_BYTES_MAX],
+    length: usize,
+}
+
+impl HeaderBuffer {
+    const fn new() -> Self {
+        Self {
+            bytes: [0; HEADER_BYTES_MAX],
+            length: 0,
+        }
+    }
+
+    /// Encodes `value`, and appends it.
+    #[expect(clippy::expect_used, reason = "the buffer fits the longest header")]
+    fn put(&mut self, value: impl bincode::Encode) {
+        let free = &mut self.bytes[self.length..];
+        self.length +=
+            bincode::encode_into_slice(value, free, standard()).expect("the header fits");
+    }
+
+    fn written(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
 }
 
 /// Decodes a value from the start of `bytes`, and advances past it.
@@ -358,11 +425,8 @@ pub(crate) fn encode_command<T: Serialize + DeserializeOwned>(
     command: &T,
     bytes_max: usize,
 ) -> Result<Payload, CodecError> {
-    encode(
-        ValueForm::Named.encoder().keeping_names(),
-        command,
-        bytes_max,
-    )
+    let encoder = ValueForm::Named.encoder().keeping_names();
+    encode(encoder, command, bytes_max)
 }
 
 /// Encodes a response. The command has already been applied, so a response that has no encoding
@@ -370,11 +434,8 @@ pub(crate) fn encode_command<T: Serialize + DeserializeOwned>(
 pub(crate) fn encode_response<T: Serialize + DeserializeOwned>(
     response: &T,
 ) -> Result<Payload, CodecError> {
-    encode(
-        ValueForm::Named.encoder().limiting_depth(),
-        response,
-        usize::MAX,
-    )
+    let encoder = ValueForm::Named.encoder().limiting_depth();
+    encode(encoder, response, usize::MAX)
 }
 
 /// Encodes an application's value, and checks that it decodes to the same value.
@@ -389,6 +450,7 @@ fn encode<T: Serialize + DeserializeOwned>(
     if bytes.capacity() > BUFFER_BYTES {
         return Ok(Payload::Shared(bytes.freeze()));
     }
+
     let payload = Payload::concat(&[&bytes]);
     bytes.clear();
     BUFFER.set(bytes);

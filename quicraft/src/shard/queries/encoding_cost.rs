@@ -52,20 +52,24 @@ impl EncodingCost {
 
     pub(in crate::shard) fn record(&self, is_costly: bool) {
         let before = self.costly_outputs.load(Ordering::Relaxed);
-        let now = if is_costly {
+        let after = if is_costly {
             COSTLY_OUTPUTS_MIN.min(before + 1)
         } else {
             0
         };
-        if now != before {
-            self.costly_outputs.store(now, Ordering::Relaxed);
+        if after != before {
+            self.costly_outputs.store(after, Ordering::Relaxed);
         }
     }
 
     /// Returns whether the next query should run in place.
     pub(in crate::shard) fn is_too_high(&self) -> bool {
-        self.costly_outputs.load(Ordering::Relaxed) >= COSTLY_OUTPUTS_MIN
-            && self.queries.fetch_add(1, Ordering::Relaxed) % SAMPLE_INTERVAL != SAMPLE_INTERVAL - 1
+        if self.costly_outputs.load(Ordering::Relaxed) < COSTLY_OUTPUTS_MIN {
+            return false;
+        }
+        let earlier_queries = self.queries.fetch_add(1, Ordering::Relaxed);
+        let is_sample = earlier_queries % SAMPLE_INTERVAL == SAMPLE_INTERVAL - 1;
+        !is_sample
     }
 }
 

@@ -2,7 +2,7 @@
 //! for all of them, so that they cause no traffic of their own while they wait.
 
 use std::collections::BTreeMap;
-use std::mem::take;
+use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -33,12 +33,19 @@ pub(in crate::shard) struct Subscriber {
 #[derive(Debug, Default)]
 struct Subscription {
     token: Option<u64>,
-    /// The epoch that the leader has given to the subscription, and the task that polls it.
-    polled: Option<(u64, AbortOnDropHandle<()>)>,
+    poller: Option<Poller>,
     next_number: u64,
     /// Dropping a sender makes its query be repeated.
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
     released: Vec<u64>,
+}
+
+/// The task that polls the leader for a subscription.
+#[derive(Debug)]
+struct Poller {
+    /// The epoch that the leader has given to the subscription.
+    epoch: u64,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// A query that may be waiting on the leader.
@@ -57,16 +64,23 @@ impl Subscriber {
 
     /// Returns the subscription, unless it has been replaced since `token` was chosen.
     fn current(&self, token: u64) -> Option<MutexGuard<'_, Subscription>> {
-        Some(self.subscription()).filter(|it| it.token == Some(token))
+        let subscription = self.subscription();
+        if subscription.token != Some(token) {
+            return None;
+        }
+        Some(subscription)
     }
 
     /// Issues a ticket. Call this before sending the query, which may be woken before it has a
     /// response.
     pub(crate) fn enrol(self: &Arc<Self>) -> Enrolled<'_> {
-        let (mut it, (sender, woken)) = (self.subscription(), oneshot::channel());
-        let (token, number) = (*it.token.get_or_insert_with(chance::random), it.next_number);
-        it.next_number += 1;
-        it.waiting.insert(number, sender);
+        let mut subscription = self.subscription();
+        let token = *subscription.token.get_or_insert_with(chance::random);
+        let number = subscription.next_number;
+        subscription.next_number += 1;
+
+        let (sender, woken) = oneshot::channel();
+        subscription.waiting.insert(number, sender);
         Enrolled {
             subscriber: self,
             ticket: Ticket { token, number },
@@ -79,36 +93,72 @@ impl Subscriber {
         *self.subscription() = Subscription::default();
     }
 
+    /// Starts to poll the subscription `token`, which the leader keeps under `epoch`, unless a task
+    /// already does.
+    fn start_polling(
+        self: &Arc<Self>,
+        runtime: &Handle,
+        group: RemoteGroup<Types>,
+        token: u64,
+        epoch: u64,
+    ) {
+        let Some(mut subscription) = self.current(token) else {
+            return;
+        };
+        match &subscription.poller {
+            Some(poller) if poller.epoch == epoch => {}
+            // Another epoch means that the leader has changed, and lacks the earlier queries.
+            Some(_) => *subscription = Subscription::default(),
+            None => {
+                let task = runtime.spawn(Arc::clone(self).poll(group, token, epoch));
+                subscription.poller = Some(Poller {
+                    epoch,
+                    _task: AbortOnDropHandle::new(task),
+                });
+            }
+        }
+    }
+
+    /// Takes the numbers of the released tickets, unless the subscription `token` has been replaced.
+    fn take_released(&self, token: u64) -> Option<Vec<u64>> {
+        let mut subscription = self.current(token)?;
+        Some(mem::take(&mut subscription.released))
+    }
+
     /// Polls the leader until the subscription is lost, or has been unused for a whole poll.
     async fn poll(self: Arc<Self>, group: RemoteGroup<Types>, token: u64, epoch: u64) {
-        while let Some(released) = self.current(token).map(|mut it| take(&mut it.released)) {
+        while let Some(released) = self.take_released(token) {
             let request = Request::Poll {
                 token,
                 epoch,
                 released,
             }
             .encode();
+            let deadline = Instant::now() + POLL_TIME + TIMEOUT;
             let response = tokio::select! {
                 biased;
-                response = group.far().long_poll(request, Instant::now() + POLL_TIME + TIMEOUT) => response,
+                response = group.far().long_poll(request, deadline) => response,
                 () = self.has_many_released.notified() => continue,
             };
             let Some(Response::Woken(woken)) = response.ok().and_then(Response::decode) else {
                 sleep(RETRY_PAUSE).await;
                 break;
             };
-            match self.current(token) {
-                Some(mut it) if !woken.is_empty() || !it.waiting.is_empty() => {
-                    for number in woken {
-                        it.waiting.remove(&number);
-                        it.released.push(number);
-                    }
-                }
-                _ => break,
+
+            let Some(mut subscription) = self.current(token) else {
+                break;
+            };
+            if woken.is_empty() && subscription.waiting.is_empty() {
+                break;
+            }
+            for number in woken {
+                subscription.waiting.remove(&number);
+                subscription.released.push(number);
             }
         }
-        if let Some(mut it) = self.current(token) {
-            *it = Subscription::default();
+
+        if let Some(mut subscription) = self.current(token) {
+            *subscription = Subscription::default();
         }
     }
 }
@@ -117,18 +167,8 @@ impl Enrolled<'_> {
     /// Waits until the query, which the leader keeps under `epoch`, should be repeated.
     pub(crate) async fn wait(mut self, runtime: &Handle, group: RemoteGroup<Types>, epoch: u64) {
         let token = self.ticket.token;
-        if let Some(mut it) = self.subscriber.current(token) {
-            let poll = || runtime.spawn(Arc::clone(self.subscriber).poll(group, token, epoch));
-            // Another epoch means that the leader has changed, and lacks the earlier queries.
-            if it
-                .polled
-                .get_or_insert_with(|| (epoch, AbortOnDropHandle::new(poll())))
-                .0
-                != epoch
-            {
-                *it = Subscription::default();
-            }
-        }
+        self.subscriber.start_polling(runtime, group, token, epoch);
+        // The query is woken by dropping the sender.
         drop((&mut self.woken).await);
     }
 }
@@ -136,12 +176,14 @@ impl Enrolled<'_> {
 impl Drop for Enrolled<'_> {
     fn drop(&mut self) {
         let Ticket { token, number } = self.ticket;
-        if let Some(mut it) = self.subscriber.current(token)
-            && it.waiting.remove(&number).is_some()
-            && it.polled.is_some()
-        {
-            it.released.push(number);
-            if it.released.len() == RELEASED_MAX {
+        let Some(mut subscription) = self.subscriber.current(token) else {
+            return;
+        };
+
+        let was_waiting = subscription.waiting.remove(&number).is_some();
+        if was_waiting && subscription.poller.is_some() {
+            subscription.released.push(number);
+            if subscription.released.len() == RELEASED_MAX {
                 self.subscriber.has_many_released.notify_one();
             }
         }

@@ -2,11 +2,22 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-/// The reason in the refusal of a query that may not wait, because too many others do.
-pub(crate) const TOO_MANY_WAITERS: &str = "too many callers are waiting for the shard";
+/// The reason that makes a refusal a [`Response::TooManyWaiters`]. This text is part of the protocol.
+const TOO_MANY_WAITERS: &str = "too many callers are waiting for the shard";
 
 /// Takes the place of the release in the requests that protocol version 7 has added.
 const EXTENDED: u64 = u64::MAX;
+
+/// The kinds of request that follow [`EXTENDED`].
+const WAITING_QUERY: u64 = 0;
+const POLL: u64 = 1;
+
+/// The tags with which the responses start.
+const OUTPUT: u8 = 0;
+const REFUSAL: u8 = 1;
+const PENDING: u8 = 2;
+const WOKEN: u8 = 3;
+const GONE: u8 = 4;
 
 /// Identifies a waiting query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +49,8 @@ pub(crate) enum Request {
 pub(crate) enum Response {
     Output(Bytes),
     Refusal(String),
+    /// The query may not wait, because too many others do. This is sent as a refusal with a fixed reason.
+    TooManyWaiters,
     /// The query waits in the subscription that the leader has created with this epoch.
     Pending {
         epoch: u64,
@@ -48,12 +61,21 @@ pub(crate) enum Response {
     Gone,
 }
 
-fn numbers(bytes: &[u8]) -> Option<Vec<u64>> {
-    let (numbers, rest) = bytes.as_chunks();
-    rest.is_empty()
-        .then(|| numbers.iter().copied().map(u64::from_le_bytes).collect())
+/// Decodes a number from the start of `bytes`, and advances past it.
+fn take_number(bytes: &mut Bytes) -> Option<u64> {
+    bytes.try_get_u64_le().ok()
 }
 
+/// Decodes all of `bytes` as a list of numbers.
+fn decode_numbers(bytes: &[u8]) -> Option<Vec<u64>> {
+    let (numbers, rest) = bytes.as_chunks();
+    if !rest.is_empty() {
+        return None;
+    }
+    Some(numbers.iter().copied().map(u64::from_le_bytes).collect())
+}
+
+/// Encodes a message that consists of `tag`, `numbers` and `rest`, each of which may be empty.
 fn message<'a>(tag: &[u8], numbers: impl IntoIterator<Item = &'a u64>, rest: &[u8]) -> Bytes {
     let mut bytes = tag.to_vec();
     for &number in numbers {
@@ -73,71 +95,87 @@ impl Request {
             } => message(&[], [release], query),
             Self::Query {
                 release,
-                ticket: Some(it),
+                ticket: Some(ticket),
                 query,
-            } => message(&[], &[EXTENDED, 0, *release, it.token, it.number], query),
+            } => {
+                let header = [
+                    EXTENDED,
+                    WAITING_QUERY,
+                    *release,
+                    ticket.token,
+                    ticket.number,
+                ];
+                message(&[], &header, query)
+            }
             Self::Poll {
                 token,
                 epoch,
                 released,
-            } => message(
-                &[],
-                [EXTENDED, 1, *token, *epoch].iter().chain(released),
-                &[],
-            ),
+            } => {
+                let header = [EXTENDED, POLL, *token, *epoch];
+                message(&[], header.iter().chain(released), &[])
+            }
         }
     }
 
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
-        let mut next = || bytes.try_get_u64_le().ok();
-        let (release, ticket) = match next()? {
-            EXTENDED => match (next()?, next()?, next()?) {
-                (0, release, token) => (
+        let release = take_number(&mut bytes)?;
+        if release != EXTENDED {
+            return Some(Self::Query {
+                release,
+                ticket: None,
+                query: bytes,
+            });
+        }
+
+        match take_number(&mut bytes)? {
+            WAITING_QUERY => {
+                let release = take_number(&mut bytes)?;
+                let token = take_number(&mut bytes)?;
+                let number = take_number(&mut bytes)?;
+                Some(Self::Query {
                     release,
-                    Some(Ticket {
-                        token,
-                        number: next()?,
-                    }),
-                ),
-                (1, token, epoch) => {
-                    return Some(Self::Poll {
-                        token,
-                        epoch,
-                        released: numbers(&bytes)?,
-                    });
-                }
-                _ => return None,
-            },
-            release => (release, None),
-        };
-        Some(Self::Query {
-            release,
-            ticket,
-            query: bytes,
-        })
+                    ticket: Some(Ticket { token, number }),
+                    query: bytes,
+                })
+            }
+            POLL => {
+                let token = take_number(&mut bytes)?;
+                let epoch = take_number(&mut bytes)?;
+                let released = decode_numbers(&bytes)?;
+                Some(Self::Poll {
+                    token,
+                    epoch,
+                    released,
+                })
+            }
+            _ => None,
+        }
     }
 }
 
 impl Response {
     pub(crate) fn encode(&self) -> Bytes {
         match self {
-            Self::Output(output) => message(&[0], [], output),
-            Self::Refusal(reason) => message(&[1], [], reason.as_bytes()),
-            Self::Pending { epoch } => message(&[2], [epoch], &[]),
-            Self::Woken(tickets) => message(&[3], tickets, &[]),
-            Self::Gone => message(&[4], [], &[]),
+            Self::Output(output) => message(&[OUTPUT], [], output),
+            Self::Refusal(reason) => message(&[REFUSAL], [], reason.as_bytes()),
+            Self::TooManyWaiters => message(&[REFUSAL], [], TOO_MANY_WAITERS.as_bytes()),
+            Self::Pending { epoch } => message(&[PENDING], [epoch], &[]),
+            Self::Woken(tickets) => message(&[WOKEN], tickets, &[]),
+            Self::Gone => message(&[GONE], [], &[]),
         }
     }
 
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
         Some(match bytes.try_get_u8().ok()? {
-            0 => Self::Output(bytes),
-            1 => Self::Refusal(String::from_utf8_lossy(&bytes).into()),
-            2 => Self::Pending {
-                epoch: bytes.try_get_u64_le().ok()?,
+            OUTPUT => Self::Output(bytes),
+            REFUSAL if bytes == TOO_MANY_WAITERS => Self::TooManyWaiters,
+            REFUSAL => Self::Refusal(String::from_utf8_lossy(&bytes).into()),
+            PENDING => Self::Pending {
+                epoch: take_number(&mut bytes)?,
             },
-            3 => Self::Woken(numbers(&bytes)?),
-            4 => Self::Gone,
+            WOKEN => Self::Woken(decode_numbers(&bytes)?),
+            GONE => Self::Gone,
             _ => return None,
         })
     }
@@ -170,10 +208,11 @@ mod tests {
             ),
             (poll, &[u64::MAX, 1, 8, 9], b"\n\0\0\0\0\0\0\0"),
         ] {
-            let (bytes, header) = (
-                request.encode(),
-                Vec::from_iter(header.iter().flat_map(|it: &u64| it.to_le_bytes())),
-            );
+            let bytes = request.encode();
+            let header: Vec<u8> = header
+                .iter()
+                .flat_map(|number: &u64| number.to_le_bytes())
+                .collect();
             assert_eq!(bytes, [&header, rest].concat());
             assert!((0..header.len()).all(|end| Request::decode(bytes.slice(..end)).is_none()));
             assert_eq!(Request::decode(bytes), Some(request));
@@ -195,5 +234,15 @@ mod tests {
         for invalid in [&b""[..], b"\x02\x05", b"\x03\x05", b"\x05"] {
             assert_eq!(Response::decode(invalid.into()), None);
         }
+    }
+
+    #[test]
+    fn too_many_waiters_is_sent_as_the_refusal_that_earlier_releases_expect() {
+        let bytes = &b"\x01too many callers are waiting for the shard"[..];
+        assert_eq!(Response::TooManyWaiters.encode(), bytes);
+        assert_eq!(
+            Response::decode(bytes.into()),
+            Some(Response::TooManyWaiters)
+        );
     }
 }

@@ -197,7 +197,7 @@ fn tick(state: &mut ShardState, time: u64, cluster: u64) -> Vec<u64> {
         .apply(2, Command::new(Parts { stamp, ..parts }))
         .unwrap();
     let fired = state.get::<Alarms>().unwrap().fired.iter();
-    fired.map(|it| micros_of(it.0)).collect()
+    fired.map(|&(time, _)| micros_of(time)).collect()
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn one_entry_fires_a_limited_number_of_timers_each_with_its_own_seed() {
     assert_eq!(tick(&mut state, 10, 0).len(), TIMERS_PER_ENTRY);
     assert_eq!(tick(&mut state, 10, 0).len(), TIMERS_PER_ENTRY + 1);
     let fired = state.get::<Alarms>().unwrap().fired.iter();
-    let seeds: std::collections::BTreeSet<_> = fired.map(|it| it.1).collect();
+    let seeds: std::collections::BTreeSet<_> = fired.map(|&(_, seed)| seed).collect();
     assert_eq!(seeds.len(), TIMERS_PER_ENTRY + 1);
 }
 
@@ -265,7 +265,7 @@ fn backlog_of_timers_waits_for_the_clock_instead_of_moving_the_time() {
         state.apply(2, paced(&marker, 10, None)).unwrap();
     }
     assert!(state.context.time < 10 + TIMER_LEAD_MAX + 30);
-    for time in (1..=30).map(|it| it * TIMER_LEAD_MAX) {
+    for time in (1..=30).map(|step| step * TIMER_LEAD_MAX) {
         state.apply(3, paced(&marker, time, None)).unwrap();
     }
     assert_eq!(state.get::<Alarms>().unwrap().fired.len(), 30_000);
