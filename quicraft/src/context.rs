@@ -115,6 +115,9 @@ impl Context {
     ///
     /// A restore is not recorded if the old cluster had no [time](Self::time) yet.
     pub fn restored_at(&self) -> Option<SystemTime> {
-        (self.restored_at != 0).then(|| time_of(self.restored_at))
+        if self.restored_at == 0 {
+            return None;
+        }
+        Some(time_of(self.restored_at))
     }
 }

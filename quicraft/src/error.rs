@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io, iter};
+use std::{fmt, io};
 
 use quicraft_identity::CredentialError;
 use quicraft_manager::backup::BackupError;
@@ -60,8 +60,10 @@ pub struct Error {
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, inner: impl StdError + Send + Sync + 'static) -> Self {
-        let inner = Arc::new(inner);
-        Self { kind, inner }
+        Self {
+            kind,
+            inner: Arc::new(inner),
+        }
     }
 
     /// Returns the category of the error.
@@ -114,9 +116,14 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.inner, f)?;
-        let first = self.source().filter(|_| f.alternate());
-        let mut sources = iter::successors(first, |&source| source.source());
-        sources.try_for_each(|source| write!(f, ": {source}"))
+        if f.alternate() {
+            let mut next = self.source();
+            while let Some(source) = next {
+                write!(f, ": {source}")?;
+                next = source.source();
+            }
+        }
+        Ok(())
     }
 }
 
@@ -295,8 +302,11 @@ impl From<Problem> for Error {
 
 impl From<RequestError> for Error {
     fn from(error: RequestError) -> Self {
+        if error.is_unknown() {
+            return Self::new(ErrorKind::OutcomeUnknown, error);
+        }
+
         let kind = match error {
-            _ if error.is_unknown() => ErrorKind::OutcomeUnknown,
             RequestError::TooLarge { .. } | RequestError::Unsendable { .. } => ErrorKind::Rejected,
             // A replica that has stopped may be reopened, or may have moved to another node.
             _ => ErrorKind::Unavailable,
@@ -307,8 +317,11 @@ impl From<RequestError> for Error {
 
 impl From<ClusterError> for Error {
     fn from(error: ClusterError) -> Self {
+        if error.is_retryable() {
+            return Self::new(ErrorKind::Unavailable, error);
+        }
+
         let kind = match error {
-            _ if error.is_retryable() => ErrorKind::Unavailable,
             ClusterError::Refused(_)
             | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }

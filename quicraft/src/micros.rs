@@ -13,7 +13,9 @@ pub(crate) fn time_of(micros: u64) -> SystemTime {
 
 /// Rounds up, so that a timer is never early.
 pub(crate) fn micros_of(time: SystemTime) -> u64 {
-    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH);
-    let micros = since_epoch.unwrap_or_default().as_nanos().div_ceil(1_000);
+    let since_epoch = time
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    let micros = since_epoch.as_nanos().div_ceil(1_000);
     u64::try_from(micros).unwrap_or(u64::MAX)
 }

@@ -430,7 +430,8 @@ impl<S: StateMachine> StreamingStateMachine for S {
     fn save(checkpoint: LargeValue<S>, output: &mut dyn Write) -> io::Result<()> {
         // A measurement usually ends with a failed write, and then needs no second copy of the state.
         output.write_all(checkpoint.unverified())?;
-        checkpoint.verify().map(drop).map_err(io::Error::other)
+        checkpoint.verify().map_err(io::Error::other)?;
+        Ok(())
     }
 
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {

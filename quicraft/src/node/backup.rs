@@ -65,14 +65,14 @@ impl Node {
     ) -> BoxFuture<'a, Result<BackupSummary, Error>> {
         Box::pin(async move {
             let mut output = Output::create(path).await?;
-            let (manager, file) = (self.manager(), &mut output.file);
-            let summary = match is_partial {
-                true => {
-                    manager
-                        .backup_partial(file, SNAPSHOT_TIMEOUT, |_| {})
-                        .await?
-                }
-                false => manager.backup(file, SNAPSHOT_TIMEOUT, |_| {}).await?,
+            let manager = self.manager();
+            let file = &mut output.file;
+            let summary = if is_partial {
+                manager
+                    .backup_partial(file, SNAPSHOT_TIMEOUT, |_| {})
+                    .await?
+            } else {
+                manager.backup(file, SNAPSHOT_TIMEOUT, |_| {}).await?
             };
             output.finish().await?;
             Ok(summary)
@@ -111,11 +111,13 @@ impl NodeBuilder {
         Box::pin(async move {
             let file = BackupFile::open(backup, |_, _| Ok(())).await?;
             let stopped = self.open_stopped().await?;
-            let restored = async {
-                let restore = Recovery::restore(stopped.cluster, file, &stopped.cluster_name)?;
-                restore.plan(stopped.node).await?.run(|_| {}).await
+            let restore = async {
+                let recovery = Recovery::restore(stopped.cluster, file, &stopped.cluster_name)?;
+                let plan = recovery.plan(stopped.node).await?;
+                plan.run(|_| {}).await
             };
-            close(&stopped.storage, restored.await.map(drop)).await
+            let restored = restore.await.map(drop);
+            close(&stopped.storage, restored).await
         })
     }
 
@@ -129,8 +131,11 @@ impl NodeBuilder {
     pub async fn export(&self, path: impl AsRef<Path>) -> Result<(), Error> {
         let mut output = Output::create(path.as_ref()).await?;
         let stopped = self.open_stopped().await?;
-        let exported = stopped.node.export(&stopped.cluster_name, &mut output.file);
-        close(&stopped.storage, exported.await).await?;
+        let exported = stopped
+            .node
+            .export(&stopped.cluster_name, &mut output.file)
+            .await;
+        close(&stopped.storage, exported).await?;
         output.finish().await
     }
 
@@ -160,19 +165,24 @@ impl NodeBuilder {
         for path in exports {
             files.push(BackupFile::open(path, |_, _| Ok(())).await?);
         }
+
         let stopped = self.open_stopped().await?;
-        let recovered = async {
+        let recover = async {
             let recovery = Recovery::from_survivors(stopped.cluster, files)?;
-            let plan = recovery.plan(stopped.node).await;
+            let planned = recovery.plan(stopped.node).await;
+            // The temporary states must be removed even if the planning has failed.
             let removed = stopped.host.remove_scratch().await;
-            let plan = plan?;
+            let plan = planned?;
             removed?;
+
             if !confirm(plan.report()) {
                 return Err(Error::from(Problem::NotConfirmed));
             }
-            Ok(plan.run(|_| {}).await.map(drop)?)
+            plan.run(|_| {}).await?;
+            Ok(())
         };
-        close(&stopped.storage, recovered.await).await
+        let recovered = recover.await;
+        close(&stopped.storage, recovered).await
     }
 
     pub(super) fn open_stopped(&self) -> BoxFuture<'_, Result<Stopped, Error>> {
@@ -206,9 +216,11 @@ impl NodeBuilder {
     }
 
     async fn load_stopped(&self, checked: Checked, storage: Storage) -> Result<Stopped, Error> {
-        let (me, directory) = (checked.cluster.me, self.directory.incarnation());
-        let loaded = self.load_node(me, checked.families, storage.clone(), &directory);
-        let (node, host) = loaded.await?;
+        let me = checked.cluster.me;
+        let incarnation = self.directory.incarnation();
+        let (node, host) = self
+            .load_node(me, checked.families, storage.clone(), &incarnation)
+            .await?;
         Ok(Stopped {
             node,
             host,
@@ -225,20 +237,27 @@ impl NodeBuilder {
         storage: Storage,
         incarnation: &Path,
     ) -> Result<(StoppedNode, Arc<Host>), Error> {
-        let (host, group) = self.host(families, storage).await?;
-        let (meta, opener) = (host.meta.clone(), Arc::clone(&host));
-        let open = move |name, id| {
-            let host = Arc::clone(&opener);
-            async move {
-                let (spec, _) = host.load(&name, id).await.map_err(unwrap_storage_error)?;
-                Ok(StoppedGroup::new::<Types, _, _, _>(spec))
+        let (host, meta_group) = self.host(families, storage).await?;
+        let open_shard = {
+            let host = Arc::clone(&host);
+            move |name, id| {
+                let host = Arc::clone(&host);
+                async move {
+                    let (group, _) = host.load(&name, id).await.map_err(unwrap_storage_error)?;
+                    Ok(StoppedGroup::new::<Types, _, _, _>(group))
+                }
             }
         };
-        let node = StoppedNode::open(me, incarnation, meta, group, open).await?;
-        let checker = Arc::clone(&host);
-        let node = node.with_check(move |names| Ok(checker.families.check_names(names)?));
-        let node = node.with_storage(Factory(Arc::clone(&host)));
-        Ok((node.discard(self.discarded.iter().cloned()), host))
+
+        let node = StoppedNode::open(me, incarnation, host.meta.clone(), meta_group, open_shard)
+            .await?
+            .with_check({
+                let host = Arc::clone(&host);
+                move |names| Ok(host.families.check_names(names)?)
+            })
+            .with_storage(Factory(Arc::clone(&host)))
+            .discard(self.discarded.iter().cloned());
+        Ok((node, host))
     }
 }
 
@@ -279,23 +298,36 @@ impl Output {
         let mut partial = path.as_os_str().to_owned();
         let random: u32 = quicraft_transport::chance::random();
         partial.push(format!(".{random:08x}.partial"));
+
         let mut options = File::options();
+        options.write(true).create_new(true);
         // The file holds all of the application's data.
         #[cfg(unix)]
         options.mode(0o600);
-        let file = options.write(true).create_new(true).open(&partial).await;
-        let file = file.map_err(Error::io("create", path))?.into_std().await;
-        let file = SyncingFile::new(file).inspect_err(|_| drop(std::fs::remove_file(&partial)));
+        let file = options
+            .open(&partial)
+            .await
+            .map_err(Error::io("create", path))?;
+
+        let file = match SyncingFile::new(file.into_std().await) {
+            Ok(file) => file,
+            Err(error) => {
+                drop(std::fs::remove_file(&partial));
+                return Err(Error::io("create", path)(error));
+            }
+        };
         Ok(Self {
-            file: file.map_err(Error::io("create", path))?,
+            file,
             path: path.to_owned(),
             partial: partial.into(),
         })
     }
 
     async fn finish(mut self) -> Result<(), Error> {
-        let finished = self.file.persist(&self.partial, &self.path).await;
-        finished.map_err(Error::io("write", &self.path))
+        self.file
+            .persist(&self.partial, &self.path)
+            .await
+            .map_err(Error::io("write", &self.path))
     }
 }
 

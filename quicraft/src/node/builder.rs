@@ -120,8 +120,10 @@ impl NodeBuilder {
     /// started. From then on the cluster keeps track of its members itself. A node that joins later
     /// lists itself and the existing members, and waits for [`add_node`](crate::Node::add_node).
     pub fn members<A: ToString>(mut self, members: impl IntoIterator<Item = (u64, A)>) -> Self {
-        let record = |(id, address): (u64, A)| NodeRecord::new(id, [address.to_string()]);
-        self.members = members.into_iter().map(record).collect();
+        self.members = members
+            .into_iter()
+            .map(|(id, address)| NodeRecord::new(id, [address.to_string()]))
+            .collect();
         self
     }
 

@@ -33,7 +33,8 @@ impl CredentialSource {
 
 /// Logs a warning if a node that is about to accept peers has no CRL in its `files`.
 pub(super) fn warn_of_missing_crl(store: &CredentialStore, files: &CredentialFiles) {
-    if let (0, Some(crl)) = (store.current().trust().crls(), files.crl_path()) {
+    let has_crl = store.current().trust().crls() > 0;
+    if !has_crl && let Some(crl) = files.crl_path() {
         tracing::warn!(
             target: "quicraft::node",
             "{} does not exist, so revoked certificates are accepted until it is created",

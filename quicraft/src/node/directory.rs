@@ -20,6 +20,10 @@ const OWNER: &str = "owner";
 pub(super) struct DataDirectory(pub(super) PathBuf);
 
 impl DataDirectory {
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
     /// Returns the directory in which the transport and the manager store the node's identity.
     pub(super) fn incarnation(&self) -> PathBuf {
         self.0.join("incarnation")
@@ -33,29 +37,30 @@ impl DataDirectory {
     /// Opens the logs and snapshots, unless they belong to another node. This function blocks.
     pub(super) fn open(&self, identity: &NodeIdentity) -> Result<Storage, Error> {
         let raft = self.0.join("raft");
-        let mut new = vec![self.0.clone(), raft.clone(), self.states()];
-        new.retain(|it| !it.exists());
-        let (locked, own) = (
-            StoppedIncarnation::open(&self.incarnation())?,
-            identity.uri(),
-        );
-        match locked.kept(OWNER)? {
-            None => locked.keep(OWNER, &format!("{own}\n"))?,
-            Some(owner) if owner.trim() == own => {}
+        let mut new_directories = vec![self.0.clone(), raft.clone(), self.states()];
+        new_directories.retain(|directory| !directory.exists());
+
+        let incarnation = StoppedIncarnation::open(&self.incarnation())?;
+        let own_uri = identity.uri();
+        match incarnation.kept(OWNER)? {
+            None => incarnation.keep(OWNER, &format!("{own_uri}\n"))?,
+            Some(owner) if owner.trim() == own_uri => {}
             Some(owner) => {
                 return Err(Error::from(Problem::OtherNode {
                     directory: self.0.clone(),
                     owner: owner.trim().to_owned(),
-                    own,
+                    own: own_uri,
                 }));
             }
         }
+
         let mut options = LogStoreOptions::default();
         // A node that has joined a cluster must not start again with an empty log.
-        options.must_exist = locked.cluster_uid() != 0;
+        options.must_exist = incarnation.cluster_uid() != 0;
         let storage = Storage::open(raft, options)?;
+
         // An existing directory keeps the permissions that the operator has chosen.
-        for directory in new {
+        for directory in new_directories {
             make_private(&directory).map_err(Error::io("create", &directory))?;
         }
         Ok(storage)
@@ -73,18 +78,25 @@ impl DataDirectory {
         let directory = self.incarnation();
         Ok(disk
             .restart_checks()
-            .add(None, move || match transport.restore_files() {
-                Ok(()) => check_access(&directory)
-                    .and_then(|()| check_access(&directory.join(INCARNATION))),
-                Err(IncarnationError::Changed(path)) => {
-                    Err(LostFile::new(path, "has been changed by another program"))
-                }
-                Err(IncarnationError::Io { path, source, .. }) => Err(LostFile::new(
-                    path,
-                    format!("is lost, and cannot be written again: {source}"),
-                )),
-                Err(_) => Ok(()),
-            }))
+            .add(None, move || check_incarnation(&transport, &directory)))
+    }
+}
+
+/// Writes the lost files in the incarnation's `directory` again, and checks that they can be used.
+fn check_incarnation(transport: &TransportHandle, directory: &Path) -> Result<(), LostFile> {
+    match transport.restore_files() {
+        Ok(()) => {
+            check_access(directory)?;
+            check_access(&directory.join(INCARNATION))
+        }
+        Err(IncarnationError::Changed(path)) => {
+            Err(LostFile::new(path, "has been changed by another program"))
+        }
+        Err(IncarnationError::Io { path, source, .. }) => Err(LostFile::new(
+            path,
+            format!("is lost, and cannot be written again: {source}"),
+        )),
+        Err(_) => Ok(()),
     }
 }
 

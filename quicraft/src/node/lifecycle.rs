@@ -51,7 +51,10 @@ impl Lifecycle {
             requested.await;
             parts.stop().await
         });
-        let stopped = task.map(|joined| joined.map_err(|it| Error::new(ErrorKind::Stopped, it))?);
+        let stopped = task.map(|joined| match joined {
+            Ok(result) => result,
+            Err(error) => Err(Error::new(ErrorKind::Stopped, error)),
+        });
         Self {
             stop,
             transport,
@@ -68,17 +71,21 @@ impl Lifecycle {
         let stop = self.stop.clone();
         let transport = self.transport.clone();
         self.transport.task_owner().spawn(async move {
+            let Some(error) = stop.run_until_cancelled(fatal).await else {
+                return;
+            };
             // A shutdown itself makes `fatal` return.
-            let error = stop.run_until_cancelled(fatal).await;
-            if let Some(error) = error.filter(|_| !stop.is_cancelled()) {
-                host.report(&error);
-                // A node that an operator has removed has no fault.
-                if error.kind() != ErrorKind::Stopped {
-                    transport.set_fault(&format!("{error:#}"));
-                }
-                drop(host.stopped.set(error));
-                stop.cancel();
+            if stop.is_cancelled() {
+                return;
             }
+
+            host.report(&error);
+            // A node that an operator has removed has no fault.
+            if error.kind() != ErrorKind::Stopped {
+                transport.set_fault(&format!("{error:#}"));
+            }
+            drop(host.stopped.set(error));
+            stop.cancel();
         });
     }
 
@@ -106,25 +113,30 @@ impl Parts {
         let stopped = Error::from(Problem::Stopped { node });
         // A fatal error may already be the reason.
         let is_graceful = self.host.stopped.set(stopped.clone()).is_ok();
-        let [in_memory, durable] =
-            [Kind::InMemory, Kind::Durable].map(|it| self.host.families.running(it));
+        let in_memory = self.host.families.running(Kind::InMemory);
+        let durable = self.host.families.running(Kind::Durable);
+
         let reason = self.host.stopped.get().unwrap_or(&stopped);
         for slot in self.host.families.slots() {
             slot.set(Local::Ended(reason.clone()));
         }
         // Only wake the callers of `Node::failed`. A shutdown is not worth an error in the log.
         self.host.set_failure(&stopped);
+
         for group in self.manager.shutdown().await {
             if let Err(error) = group.result {
                 tracing::warn!(target: "quicraft::node", %error, "a shard did not stop gracefully");
             }
         }
-        let snapshots = take_final_snapshots(if is_graceful { in_memory } else { Vec::new() });
+
+        let to_snapshot = if is_graceful { in_memory } else { Vec::new() };
+        let snapshots = take_final_snapshots(to_snapshot);
         let files = join_all(durable.iter().map(|replica| replica.machine.close()));
         // The remaining shards replay their logs at the next start.
         let limit = self.manager.config().shutdown_timeout;
         drop(timeout(limit, join(snapshots, files)).await);
         drop(durable);
+
         // The probes respond until here. The socket must be gone before the directory is unlocked.
         #[cfg(feature = "admin")]
         drop(self.tools);
@@ -148,6 +160,9 @@ pub(super) async fn fatal_error(
         biased;
         error = host.storage.log().failed() => StorageError::from(error).into(),
         error = meta => error.into(),
-        excluded = manager.excluded() => excluded.unwrap_or_else(|error| error).into(),
+        excluded = manager.excluded() => match excluded {
+            Ok(reason) => reason.into(),
+            Err(error) => error.into(),
+        },
     }
 }

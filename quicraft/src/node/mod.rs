@@ -134,12 +134,11 @@ impl Node {
     /// Starts the node's background tasks. One of them shuts the node down once it can no longer
     /// serve any shard, so that its peers take over.
     fn supervise(&self, meta_failure: impl Future<Output = StorageError> + Send + 'static) {
-        let host = || Arc::clone(self.host());
-        let fatal = fatal_error(self.manager().clone(), host(), meta_failure);
-        self.0.lifecycle.stop_on(host(), fatal);
-        self.0
-            .lifecycle
-            .spawn(shard_sets::warn_of_undeclared(host()));
+        let host = self.host();
+        let lifecycle = &self.0.lifecycle;
+        let fatal = fatal_error(self.manager().clone(), Arc::clone(host), meta_failure);
+        lifecycle.stop_on(Arc::clone(host), fatal);
+        lifecycle.spawn(shard_sets::warn_of_undeclared(Arc::clone(host)));
     }
 
     pub(crate) fn host(&self) -> &Arc<Host> {
@@ -159,7 +158,8 @@ impl Node {
     pub fn shards<S: StreamingStateMachine>(&self, name: &str) -> Result<Shards<S>, Error> {
         let family = self.host().families.get(name)?;
         family.check_type::<S>()?;
-        Ok(Shards::new(Arc::clone(&self.0) as _, Arc::clone(family)))
+        let node: Arc<Shared> = Arc::clone(&self.0);
+        Ok(Shards::new(node, Arc::clone(family)))
     }
 
     /// Waits until this node is a member of its cluster and every shard has a leader.
@@ -178,7 +178,10 @@ impl Node {
             tokio::select! {
                 biased;
                 error = self.failed() => Err(error),
-                formed = self.manager().wait_for_cluster_formation(timeout) => Ok(formed.map(drop)?),
+                formed = self.manager().wait_for_cluster_formation(timeout) => {
+                    formed?;
+                    Ok(())
+                }
             }
         })
     }
@@ -215,17 +218,26 @@ impl Node {
     /// Returns the shards that have stopped on this node, each with the reason. They stay stopped
     /// until the node restarts or the replica is [rebuilt](Node::rebuild_replica). Once the whole node has stopped, this includes all shards.
     pub fn failed_shards(&self) -> BTreeMap<GroupName, Error> {
-        let slots = self.host().families.slots();
-        let failed = slots.filter_map(|slot| Some((slot.name.clone(), slot.error()?)));
-        failed.collect()
+        self.host()
+            .families
+            .slots()
+            .filter_map(|slot| {
+                let error = slot.error()?;
+                Some((slot.name.clone(), error))
+            })
+            .collect()
     }
 
     /// Returns an error for each shard whose latest attempt to take a snapshot has failed. Such a
     /// shard keeps working, but its log grows until a snapshot succeeds. The errors are also logged.
     pub fn snapshot_errors(&self) -> Vec<Error> {
-        let slots = self.host().families.slots();
-        let errors = slots.filter_map(|slot| slot.running()?.machine.snapshot_error());
-        errors.map(Error::from).collect()
+        self.host()
+            .families
+            .slots()
+            .filter_map(|slot| slot.running())
+            .filter_map(|replica| replica.machine.snapshot_error())
+            .map(Error::from)
+            .collect()
     }
 
     /// Returns the cluster's members and shards, as this node last heard of them.
@@ -285,8 +297,8 @@ impl Node {
     fn add(&self, record: NodeRecord) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_all_declared()?;
-            let (manager, options) = (self.manager(), options());
-            manager
+            let options = change_options();
+            self.manager()
                 .add_node(record, GroupSelection::All, &options)
                 .await?;
             Ok(())
@@ -306,7 +318,8 @@ impl Node {
     pub fn remove_node(&self, id: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_all_declared()?;
-            Ok(self.manager().remove_node(id, &options()).await.map(drop)?)
+            self.manager().remove_node(id, &change_options()).await?;
+            Ok(())
         })
     }
 
@@ -330,7 +343,9 @@ impl Node {
     fn replace(&self, old: u64, new: NodeRecord) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_all_declared()?;
-            self.manager().replace_node(old, new, &options()).await?;
+            self.manager()
+                .replace_node(old, new, &change_options())
+                .await?;
             Ok(())
         })
     }
@@ -343,8 +358,8 @@ impl Node {
     /// [changing the cluster](Node#changing-the-cluster).
     pub fn set_zone(&self, id: u64, zone: Zone) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let set = self.manager().set_zone(id, Some(zone), options().deadline);
-            Ok(set.await?)
+            let deadline = change_options().deadline;
+            Ok(self.manager().set_zone(id, Some(zone), deadline).await?)
         })
     }
 
@@ -359,11 +374,12 @@ impl Node {
         &self,
         zones: impl IntoIterator<Item = Zone>,
     ) -> Result<(), Error> {
-        let (policy, deadline) = (ZonePolicy::leaders_in(zones), options().deadline);
-        let set = self
-            .manager()
-            .set_zone_policy(GroupSelection::All, policy, deadline);
-        Ok(set.await?)
+        let policy = ZonePolicy::leaders_in(zones);
+        let deadline = change_options().deadline;
+        self.manager()
+            .set_zone_policy(GroupSelection::All, policy, deadline)
+            .await?;
+        Ok(())
     }
 
     /// Returns the watch of this node's disk. This method is for Quicraft's own tests and is not a stable API.
@@ -401,6 +417,7 @@ impl Node {
     }
 }
 
-fn options() -> ChangeOptions {
+/// Returns the options of a change to the cluster that begins now.
+fn change_options() -> ChangeOptions {
     ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT)
 }

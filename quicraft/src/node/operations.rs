@@ -29,14 +29,14 @@ impl Node {
     /// If the future is dropped, the node may or may not be drained. It is safe to call again.
     pub fn drain(&self, id: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let drained = self
-                .manager()
-                .drain_node(id, false, Instant::now() + DRAIN_TIMEOUT);
-            let moved = drained
-                .await?
-                .into_iter()
-                .try_for_each(|it| it.result.map(drop));
-            moved.map_err(|error| Error::new(ErrorKind::Unavailable, error))
+            let deadline = Instant::now() + DRAIN_TIMEOUT;
+            let transfers = self.manager().drain_node(id, false, deadline).await?;
+            for transfer in transfers {
+                if let Err(error) = transfer.result {
+                    return Err(Error::new(ErrorKind::Unavailable, error));
+                }
+            }
+            Ok(())
         })
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use futures_util::future::BoxFuture;
 use quicraft_manager::recovery::RepairReport;
 
-use super::{Node, options};
+use super::{Node, change_options};
 use crate::Error;
 
 impl Node {
@@ -29,10 +29,8 @@ impl Node {
     ) -> BoxFuture<'a, Result<RepairReport, Error>> {
         Box::pin(async move {
             let lost = lost.iter().copied().collect();
-            let planned = self
-                .manager()
-                .plan_repair(&lost, backup, options().deadline);
-            Ok(planned.await?)
+            let deadline = change_options().deadline;
+            Ok(self.manager().plan_repair(&lost, backup, deadline).await?)
         })
     }
 
@@ -57,7 +55,8 @@ impl Node {
         backup: Option<&'a Path>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let (lost, options) = (lost.iter().copied().collect(), options());
+            let lost = lost.iter().copied().collect();
+            let options = change_options();
             Ok(self.manager().repair(lost, backup, &options).await?)
         })
     }

@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use quicraft_manager::{Comparison, GroupName, GroupResult, GroupSelection};
 use tokio::time::Instant;
 
-use super::{Node, options};
+use super::{Node, change_options};
 use crate::Error;
 use crate::shard::TIMEOUT;
 
@@ -33,10 +33,8 @@ impl Node {
     /// If the future is dropped, the hold may or may not be recorded. It is safe to call again.
     pub fn hold_release(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
-            Ok(self
-                .manager()
-                .hold_release(Instant::now() + TIMEOUT)
-                .await?)
+            let deadline = Instant::now() + TIMEOUT;
+            Ok(self.manager().hold_release(deadline).await?)
         })
     }
 
@@ -54,10 +52,8 @@ impl Node {
     /// If the future is dropped, the cluster may or may not switch. It is safe to call again.
     pub fn activate_release(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
-            Ok(self
-                .manager()
-                .activate_release(Instant::now() + TIMEOUT)
-                .await?)
+            let deadline = Instant::now() + TIMEOUT;
+            Ok(self.manager().activate_release(deadline).await?)
         })
     }
 
@@ -80,8 +76,8 @@ impl Node {
     /// If the future is dropped, comparisons that have begun may still take effect.
     pub fn compare_replicas(&self) -> BoxFuture<'_, Vec<GroupResult<Comparison>>> {
         Box::pin(async move {
-            let (manager, deadline) = (self.manager(), options().deadline);
-            manager
+            let deadline = change_options().deadline;
+            self.manager()
                 .compare_replicas(GroupSelection::All, deadline)
                 .await
         })
@@ -101,7 +97,7 @@ impl Node {
         id: u64,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let options = options();
+            let options = change_options();
             Ok(self.manager().rebuild_replica(shard, id, &options).await?)
         })
     }
@@ -120,7 +116,7 @@ impl Node {
         source: u64,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let options = options();
+            let options = change_options();
             Ok(self
                 .manager()
                 .rebuild_replica_from(shard, id, source, &options)

@@ -30,6 +30,7 @@ impl Node {
         replicas: usize,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
+            // This fails unless the node declares the shards.
             self.host().families.get(name)?;
             let deadline = Instant::now() + TIMEOUT;
             Ok(self

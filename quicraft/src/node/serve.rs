@@ -53,9 +53,11 @@ impl Node {
         let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
         Box::pin(async move {
             let closing = CancellationToken::new();
-            let server = axum::serve(listener, router);
-            let server = server.with_graceful_shutdown(closing.clone().cancelled_owned());
-            let (mut server, _closes) = (pin!(server.into_future()), closing.drop_guard_ref());
+            let server = axum::serve(listener, router)
+                .with_graceful_shutdown(closing.clone().cancelled_owned());
+            let mut server = pin!(server.into_future());
+            let _close_on_drop = closing.drop_guard_ref();
+
             let invalid = |error| Error::new(ErrorKind::Config, error);
             let ended = tokio::select! {
                 biased;
@@ -64,11 +66,13 @@ impl Node {
                 served = &mut server => return served.map_err(invalid),
                 never = self.report_health() => match never {},
             };
+
             #[cfg(unix)]
             service_manager::report_stopping();
             closing.cancel();
             drop(timeout(REQUESTS_TIMEOUT, server).await);
-            ended.and(self.shutdown().await)
+            let shut_down = self.shutdown().await;
+            ended.and(shut_down)
         })
     }
 
@@ -86,7 +90,10 @@ impl Node {
     /// meanwhile.
     async fn follow_signals(&self) -> io::Result<()> {
         let earlier = self.0.stop_signals.lock().await.take();
-        let mut stop = earlier.map_or_else(StopSignals::listen, Ok)?;
+        let mut stop = match earlier {
+            Some(signals) => signals,
+            None => StopSignals::listen()?,
+        };
         tokio::select! {
             biased;
             received = stop.received() => received,
@@ -111,10 +118,16 @@ impl Node {
 
     #[cfg(unix)]
     async fn reload_credentials(&self) {
-        let (node, settings) = (self.id(), quicraft_identity::CredentialSettings::default());
+        let node = self.id();
         let Some(files) = &self.0.credential_files else {
-            return tracing::info!(target: "quicraft::node", node, "SIGHUP is ignored, because the credentials are not in files");
+            tracing::info!(
+                target: "quicraft::node", node,
+                "SIGHUP is ignored, because the credentials are not in files"
+            );
+            return;
         };
+
+        let settings = quicraft_identity::CredentialSettings::default();
         match self.transport().reload_credentials(files, &settings).await {
             Ok(()) => {
                 tracing::info!(target: "quicraft::node", node, "the credentials were reloaded after SIGHUP")

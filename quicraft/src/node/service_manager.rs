@@ -36,9 +36,11 @@ pub(super) async fn report_health(manager: &RaftManager) -> Infallible {
     let Some(address) = env::var_os(ADDRESS_VARIABLE) else {
         return future::pending().await;
     };
-    let running_interval = sd_notify::watchdog_enabled().map_or(RUNNING_INTERVAL, |timeout| {
-        RUNNING_INTERVAL.min(timeout / REPORTS_PER_TIMEOUT)
-    });
+    let running_interval = match sd_notify::watchdog_enabled() {
+        Some(timeout) => RUNNING_INTERVAL.min(timeout / REPORTS_PER_TIMEOUT),
+        None => RUNNING_INTERVAL,
+    };
+
     let began = Instant::now();
     let mut has_started = false;
     let mut has_warned = false;
@@ -48,7 +50,7 @@ pub(super) async fn report_health(manager: &RaftManager) -> Infallible {
         let status = status_line(&health);
         let is_new = manager.transport().cluster_uid() == 0;
         let ends_start =
-            !has_started && (health.is_ready() || is_new && began.elapsed() >= FIRST_START);
+            !has_started && (health.is_ready() || (is_new && began.elapsed() >= FIRST_START));
 
         let mut states = Vec::new();
         if health.is_live() {

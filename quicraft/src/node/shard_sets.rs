@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use quicraft_manager::{GroupName, RaftManager};
 
-use super::{Node, options};
+use super::{Node, change_options};
 use crate::Error;
 use crate::error::Problem;
 use crate::shard::Host;
@@ -46,20 +46,25 @@ impl Node {
 }
 
 pub(super) async fn create(host: &Host, manager: &RaftManager, name: &str) -> Result<(), Error> {
-    let (family, deadline) = (host.families.get(name)?, options().deadline);
-    family.check_count(&*manager.current_cluster_state(deadline).await?)?;
+    let family = host.families.get(name)?;
+    let deadline = change_options().deadline;
+    let cluster = manager.current_cluster_state(deadline).await?;
+    family.check_count(&cluster)?;
     Ok(manager.create_family(&family.keys, deadline).await?)
 }
 
 pub(super) async fn retire(host: &Host, manager: &RaftManager, name: &str) -> Result<usize, Error> {
     let refused = |reason| {
-        let name = name.to_owned();
-        Err(Problem::NotRetired { name, reason }.into())
+        Err(Error::from(Problem::NotRetired {
+            name: name.to_owned(),
+            reason,
+        }))
     };
     if host.families.declares(name) || name == GroupName::meta().family() {
         return refused("this node uses them; first run a release that does not declare them");
     }
-    let deadline = options().deadline;
+
+    let deadline = change_options().deadline;
     // Do not wait for formation, because no node can finish joining until the shards are gone.
     manager.current_cluster_state(deadline).await?;
     if manager.active_release() < manager.transport().release() {
@@ -73,15 +78,23 @@ pub(super) async fn retire(host: &Host, manager: &RaftManager, name: &str) -> Re
 
 pub(super) fn check_all_declared(host: &Host) -> Result<(), Error> {
     let cluster = host.meta.state();
-    let name = host.families.undeclared(&cluster).next().map(str::to_owned);
-    name.map_or(Ok(()), |name| Err(Problem::Unused { name }.into()))
+    match host.families.undeclared(&cluster).next() {
+        Some(name) => Err(Error::from(Problem::Unused {
+            name: name.to_owned(),
+        })),
+        None => Ok(()),
+    }
 }
 
 /// Logs a warning once the cluster has shards that this node does not declare. The name may only be
 /// misspelled.
 pub(super) async fn warn_of_undeclared(host: Arc<Host>) {
     let mut changes = host.meta.changes();
-    while check_all_declared(&host).is_ok() && changes.changed().await.is_ok() {}
+    while check_all_declared(&host).is_ok() {
+        if changes.changed().await.is_err() {
+            break;
+        }
+    }
     if let Err(error) = check_all_declared(&host) {
         tracing::warn!(target: "quicraft::node", "{error}");
     }

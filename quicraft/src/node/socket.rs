@@ -18,49 +18,63 @@ pub(super) fn bind(
     members: &[NodeRecord],
 ) -> Result<UdpSocket, Problem> {
     let address = chosen.unwrap_or_else(|| default_address(me, members, has_dual_stack));
-    let bound = open(address).and_then(|socket| {
-        socket.bind(&address.into())?;
-        Ok(socket.into())
-    });
-    bound.map_err(|source| Problem::Bind { address, source })
+    match open_bound(address) {
+        Ok(socket) => Ok(socket.into()),
+        Err(source) => Err(Problem::Bind { address, source }),
+    }
 }
 
-/// Creates an unbound socket. An IPv6 socket also handles IPv4 if the system supports that.
-fn open(address: SocketAddr) -> io::Result<Socket> {
+/// Creates a socket at `address`. An IPv6 socket also handles IPv4 if the system supports that.
+fn open_bound(address: SocketAddr) -> io::Result<Socket> {
     let domain = Domain::for_address(address);
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         // The socket still reaches IPv6 peers if this fails.
         drop(socket.set_only_v6(false));
     }
+    socket.bind(&address.into())?;
     Ok(socket)
 }
 
 /// Returns whether one socket can handle both IPv6 and IPv4 on this system.
 fn has_dual_stack() -> bool {
     let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-    let works = open(any).and_then(|socket| {
-        socket.bind(&any.into())?;
-        socket.only_v6()
-    });
-    works.is_ok_and(|only_v6| !only_v6)
+    let Ok(socket) = open_bound(any) else {
+        return false;
+    };
+    socket.only_v6().is_ok_and(|only_v6| !only_v6)
 }
 
 /// Returns the default address for the socket of the node `me`.
 fn default_address(me: u64, members: &[NodeRecord], has_dual_stack: fn() -> bool) -> SocketAddr {
-    let addresses = members.iter().flat_map(NodeRecord::peer_addresses);
-    // A host name has no IP address.
-    let ips: Vec<Option<IpAddr>> = addresses.map(|it| it.host().parse().ok()).collect();
-    let own = members.iter().filter(|member| member.node == me);
-    let own = own.flat_map(NodeRecord::peer_addresses).next();
-    let own_ip: Option<IpAddr> = own.as_ref().and_then(|own| own.host().parse().ok());
-    let ip = match own_ip {
-        Some(ip) if ip.is_loopback() => ip,
-        _ if ips.iter().flatten().any(IpAddr::is_ipv6) => Ipv6Addr::UNSPECIFIED.into(),
-        _ if ips.contains(&None) && has_dual_stack() => Ipv6Addr::UNSPECIFIED.into(),
-        _ => Ipv4Addr::UNSPECIFIED.into(),
-    };
-    SocketAddr::new(ip, own.map_or(0, |own| own.port()))
+    let own_address = members
+        .iter()
+        .filter(|member| member.node == me)
+        .flat_map(NodeRecord::peer_addresses)
+        .next();
+    let port = own_address.as_ref().map_or(0, |address| address.port());
+    if let Some(address) = &own_address
+        && let Ok(ip) = address.host().parse::<IpAddr>()
+        && ip.is_loopback()
+    {
+        return SocketAddr::new(ip, port);
+    }
+
+    let mut has_ipv6 = false;
+    let mut has_host_name = false;
+    for address in members.iter().flat_map(NodeRecord::peer_addresses) {
+        match address.host().parse::<IpAddr>() {
+            Ok(IpAddr::V4(_)) => {}
+            Ok(IpAddr::V6(_)) => has_ipv6 = true,
+            Err(_) => has_host_name = true,
+        }
+    }
+
+    if has_ipv6 || (has_host_name && has_dual_stack()) {
+        SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))
+    } else {
+        SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
+    }
 }
 
 #[cfg(test)]

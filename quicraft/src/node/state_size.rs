@@ -17,10 +17,16 @@ pub(super) async fn report(host: Arc<Host>, directory: PathBuf) {
     let gauge = metrics::gauge!("quicraft_state_bytes");
     while !host.stopped.initialized() {
         let directory = directory.clone();
-        let on_disk = spawn_blocking(move || size_of_files(&directory)).await;
-        let replicas = host.families.running(Kind::InMemory).into_iter();
-        let in_memory: u64 = replicas.map(|it| it.machine.snapshot_bytes()).sum();
-        gauge.set((in_memory + on_disk.unwrap_or(0)) as f64);
+        let on_disk = spawn_blocking(move || size_of_files(&directory))
+            .await
+            .unwrap_or(0);
+        let in_memory: u64 = host
+            .families
+            .running(Kind::InMemory)
+            .into_iter()
+            .map(|replica| replica.machine.snapshot_bytes())
+            .sum();
+        gauge.set((in_memory + on_disk) as f64);
         sleep(INTERVAL).await;
     }
 }

@@ -79,10 +79,11 @@ impl NodeBuilder {
         };
         let result = self.run(task).await;
         quicraft_admin::logging::finish();
-        if let Err(error) = &result {
-            eprintln!("{}", one_line(&**error));
+        if let Err(error) = result {
+            eprintln!("{}", one_line(&*error));
+            std::process::exit(1);
         }
-        std::process::exit(result.is_err().into())
+        std::process::exit(0)
     }
 
     fn run(self, task: Task) -> BoxFuture<'static, Result<(), FactoryError>> {
@@ -122,17 +123,19 @@ impl Tools {
         manager: &RaftManager,
         host: &Arc<Host>,
     ) -> Result<Self, Error> {
-        let (settings, mut tools) = (&builder.tools, Self::default());
+        let settings = &builder.tools;
+        let mut tools = Self::default();
         if !settings.is_enabled {
             return Ok(tools);
         }
+
         let admin = Admin::new(manager.clone()).with_application(Running {
             host: Arc::clone(host),
             settings: describe_settings(builder),
         });
         let invalid = |error| Error::new(ErrorKind::Config, error);
         if cfg!(unix) {
-            match admin.serve_socket(&builder.directory.0).await {
+            match admin.serve_socket(builder.directory.path()).await {
                 Ok(socket) => tools.servers.push(socket),
                 Err(error) if is_unsupported(&error) => tracing::warn!(
                     target: "quicraft::node", error = one_line(&error),
@@ -143,9 +146,8 @@ impl Tools {
             }
         }
         if let Some(address) = settings.http {
-            tools
-                .servers
-                .push(admin.serve_http(address).await.map_err(invalid)?);
+            let server = admin.serve_http(address).await.map_err(invalid)?;
+            tools.servers.push(server);
         }
         tools.admin = Some(admin);
         Ok(tools)
@@ -206,9 +208,10 @@ impl Application for Running {
                 ShardChange::Retire => retire(&self.host, manager, name).await.map(drop),
             };
             changed.map_err(|error| {
-                let status = match error.is_retryable() {
-                    true => StatusCode::SERVICE_UNAVAILABLE,
-                    false => StatusCode::CONFLICT,
+                let status = if error.is_retryable() {
+                    StatusCode::SERVICE_UNAVAILABLE
+                } else {
+                    StatusCode::CONFLICT
                 };
                 Refusal::new(status, one_line(&error))
             })

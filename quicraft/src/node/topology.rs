@@ -30,20 +30,22 @@ pub struct Member {
 
 impl Topology {
     pub(super) fn of(cluster: &MetaState) -> Self {
-        let members = cluster.admitted().map(|entry| {
+        let mut members = BTreeMap::new();
+        for entry in cluster.admitted() {
             let member = Member {
                 addresses: entry.record.addresses.clone(),
                 zone: cluster.zone(entry.record.node).cloned(),
                 state: entry.standing,
             };
-            (entry.record.node, member)
-        });
-        let is_shard = |name: &&GroupName| cluster.meta.as_ref() != Some(name);
-        let shards = cluster.groups.keys().filter(is_shard);
-        let shards = shards.map(|name| (name.clone(), cluster.holders(name).collect()));
-        Self {
-            members: members.collect(),
-            shards: shards.collect(),
+            members.insert(entry.record.node, member);
         }
+
+        let shards = cluster
+            .groups
+            .keys()
+            .filter(|&name| cluster.meta.as_ref() != Some(name))
+            .map(|name| (name.clone(), cluster.holders(name).collect()))
+            .collect();
+        Self { members, shards }
     }
 }

@@ -8,6 +8,7 @@ use quicraft_identity::WallClock;
 use tokio::time::Instant;
 
 use super::{LINK_TIMEOUT, TestCluster};
+use crate::Node;
 
 /// The furthest that a clock can be advanced: about 1,000 years.
 const AHEAD_MAX: Duration = Duration::from_secs(1_000 * 365 * 24 * 60 * 60);
@@ -36,17 +37,23 @@ impl TestCluster {
     /// majority follows within 10 s after it can again.
     pub async fn advance_time(&self, by: Duration) {
         self.clock.advance(by);
-        let side = |id| self.isolated.contains(&id);
-        let size = |id| {
-            self.live_nodes()
-                .filter(|it| side(it.id()) == side(id))
-                .count()
-        };
-        let nodes = self.live_nodes().filter(|node| {
-            let members = node.host().meta.state().admitted().count();
-            2 * size(node.id()) > members
-        });
+
         let deadline = Instant::now() + LINK_TIMEOUT;
-        join_all(nodes.map(|node| node.manager().clock().synchronize(deadline))).await;
+        let synchronizations = self
+            .live_nodes()
+            .filter(|node| self.reaches_majority(node))
+            .map(|node| node.manager().clock().synchronize(deadline));
+        join_all(synchronizations).await;
+    }
+
+    /// Returns whether a majority of the members is running on the same side of the partition as `node`.
+    fn reaches_majority(&self, node: &Node) -> bool {
+        let members = node.host().meta.state().admitted().count();
+        let is_isolated = self.isolated.contains(&node.id());
+        let reachable = self
+            .live_nodes()
+            .filter(|other| self.isolated.contains(&other.id()) == is_isolated)
+            .count();
+        2 * reachable > members
     }
 }

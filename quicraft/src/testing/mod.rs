@@ -153,7 +153,9 @@ impl TestCluster {
 
     /// Returns the running nodes, in the order of their IDs.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.members.values().filter_map(|it| it.node.as_ref())
+        self.members
+            .values()
+            .filter_map(|member| member.node.as_ref())
     }
 
     /// Returns the data directory of a node.
@@ -171,7 +173,11 @@ impl TestCluster {
                 config.drain_timeout = Duration::from_millis(500);
             });
         (self.configure)(builder)
-            .members(self.members.iter().map(|(&id, it)| (id, it.address)))
+            .members(
+                self.members
+                    .iter()
+                    .map(|(&id, member)| (id, member.address)),
+            )
             .credential_store(Arc::clone(&self.member(id).credentials))
     }
 
@@ -208,13 +214,10 @@ impl TestCluster {
             self.restart(id).await?;
             self.node(id).wait_until_ready(FORMATION_TIMEOUT).await?;
         }
+
         for node in self.live_nodes() {
-            let is_held = node
-                .host()
-                .meta
-                .state()
-                .release
-                .is_some_and(|it| it.is_held);
+            let release = node.host().meta.state().release;
+            let is_held = release.is_some_and(|release| release.is_held);
             let is_automatic = node.manager().config().activates_releases && !is_held;
             if is_automatic && node.active_release() < node.transport().release() {
                 node.activate_release().await?;
@@ -229,10 +232,14 @@ impl TestCluster {
     /// without harm, because a replica that the test has cut off never receives the marker.
     fn finish_switch(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let stored = self.live_nodes().flat_map(|node| {
-                let replicas = node.host().families.slots().filter_map(|it| it.running());
-                replicas.map(move |it| async move { it.stored(node.active_release()).await })
-            });
+            let mut stored = Vec::new();
+            for node in self.live_nodes() {
+                for slot in node.host().families.slots() {
+                    if let Some(replica) = slot.running() {
+                        stored.push(async move { replica.stored(node.active_release()).await });
+                    }
+                }
+            }
             drop(timeout(LINK_TIMEOUT, join_all(stored)).await);
         })
     }
@@ -244,33 +251,39 @@ impl TestCluster {
     /// Returns an error of the kind [`ErrorKind::ShardFailed`] if any replicas differ.
     pub fn compare_replicas(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let is_connected = |node: &&Node| !self.isolated.contains(&node.id());
-            let nodes: Vec<_> = self.live_nodes().filter(is_connected).collect();
+            let nodes: Vec<_> = self
+                .live_nodes()
+                .filter(|node| !self.isolated.contains(&node.id()))
+                .collect();
             let Some(first) = nodes.first() else {
                 return Ok(());
             };
-            let failed: Vec<_> = nodes
+            let failed_shards: Vec<_> = nodes
                 .iter()
-                .map(|it| (it.id(), it.failed_shards()))
+                .map(|node| (node.id(), node.failed_shards()))
                 .collect();
             let cluster = first.host().meta.state();
             // A node that has just started may be ready before all its links are up.
             drop(timeout(LINK_TIMEOUT, linked(&nodes, &cluster)).await);
+
             let comparable = cluster.groups.iter().filter(|&(name, group)| {
-                let serving = failed
+                let serving_voters = failed_shards
                     .iter()
-                    .filter(|(id, failed)| group.voters.contains(id) && !failed.contains_key(name));
-                serving.count() > (group.voters.len() / 2).max(1)
+                    .filter(|(id, failed)| group.voters.contains(id) && !failed.contains_key(name))
+                    .count();
+                serving_voters >= 2 && serving_voters > group.voters.len() / 2
             });
             let names = GroupSelection::Some(comparable.map(|(name, _)| name.clone()).collect());
-            let results = first
-                .manager()
-                .compare_replicas(names, Instant::now() + FORMATION_TIMEOUT);
-            let mut comparisons = results.await.into_iter().filter_map(|it| it.result.ok());
-            match comparisons.find(|it| !it.is_match()) {
-                Some(comparison) => Err(Error::new(ErrorKind::ShardFailed, Mismatch(comparison))),
-                None => Ok(()),
+
+            let deadline = Instant::now() + FORMATION_TIMEOUT;
+            for group in first.manager().compare_replicas(names, deadline).await {
+                if let Ok(comparison) = group.result
+                    && !comparison.is_match()
+                {
+                    return Err(Error::new(ErrorKind::ShardFailed, Mismatch(comparison)));
+                }
             }
+            Ok(())
         })
     }
 
@@ -304,11 +317,8 @@ impl TestCluster {
         };
         self.block(Some(id));
         // A node that already has a reason to stop does not stop gracefully.
-        drop(
-            node.host()
-                .stopped
-                .set(Problem::Stopped { node: id }.into()),
-        );
+        let reason = Error::from(Problem::Stopped { node: id });
+        drop(node.host().stopped.set(reason));
         let stopped = node.shutdown().await;
         self.block(None);
         stopped
@@ -323,20 +333,24 @@ impl TestCluster {
     pub fn restart(&mut self, id: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.stop(id).await?;
+
             let member = self.member(id);
-            let inner = member.socket.try_clone();
-            let inner = inner.and_then(|socket| TokioRuntime.wrap_udp_socket(socket));
+            let udp_socket = member.socket.try_clone().map_err(invalid)?;
             let socket = Arc::new(Socket {
-                inner: inner.map_err(invalid)?,
+                inner: TokioRuntime.wrap_udp_socket(udp_socket).map_err(invalid)?,
                 address: member.address,
                 blocked: self.blocked.clone(),
             });
-            let (builder, clock) = (self.builder(id), self.clock.clone());
-            let node = builder.start_on(
-                |transport| transport.abstract_socket(socket, Arc::new(TokioRuntime)),
-                |manager| manager.clock().set_source(move || clock.now()),
-            );
-            self.member_mut(id).node = Some(node.await?);
+
+            let clock = self.clock.clone();
+            let node = self
+                .builder(id)
+                .start_on(
+                    |transport| transport.abstract_socket(socket, Arc::new(TokioRuntime)),
+                    |manager| manager.clock().set_source(move || clock.now()),
+                )
+                .await?;
+            self.member_mut(id).node = Some(node);
             Ok(())
         })
     }
@@ -398,16 +412,22 @@ impl TestCluster {
     /// cannot be serialized, the first mismatch between replicas, or the error of
     /// [`Node::shutdown`].
     pub async fn shutdown(self) -> Result<(), Error> {
-        let error = self.nodes().flat_map(Node::snapshot_errors).next();
-        let error = error.or(self.compare_replicas().await.err());
+        let snapshot_error = self.nodes().flat_map(Node::snapshot_errors).next();
+        let compared = self.compare_replicas().await;
         let stopped = join_all(self.nodes().map(Node::shutdown)).await;
-        error.map_or_else(|| stopped.into_iter().collect(), Err)
+
+        if let Some(error) = snapshot_error {
+            return Err(error);
+        }
+        compared?;
+        stopped.into_iter().collect()
     }
 
     fn create_member(&mut self) -> Result<u64, Error> {
         let id = self.members.len() as u64 + 1;
-        let issued = self.authority.issue(NodeId::new(id).map_err(invalid)?);
-        let credentials = issued.map_err(invalid)?.credentials(&self.authority)?;
+        let node_id = NodeId::new(id).map_err(invalid)?;
+        let issued = self.authority.issue(node_id).map_err(invalid)?;
+        let credentials = issued.credentials(&self.authority)?;
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).map_err(invalid)?;
         let member = Member {
             address: socket.local_addr().map_err(invalid)?,
@@ -436,28 +456,36 @@ impl TestCluster {
 
     #[track_caller]
     fn member(&self, id: u64) -> &Member {
-        let member = self.members.get(&id);
-        member.unwrap_or_else(|| panic!("the cluster has no node {id}"))
+        self.members
+            .get(&id)
+            .unwrap_or_else(|| panic!("the cluster has no node {id}"))
     }
 
     fn member_mut(&mut self, id: u64) -> &mut Member {
-        let member = self.members.get_mut(&id);
-        member.unwrap_or_else(|| panic!("the cluster has no node {id}"))
+        self.members
+            .get_mut(&id)
+            .unwrap_or_else(|| panic!("the cluster has no node {id}"))
     }
 }
 
 /// Waits until each of `nodes` that is a member of `cluster` has a link to all the others.
 async fn linked(nodes: &[&Node], cluster: &MetaState) {
-    let is_member = |node: &&&Node| cluster.standing(node.id()) == Some(NodeStanding::Member);
-    for node in nodes.iter().filter(is_member) {
+    let members: Vec<_> = nodes
+        .iter()
+        .filter(|node| cluster.standing(node.id()) == Some(NodeStanding::Member))
+        .collect();
+    for node in &members {
         let mut events = node.transport().events();
-        let others = nodes
-            .iter()
-            .filter(is_member)
-            .filter(|it| it.id() != node.id());
-        for other in others {
+        for other in &members {
+            if other.id() == node.id() {
+                continue;
+            }
             let peer = node.transport().peer(other.transport().node_id());
-            while !peer.is_linked() && !matches!(events.recv().await, Err(RecvError::Closed)) {}
+            while !peer.is_linked() {
+                if matches!(events.recv().await, Err(RecvError::Closed)) {
+                    break;
+                }
+            }
         }
     }
 }

@@ -39,10 +39,10 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self.blocked.contains(self.address, transmit.destination) {
-            true => Ok(()),
-            false => self.inner.try_send(transmit),
+        if self.blocked.contains(self.address, transmit.destination) {
+            return Ok(());
         }
+        self.inner.try_send(transmit)
     }
 
     fn poll_recv(
