@@ -113,7 +113,7 @@ async fn write_steadily(shard: Shard<Counted>, latencies: Latencies) -> ! {
             drop(
                 latencies
                     .lock()
-                    .map(|mut it| it.push(is_done.then(|| due.elapsed()))),
+                    .map(|mut all| all.push(is_done.then(|| due.elapsed()))),
             );
         });
     }
@@ -126,11 +126,11 @@ async fn fill(shard: &Shard<Counted>, mib: u64) -> Result<()> {
     let text = format!("INSERT INTO t VALUES {}", ["(?)"; 256].join(", "));
     let row = |number: u64| Value::Text(format!("{number:010}").repeat(100));
     let batches =
-        stream::iter(0..4 * mib).map(|it| shard.propose((text.clone(), vec![row(it); 256])));
+        stream::iter(0..4 * mib).map(|batch| shard.propose((text.clone(), vec![row(batch); 256])));
     batches
         .buffered(8)
-        .map_err(|it| it.into())
-        .try_for_each(async |it| -> Result<()> { Ok(it.map(drop)?) })
+        .map_err(|error| error.into())
+        .try_for_each(async |outcome| -> Result<()> { Ok(outcome.map(drop)?) })
         .await
 }
 
@@ -166,8 +166,10 @@ async fn obey(node: &Node, latencies: &Latencies, order: &[&str]) -> Result<Vec<
             ]);
         }
         ["check"] => {
-            let check = |it: &Counted| {
-                it.0.sql()
+            let check = |counted: &Counted| {
+                counted
+                    .0
+                    .sql()
                     .query_one("PRAGMA integrity_check", [], |row| row.get::<_, String>(0))
             };
             return Ok(vec![u64::from(patient.read(check).await?? == "ok")]);
@@ -175,18 +177,19 @@ async fn obey(node: &Node, latencies: &Latencies, order: &[&str]) -> Result<Vec<
         ["work"] => {
             return Ok(WORK
                 .iter()
-                .map(|it| it.swap(0, Ordering::Relaxed))
+                .map(|counter| counter.swap(0, Ordering::Relaxed))
                 .collect());
         }
         ["writes"] => {
-            let mut all = std::mem::take(&mut *latencies.lock().map_err(|it| it.to_string())?);
+            let mut all =
+                std::mem::take(&mut *latencies.lock().map_err(|error| error.to_string())?);
             all.sort_unstable();
             let p99 = all
                 .get(all.len() * 99 / 100)
                 .copied()
                 .flatten()
                 .unwrap_or_default();
-            let failed = all.iter().filter(|it| it.is_none()).count();
+            let failed = all.iter().filter(|latency| latency.is_none()).count();
             return Ok(vec![
                 all.len() as u64,
                 failed as u64,
@@ -199,7 +202,9 @@ async fn obey(node: &Node, latencies: &Latencies, order: &[&str]) -> Result<Vec<
 }
 
 fn builder(root: &Path, id: &str, members: &str) -> Result<NodeBuilder> {
-    let members = members.split(',').filter_map(|it| it.split_once('='));
+    let members = members
+        .split(',')
+        .filter_map(|member| member.split_once('='));
     let members: Result<Vec<_>> = members
         .map(|(id, address)| Ok((id.parse()?, address)))
         .collect();
@@ -216,10 +221,14 @@ async fn serve(builder: NodeBuilder, backup: &str) -> Result<()> {
     }
     let (node, latencies) = (builder.start().await?, Latencies::default());
     for line in io::stdin().lines() {
-        let numbers = obey(&node, &latencies, &Vec::from_iter(line?.split('\t'))).await?;
+        let numbers = obey(&node, &latencies, &line?.split('\t').collect::<Vec<_>>()).await?;
         println!(
             "{}",
-            Vec::from_iter(numbers.iter().map(u64::to_string)).join(" ")
+            numbers
+                .iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(" ")
         );
     }
     Ok(node.shutdown().await?)
@@ -262,7 +271,11 @@ impl Site {
     }
 
     fn start(&mut self, id: u64, backup: &str) -> Result<()> {
-        let members = Vec::from_iter(self.addresses.iter().map(|(id, it)| format!("{id}={it}")));
+        let members: Vec<_> = self
+            .addresses
+            .iter()
+            .map(|(id, address)| format!("{id}={address}"))
+            .collect();
         let mut command = Command::new(env::current_exe()?);
         command.arg("node").arg(self.root.path());
         command.args([
@@ -284,7 +297,9 @@ impl Site {
         let Process(child, output) = self.nodes.get_mut(&id).ok_or("no such node")?;
         writeln!(child.stdin.as_mut().ok_or("no input")?, "{order}")?;
         let line = output.lines().next().ok_or("the node has exited")??;
-        line.split_whitespace().map(|it| Ok(it.parse()?)).collect()
+        line.split_whitespace()
+            .map(|number| Ok(number.parse()?))
+            .collect()
     }
 
     fn add(&mut self, id: u64) -> Result<()> {
@@ -322,10 +337,11 @@ impl Site {
             self.ask(1, "writes")?,
             [0; 3],
         );
-        for id in Vec::from_iter(self.nodes.keys().copied()) {
+        let ids: Vec<_> = self.nodes.keys().copied().collect();
+        for id in ids {
             work.iter_mut()
                 .zip(self.ask(id, "work")?)
-                .for_each(|(sum, it)| *sum += it);
+                .for_each(|(sum, count)| *sum += count);
         }
         let ([saves, loads, millis], failed) = (work, before[1] + during[1]);
         println!(
@@ -410,17 +426,22 @@ fn copy_slowly(mut site: Site, mib: u64) -> Result<()> {
 }
 
 fn main() -> Result<()> {
-    let arguments = Vec::from_iter(env::args().skip(1).filter(|it| it != "--bench"));
-    match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
+    let arguments: Vec<_> = env::args()
+        .skip(1)
+        .filter(|argument| argument != "--bench")
+        .collect();
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["node", root, id, members, rate, backup] => {
             let (builder, rate) = (builder(Path::new(root), id, members)?, rate.parse()?);
             serve(
-                builder.configure_transport(|it| it.snapshot_bytes_per_second = rate),
+                builder.configure_transport(|config| config.snapshot_bytes_per_second = rate),
                 backup,
             )
         }
         ref options => {
-            let mib = options.first().map_or(Ok(4_096), |it| it.parse::<u64>())?;
+            let mib = options
+                .first()
+                .map_or(Ok(4_096), |option| option.parse::<u64>())?;
             measure(mib / 10, Duration::from_secs(12), false)?;
             measure(mib, Duration::from_secs(120), options.contains(&"slow"))
         }

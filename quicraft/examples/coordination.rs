@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
+use quicraft::testing::TestCluster;
 use quicraft::{Context, Node, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +54,8 @@ impl StateMachine for Locks {
     type Response = std::result::Result<u64, Refusal>;
 
     fn apply_with_context(&mut self, command: Command, context: &Context) -> Self::Response {
-        let (token, expires) = (context.fencing_token(), context.time() + LEASE);
+        let token = context.fencing_token();
+        let expires = context.time() + LEASE;
         match command {
             Command::Grant => {
                 let locks = BTreeSet::new();
@@ -70,11 +72,10 @@ impl StateMachine for Locks {
                 let lease = self.leases.get_mut(&lease).ok_or(Refusal::Expired)?;
                 if let Some(&held) = self.tokens.get(&name) {
                     // A client retries if it has missed the response, and must not wait for itself.
-                    return lease
-                        .locks
-                        .contains(&name)
-                        .then_some(held)
-                        .ok_or(Refusal::Held);
+                    if lease.locks.contains(&name) {
+                        return Ok(held);
+                    }
+                    return Err(Refusal::Held);
                 }
                 lease.locks.insert(name.clone());
                 self.tokens.insert(name, token);
@@ -99,10 +100,12 @@ impl StateMachine for Locks {
     }
 
     fn on_timer(&mut self, _: &Context) {
-        let expired = self.expiries.pop_first();
-        let lease = expired.and_then(|(_, lease)| self.leases.remove(&lease));
-        for name in lease.into_iter().flat_map(|lease| lease.locks) {
-            self.tokens.remove(&name);
+        if let Some((_, id)) = self.expiries.pop_first()
+            && let Some(lease) = self.leases.remove(&id)
+        {
+            for name in lease.locks {
+                self.tokens.remove(&name);
+            }
         }
     }
 }
@@ -122,44 +125,53 @@ impl Client {
 
     async fn keep_alive(&self) -> Result<()> {
         let command = Command::KeepAlive { lease: self.lease };
-        Ok(self.shard.propose(command).await?.map(drop)?)
+        self.shard.propose(command).await??;
+        Ok(())
     }
 
     /// Waits until this client holds the lock `name`, and returns its fencing token.
     async fn lock(&self, name: &str) -> Result<u64> {
         loop {
-            let (lease, key) = (self.lease, name.to_owned());
-            match self
-                .shard
-                .propose(Command::Lock { lease, name: key })
-                .await?
-            {
-                Err(Refusal::Held) => self.watch(name, |token| token.is_none()).await?,
-                result => return Ok(result?),
+            let command = Command::Lock {
+                lease: self.lease,
+                name: name.to_owned(),
             };
+            match self.shard.propose(command).await? {
+                Ok(token) => return Ok(token),
+                Err(Refusal::Held) => {
+                    self.watch(name, Option::is_none).await?;
+                }
+                Err(refusal) => return Err(refusal.into()),
+            }
         }
     }
 
     async fn unlock(&self, name: &str) -> Result<()> {
-        let (lease, name) = (self.lease, name.to_owned());
-        let command = Command::Unlock { lease, name };
-        Ok(self.shard.propose(command).await?.map(drop)?)
+        let command = Command::Unlock {
+            lease: self.lease,
+            name: name.to_owned(),
+        };
+        self.shard.propose(command).await??;
+        Ok(())
     }
 
     /// Waits until the token of the lock `name` is `wanted`, and returns that token.
     async fn watch(&self, name: &str, wanted: fn(&Option<u64>) -> bool) -> Result<Option<u64>> {
         let name = name.to_owned();
-        let find = move |locks: &Locks| Some(locks.tokens.get(&name).copied()).filter(wanted);
+        let find = move |locks: &Locks| {
+            let token = locks.tokens.get(&name).copied();
+            if wanted(&token) { Some(token) } else { None }
+        };
         Ok(self.shard.wait_for(find).await?)
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let declare = |node: quicraft::NodeBuilder| node.shards::<Locks>("locks", 1);
-    let mut cluster = quicraft::testing::TestCluster::start(3, declare).await?;
+    let mut cluster = TestCluster::start(3, |node| node.shards::<Locks>("locks", 1)).await?;
     for node in cluster.nodes() {
-        let (id, shard) = (node.id(), node.shards::<Locks>("locks")?.for_key(""));
+        let id = node.id();
+        let shard = node.shards::<Locks>("locks")?.for_key("");
         let report = move |token| async move {
             println!("node {id} leads with the token {token}");
             std::future::pending::<()>().await;
@@ -182,9 +194,11 @@ async fn main() -> Result<()> {
         cluster.advance_time(LEASE / 2).await;
         kept
     });
-    let new_token = kept.and(new_token)?;
+    kept?;
+    let new_token = new_token?;
     println!("the lock has moved from the token {old_token} to {new_token}");
-    assert!(new_token > old_token && first_again.keep_alive().await.is_err());
+    assert!(new_token > old_token);
+    assert!(first_again.keep_alive().await.is_err());
 
     second.unlock("printer").await?;
     first_again.watch("printer", Option::is_none).await?;

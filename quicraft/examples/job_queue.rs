@@ -106,9 +106,15 @@ fn queue(node: &Node) -> Result<Shard<Queue>, Error> {
 /// Completes jobs until none is left.
 async fn work(node: &Node) -> Result<(), Error> {
     let queue = queue(node)?;
-    let has_work = |queue: &Queue| match queue.completed {
-        JOBS => Some(false),
-        _ => queue.waiting.front().map(|_| true),
+    // The wait ends with `false` once all jobs are complete, and with `true` once one can be leased.
+    let has_work = |queue: &Queue| {
+        if queue.completed == JOBS {
+            Some(false)
+        } else if !queue.waiting.is_empty() {
+            Some(true)
+        } else {
+            None
+        }
     };
     while queue.wait_for(has_work).await? {
         if let Response::Leased { token, job } = queue.propose(Command::Lease).await? {

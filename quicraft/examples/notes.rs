@@ -140,8 +140,9 @@ fn builder(arguments: &Arguments) -> NodeBuilder {
         .queries::<Notes>()
         .admin();
     if arguments.secret {
-        let [ca, cert, key] =
-            ["ca.crt", "tls.crt", "tls.key"].map(|it| arguments.credentials.join(it));
+        let ca = arguments.credentials.join("ca.crt");
+        let cert = arguments.credentials.join("tls.crt");
+        let key = arguments.credentials.join("tls.key");
         let files = CredentialFiles::new(ca, cert, key).allow_insecure_key_permissions(true);
         builder = builder.credential_files(files);
     }
@@ -180,7 +181,8 @@ async fn read(
     State(notes): State<Shards<Notes>>,
     Path(name): Path<String>,
 ) -> Result<Found, Error> {
-    notes.for_key(&name).query(name).await.map(found)
+    let text = notes.for_key(&name).query(name).await?;
+    Ok(found(text))
 }
 
 async fn wait(
@@ -188,8 +190,11 @@ async fn wait(
     Path(name): Path<String>,
 ) -> Result<Found, Error> {
     let shard = notes.for_key(&name);
-    let text = timeout(WAIT_MAX, shard.wait_for_answer(name)).await;
-    text.unwrap_or(Ok(None)).map(found)
+    let text = match timeout(WAIT_MAX, shard.wait_for_answer(name)).await {
+        Ok(answer) => answer?,
+        Err(_elapsed) => None,
+    };
+    Ok(found(text))
 }
 
 /// An empty response, with the ID of the shard's leader if that is known.
@@ -223,15 +228,18 @@ async fn propose(
         Some(key) => shard.propose_once(key, change).await?,
         None => shard.propose(change).await?,
     }
-    Ok((shard.leader().map(|node| [(LEADER, node)]), ()))
+
+    let leader_header = shard.leader().map(|node| [(LEADER, node)]);
+    Ok((leader_header, ()))
 }
 
 async fn run(arguments: Arguments) -> Result<(), AnyError> {
     let node = builder(&arguments).start_or_run(arguments.task).await?;
     let tools = node.admin().ok_or("the tools are not enabled")?;
     let router = router(node.shards("notes")?).merge(tools.router());
-    let unusable = |error| format!("cannot listen on {} (--http): {error}", arguments.http);
-    let listener = TcpListener::bind(arguments.http).await.map_err(unusable)?;
+    let listener = TcpListener::bind(arguments.http)
+        .await
+        .map_err(|error| format!("cannot listen on {} (--http): {error}", arguments.http))?;
     Ok(node.serve(listener, router).await?)
 }
 

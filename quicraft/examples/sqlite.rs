@@ -23,9 +23,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
-use quicraft::{
-    Bookmark, Context, Digest, DurableStateMachine, NodeBuilder, Queryable, StreamingStateMachine,
-};
+use quicraft::testing::TestCluster;
+use quicraft::{Bookmark, Context, Digest, DurableStateMachine, Queryable, StreamingStateMachine};
 use rusqlite::config::DbConfig;
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::functions::FunctionFlags;
@@ -128,6 +127,26 @@ struct Progress {
     tables: Vec<String>,
 }
 
+impl Progress {
+    fn is_in_script(&self) -> bool {
+        self.row_bytes != 0
+    }
+
+    /// Sets the cost of the current statement's steps, and returns its row limit. See [`SMALL_ROW_BYTES`].
+    fn begin_statement(&mut self) -> i32 {
+        if !self.is_recursive {
+            self.step_cost = 1;
+            return ROW_BYTES_MAX;
+        }
+        self.step_cost = if self.row_bytes == SMALL_ROW_BYTES {
+            5
+        } else {
+            self.row_bytes.unsigned_abs() / 16
+        };
+        self.row_bytes
+    }
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -164,16 +183,29 @@ fn is_allowed(context: &AuthContext<'_>) -> bool {
     use AuthAction as A;
 
     // Virtual tables and `ALTER TABLE` use the last three themselves.
-    const PRAGMAS: &str = "table_info table_xinfo index_list index_info index_xinfo \
-        foreign_key_list quick_check page_size data_version";
-    let is_in = |list: &str, name: &str| list.split(' ').any(|it| it.eq_ignore_ascii_case(name));
+    const PRAGMAS: &[&str] = &[
+        "table_info",
+        "table_xinfo",
+        "index_list",
+        "index_info",
+        "index_xinfo",
+        "foreign_key_list",
+        "quick_check",
+        "page_size",
+        "data_version",
+    ];
+    const MODULES: &[&str] = &["fts5", "fts5vocab", "rtree"];
+    const LOCAL_TABLES: &[&str] = &["dbstat", "pragma_data_version"];
+
+    let is_in =
+        |list: &[&str], name: &str| list.iter().any(|entry| entry.eq_ignore_ascii_case(name));
     match context.action {
         A::Transaction { .. } | A::Savepoint { .. } | A::Attach { .. } | A::Analyze { .. } => false,
         A::Unknown { .. } | A::CreateTempTrigger { .. } => false,
         A::Insert { .. } if context.database_name == Some("temp") => false,
         A::Pragma { pragma_name, .. } => is_in(PRAGMAS, pragma_name),
-        A::CreateVtable { module_name, .. } => is_in("fts5 fts5vocab rtree", module_name),
-        A::Read { table_name, .. } => !is_in("dbstat pragma_data_version", table_name),
+        A::CreateVtable { module_name, .. } => is_in(MODULES, module_name),
+        A::Read { table_name, .. } => !is_in(LOCAL_TABLES, table_name),
         _ => true,
     }
 }
@@ -182,13 +214,16 @@ fn is_allowed(context: &AuthContext<'_>) -> bool {
 fn replace_functions(sql: &Connection, progress: &Arc<Mutex<Progress>>) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     for name in ["random", "randomblob", "total_changes", "fts3_tokenizer"] {
-        let refuse = move || refusal(format!("{name}() differs between replicas"));
-        sql.create_scalar_function(name, -1, flags, move |_| Err::<u8, _>(refuse()))?;
+        sql.create_scalar_function(name, -1, flags, move |_| -> Result<u8> {
+            Err(refusal(format!("{name}() differs between replicas")))
+        })?;
     }
+
     // This connection still has the original functions.
     let original = Arc::new(Mutex::new(Connection::open_in_memory()?));
     for (unit, format) in [("date", "%F"), ("time", "%T"), ("timestamp", "%F %T")] {
-        let (original, progress) = (Arc::clone(&original), Arc::clone(progress));
+        let original = Arc::clone(&original);
+        let progress = Arc::clone(progress);
         sql.create_scalar_function(&*format!("current_{unit}"), 0, flags, move |_| {
             // A query uses the node's clock.
             let query = "SELECT strftime(?, ifnull(?, unixepoch()), 'unixepoch')";
@@ -196,17 +231,28 @@ fn replace_functions(sql: &Connection, progress: &Arc<Mutex<Progress>>) -> Resul
             lock(&original).query_one(query, arguments, |row| row.get::<_, String>(0))
         })?;
     }
-    for name in "date time datetime julianday unixepoch strftime timediff".split(' ') {
+
+    for name in [
+        "date",
+        "time",
+        "datetime",
+        "julianday",
+        "unixepoch",
+        "strftime",
+        "timediff",
+    ] {
         let original = Arc::clone(&original);
         let flags = flags | FunctionFlags::SQLITE_DETERMINISTIC;
         sql.create_scalar_function(name, -1, flags, move |call| {
-            let arguments = Vec::from_iter((0..call.len()).map(|at| call.get_raw(at)));
+            let arguments: Vec<_> = (0..call.len()).map(|index| call.get_raw(index)).collect();
             if uses_clock(name, &arguments) {
                 return Err(refusal(format!(
                     "{name}() must not use a node's clock or time zone; pass it CURRENT_TIMESTAMP"
                 )));
             }
-            let query = format!("SELECT {name}({})", vec!["?"; arguments.len()].join(", "));
+
+            let placeholders = vec!["?"; arguments.len()].join(", ");
+            let query = format!("SELECT {name}({placeholders})");
             let arguments = params_from_iter(arguments.into_iter().map(ToSqlOutput::Borrowed));
             lock(&original).query_one(&query, arguments, |row| row.get::<_, types::Value>(0))
         })?;
@@ -216,13 +262,24 @@ fn replace_functions(sql: &Connection, progress: &Arc<Mutex<Progress>>) -> Resul
 
 /// Returns whether a call of the date function `name` would use the clock or the time zone.
 fn uses_clock(name: &str, arguments: &[ValueRef<'_>]) -> bool {
-    let arguments = arguments.iter().skip(usize::from(name == "strftime"));
-    let times = if name == "timediff" { 2 } else { 1 };
-    arguments.len() == 0
-        || arguments.enumerate().any(|(at, value)| {
+    // The times come first, except after the format of `strftime`. Modifiers follow them.
+    let first_time = if name == "strftime" { 1 } else { 0 };
+    let time_count = if name == "timediff" { 2 } else { 1 };
+    // A missing time means the current one.
+    if arguments.len() <= first_time {
+        return true;
+    }
+
+    arguments[first_time..]
+        .iter()
+        .enumerate()
+        .any(|(index, value)| {
             let text = value.as_bytes().unwrap_or_default().to_ascii_lowercase();
-            let is = |word: &str| text.starts_with(word.as_bytes());
-            is("now") || is("localtime") || is("utc") || at < times && is("subsec")
+            let is_time = index < time_count;
+            text.starts_with(b"now")
+                || text.starts_with(b"localtime")
+                || text.starts_with(b"utc")
+                || (is_time && text.starts_with(b"subsec"))
         })
 }
 
@@ -234,18 +291,27 @@ fn check_table(sql: &Connection, table: &str) -> Result<()> {
     if sql.prepare(deferred)?.exists([table])? {
         return Err(refusal("a foreign key cannot be INITIALLY DEFERRED"));
     }
+
     let mut has_five_duplicates = false;
     sql.pragma(None, "table_xinfo", table, |column| {
         // SQLite renames duplicate columns from `id:1` to `id:4`, and then uses random numbers.
         let name: String = column.get("name")?;
-        let number = name.rsplit_once(':').and_then(|it| it.1.parse().ok());
-        if has_five_duplicates && number > Some(4_u32) {
+        let number: Option<u32> = name
+            .rsplit_once(':')
+            .and_then(|(_, suffix)| suffix.parse().ok());
+        if has_five_duplicates && number.is_some_and(|number| number > 4) {
             return Err(refusal("six columns have the same name; rename them"));
         }
         has_five_duplicates |= number == Some(4);
+
+        // A default that calls a function is tried out, which fails if the function is refused.
         let default: Option<String> = column.get("dflt_value")?;
-        let call = default.filter(|it| it.contains('('));
-        call.map_or(Ok(()), |it| sql.execute_batch(&format!("SELECT {it}")))
+        if let Some(default) = default
+            && default.contains('(')
+        {
+            sql.execute_batch(&format!("SELECT {default}"))?;
+        }
+        Ok(())
     })
 }
 
@@ -254,9 +320,14 @@ fn watch_scripts(sql: &Connection, shared: &Arc<Mutex<Progress>>) -> Result<()> 
     let progress = Arc::clone(shared);
     sql.authorizer(Some(move |context: AuthContext<'_>| {
         let mut progress = lock(&progress);
+        if !progress.is_in_script() {
+            return Authorization::Allow;
+        }
+        if !is_allowed(&context) {
+            return Authorization::Deny;
+        }
+
         match context.action {
-            _ if progress.row_bytes == 0 => {}
-            _ if !is_allowed(&context) => return Authorization::Deny,
             AuthAction::Recursive => progress.is_recursive = true,
             AuthAction::CreateTable { table_name } | AuthAction::AlterTable { table_name, .. } => {
                 progress.tables.push(table_name.to_owned());
@@ -265,10 +336,12 @@ fn watch_scripts(sql: &Connection, shared: &Arc<Mutex<Progress>>) -> Result<()> 
         }
         Authorization::Allow
     }))?;
+
     let progress = Arc::clone(shared);
     sql.update_hook(Some(move |_: Action, _: &str, _: &str, id: i64| {
         lock(&progress).has_last_id |= id == i64::MAX;
     }))?;
+
     let progress = Arc::clone(shared);
     let count_steps = move || {
         let mut progress = lock(&progress);
@@ -284,13 +357,16 @@ fn run(sql: &Connection, (text, values): &Script, progress: &Mutex<Progress>) ->
         return Err(refusal("the script contains a NUL character"));
     }
     // SQLite does not ask the authorizer before it copies a whole table.
-    let mut words = text.split(|it: char| !it.is_alphanumeric() && it != '_');
-    if words.any(|it| it.eq_ignore_ascii_case("_bookmarks")) {
+    let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    if words.any(|word| word.eq_ignore_ascii_case("_bookmarks")) {
         return Err(refusal("the name _bookmarks is reserved"));
     }
+
     let is_query = lock(progress).time.is_none();
-    let (mut statements, mut parameters) = (Batch::new(sql, text), values.iter());
-    let (mut results, mut room) = (Vec::new(), RESULT_BYTES_MAX);
+    let mut statements = Batch::new(sql, text);
+    let mut parameters = values.iter();
+    let mut results = Vec::new();
+    let mut room = RESULT_BYTES_MAX;
     while let Some(mut statement) = statements.next()? {
         if results.len() == STATEMENTS_MAX {
             return Err(refusal(format!("more than {STATEMENTS_MAX} statements")));
@@ -302,57 +378,68 @@ fn run(sql: &Connection, (text, values): &Script, progress: &Mutex<Progress>) ->
         if is_local && !is_query {
             return Err(refusal("the result differs between replicas; use a query"));
         }
+
         for index in 1..=statement.parameter_count() {
-            let missing = || refusal("the script has too few parameters");
-            statement.raw_bind_parameter(index, parameters.next().ok_or_else(missing)?.to_sql())?;
+            let Some(parameter) = parameters.next() else {
+                return Err(refusal("the script has too few parameters"));
+            };
+            statement.raw_bind_parameter(index, parameter.to_sql())?;
         }
-        let (row_bytes, step_cost) = match &*lock(progress) {
-            it if !it.is_recursive => (ROW_BYTES_MAX, 1),
-            it if it.row_bytes == SMALL_ROW_BYTES => (it.row_bytes, 5),
-            it => (it.row_bytes, it.row_bytes.unsigned_abs() / 16),
-        };
-        lock(progress).step_cost = step_cost;
+
+        let row_bytes = lock(progress).begin_statement();
         sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, row_bytes)?;
         let before = sql.total_changes();
         let mut rows = collect(&mut statement, &mut room)?;
         if !statement.readonly() && sql.total_changes() != before {
             rows.changed = sql.changes();
         }
+
         let tables = std::mem::take(&mut lock(progress).tables);
-        tables.iter().try_for_each(|it| check_table(sql, it))?;
+        for table in &tables {
+            check_table(sql, table)?;
+        }
         sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, i32::MAX)?;
         lock(progress).is_recursive = false;
         results.push(rows);
     }
-    match parameters.next() {
-        Some(_) => Err(refusal("the script has too many parameters")),
-        None => Ok(results),
+
+    if parameters.next().is_some() {
+        return Err(refusal("the script has too many parameters"));
     }
+    Ok(results)
 }
 
 /// Runs a statement, and subtracts the size of its result from `room`.
 fn collect(statement: &mut Statement<'_>, room: &mut usize) -> Result<Rows> {
-    let mut count = |bytes: usize| {
-        let too_large = || refusal(format!("the result exceeds {RESULT_BYTES_MAX} bytes"));
-        *room = room
-            .checked_sub(VALUE_BYTES + bytes)
-            .ok_or_else(too_large)?;
-        Result::<()>::Ok(())
-    };
     let mut result = Rows::default();
     for name in statement.column_names() {
-        count(name.len())?;
+        reserve(room, name.len())?;
         result.columns.push(name.to_owned());
     }
+
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next()? {
-        let values = (0..result.columns.len()).map(|at| {
-            let value = row.get_ref(at)?;
-            count(value.as_bytes().map_or(0, <[u8]>::len)).map(|()| Value::new(value))
-        });
-        result.rows.push(values.collect::<Result<_>>()?);
+        let mut values = Vec::with_capacity(result.columns.len());
+        for index in 0..result.columns.len() {
+            let value = row.get_ref(index)?;
+            reserve(room, value.as_bytes().unwrap_or_default().len())?;
+            values.push(Value::new(value));
+        }
+        result.rows.push(values);
     }
     Ok(result)
+}
+
+/// Subtracts the size of a value with `bytes` bytes from the `room` that a result has left.
+fn reserve(room: &mut usize, bytes: usize) -> Result<()> {
+    let size = VALUE_BYTES + bytes;
+    if size > *room {
+        return Err(refusal(format!(
+            "the result exceeds {RESULT_BYTES_MAX} bytes"
+        )));
+    }
+    *room -= size;
+    Ok(())
 }
 
 /// Writes the schema and the rows of all tables. The files themselves differ between replicas.
@@ -360,8 +447,10 @@ fn write_contents(sql: &Connection, output: &mut dyn Write) -> Local<()> {
     // The queries below would not notice a damaged index.
     let mut damaged = sql.prepare("SELECT name FROM dbstat WHERE pagetype = 'corrupted'")?;
     if let Some(row) = damaged.raw_query().next()? {
-        return Err(format!("{} has a damaged page", row.get::<_, String>(0)?).into());
+        let name: String = row.get(0)?;
+        return Err(format!("{name} has a damaged page").into());
     }
+
     let mut queries = vec!["SELECT name, sql FROM sqlite_master ORDER BY name, type".to_owned()];
     let mut tables = sql.prepare(
         r#"SELECT format('SELECT %s* FROM "%w" NOT INDEXED', iif(wr, '', '_rowid_, '), name)
@@ -373,36 +462,49 @@ fn write_contents(sql: &Connection, output: &mut dyn Write) -> Local<()> {
     for query in tables.query_map([], |row| row.get(0))? {
         queries.push(query?);
     }
+
     for query in queries {
         output.write_all(query.as_bytes())?;
         let mut statement = sql.prepare(&query)?;
-        let (columns, mut rows) = (statement.column_count(), statement.raw_query());
+        let columns = statement.column_count();
+        let mut rows = statement.raw_query();
         while let Some(row) = rows.next()? {
-            for at in 0..columns {
-                let (tag, number, bytes) = match row.get_ref(at)? {
-                    ValueRef::Null => (0, 0, &[][..]),
-                    ValueRef::Integer(number) => (1, number.cast_unsigned(), &[][..]),
-                    ValueRef::Real(number) => (2, number.to_bits(), &[][..]),
-                    ValueRef::Text(text) => (3, text.len() as u64, text),
-                    ValueRef::Blob(bytes) => (4, bytes.len() as u64, bytes),
-                };
-                for part in [&[tag][..], &number.to_le_bytes(), bytes] {
-                    output.write_all(part)?;
-                }
+            for index in 0..columns {
+                write_value(row.get_ref(index)?, output)?;
             }
         }
     }
     Ok(())
 }
 
+/// Writes a tag for the type of `value`, its number or its length, and its bytes if it has any.
+fn write_value(value: ValueRef<'_>, output: &mut dyn Write) -> io::Result<()> {
+    let mut write = |tag: u8, number: u64, bytes: &[u8]| {
+        output.write_all(&[tag])?;
+        output.write_all(&number.to_le_bytes())?;
+        output.write_all(bytes)
+    };
+    match value {
+        ValueRef::Null => write(0, 0, &[]),
+        ValueRef::Integer(number) => write(1, number.cast_unsigned(), &[]),
+        ValueRef::Real(number) => write(2, number.to_bits(), &[]),
+        ValueRef::Text(text) => write(3, text.len() as u64, text),
+        ValueRef::Blob(bytes) => write(4, bytes.len() as u64, bytes),
+    }
+}
+
 /// Moves the write-ahead log to the database file. Returns 0, or the log's size if a reader prevents that.
 fn move_wal(sql: &Connection) -> Result<u64> {
     let page_bytes: u32 = sql.query_one("PRAGMA page_size", [], |row| row.get(0))?;
-    let frames = |row: &rusqlite::Row<'_>| Ok((row.get(1)?, row.get(2)?));
-    let (all, moved): (u32, u32) = sql.query_one("PRAGMA wal_checkpoint(PASSIVE)", [], frames)?;
+    let (frames, moved_frames): (u32, u32) =
+        sql.query_one("PRAGMA wal_checkpoint(PASSIVE)", [], |row| {
+            Ok((row.get(1)?, row.get(2)?))
+        })?;
+    if moved_frames >= frames {
+        return Ok(0);
+    }
     // The log has a header of 32 bytes, and each frame one of 24.
-    let bytes = 32 + u64::from(all) * u64::from(24 + page_bytes);
-    Ok(if moved < all { bytes } else { 0 })
+    Ok(32 + u64::from(frames) * u64::from(24 + page_bytes))
 }
 
 /// Replaces the contents of a file, and syncs every 16 MiB, because one large sync would delay the log.
@@ -413,6 +515,22 @@ fn write_file(path: &Path, mut input: impl Read) -> io::Result<()> {
         file.get_ref().sync_data()?;
     }
     Ok(())
+}
+
+fn is_disk_full(outcome: &Result<Outcome>) -> bool {
+    outcome
+        .as_ref()
+        .is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::DiskFull))
+}
+
+/// Returns whether a lowercase statement is empty, or deletes one ID or at most 250 rows.
+fn is_small_delete(statement: &str) -> bool {
+    let words: Vec<_> = statement.split_whitespace().collect();
+    match words[..] {
+        [] | ["delete", "from", _, "where", "id" | "rowid", "=", _] => true,
+        ["delete", .., "limit", rows] => rows.parse::<u16>().is_ok_and(|rows| rows <= 250),
+        _ => false,
+    }
 }
 
 fn connect(path: &Path, cache_kib: u32, progress: &Arc<Mutex<Progress>>) -> Result<Connection> {
@@ -481,11 +599,13 @@ impl Database {
                 // The write resets `last_insert_rowid()` and `changes()`, which differ after a restart.
                 sql.execute_batch("REPLACE INTO _bookmarks VALUES (0, NULL)")?;
             }
+
             lock(&self.progress).time = time;
             lock(&self.progress).row_bytes = row_bytes;
             let results = run(sql, script, &self.progress);
             let progress = std::mem::take(&mut *lock(&self.progress));
             sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, i32::MAX)?;
+
             let error = match results {
                 // Anything that followed may have depended on a random row ID.
                 _ if progress.has_last_id => refusal("the largest row ID is reserved"),
@@ -499,9 +619,12 @@ impl Database {
             if !sql.is_autocommit() {
                 sql.execute_batch("ROLLBACK TO script; RELEASE script")?;
             }
+
+            // A recursive statement whose row was too big starts again with a higher limit.
             let is_too_big = error.sqlite_error_code() == Some(ErrorCode::TooBig);
             if !is_too_big || !progress.is_recursive || row_bytes == ROW_BYTES_MAX {
-                return explain(error).map(Err);
+                let reason = explain(error)?;
+                return Ok(Err(reason));
             }
             row_bytes *= 2;
         }
@@ -510,11 +633,11 @@ impl Database {
     fn apply_script(&self, script: &Script, time: i64) -> Local<Outcome> {
         let sql = self.sql();
         self.begin(&sql)?;
-        let code = |outcome: &Result<Outcome>| outcome.as_ref().err()?.sqlite_error_code();
         let outcome = self.execute(&sql, script, Some(time));
-        if code(&outcome) != Some(ErrorCode::DiskFull) {
+        if !is_disk_full(&outcome) {
             return Ok(outcome?);
         }
+
         // SQLite reports an exhausted `AUTOINCREMENT` counter as a full disk. To tell them apart, the
         // script runs again without writing to the disk.
         if !sql.is_autocommit() {
@@ -523,12 +646,45 @@ impl Database {
         let trial = connect(&self.path, self.cache_kib, &self.progress)?;
         trial.execute_batch("PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")?;
         self.begin(&trial)?;
-        let creates_counter = script.0.to_ascii_uppercase().contains("AUTOINCREMENT");
+
+        let (text, _) = script;
+        let creates_counter = text.to_ascii_uppercase().contains("AUTOINCREMENT");
         let has_counter = creates_counter || trial.table_exists(None, "sqlite_sequence")?;
-        match has_counter && code(&self.execute(&trial, script, Some(time))) == code(&outcome) {
-            true => Ok(Err("an AUTOINCREMENT counter has no values left".into())),
-            false => Ok(outcome?),
+        if has_counter && is_disk_full(&self.execute(&trial, script, Some(time))) {
+            return Ok(Err("an AUTOINCREMENT counter has no values left".into()));
         }
+        Ok(outcome?)
+    }
+
+    fn read_bookmarks(&self) -> Result<Vec<Vec<u8>>> {
+        let sql = self.sql();
+        let mut query =
+            sql.prepare("SELECT bytes FROM _bookmarks WHERE number > 0 ORDER BY number")?;
+        query.query_map([], |row| row.get(0))?.collect()
+    }
+
+    /// Commits the transaction of the current batch together with `bookmark`.
+    fn commit_batch(&self, bookmark: &Bookmark) -> Local<()> {
+        let sql = self.sql();
+        self.begin(&sql)?;
+        if bookmark.replaces_earlier() {
+            sql.execute("DELETE FROM _bookmarks", [])?;
+        }
+        sql.execute(
+            "INSERT INTO _bookmarks VALUES (NULL, ?)",
+            [bookmark.bytes()],
+        )?;
+        sql.execute_batch("COMMIT")?;
+
+        // Shrinking the file moves pages through the write-ahead log, which must stay small.
+        let free_pages: u32 = sql.query_one("PRAGMA freelist_count", [], |row| row.get(0))?;
+        for _ in 0..free_pages / VACUUM_PAGES {
+            if move_wal(&sql)? > 0 {
+                break;
+            }
+            sql.pragma(None, "incremental_vacuum", VACUUM_PAGES, |_| Ok(()))?;
+        }
+        Ok(())
     }
 }
 
@@ -538,8 +694,11 @@ impl StreamingStateMachine for Database {
     type Checkpoint = Checkpoint;
 
     fn apply_with_context(&mut self, script: Script, context: &Context) -> io::Result<Outcome> {
-        let elapsed = context.time().duration_since(UNIX_EPOCH);
-        let time = elapsed.unwrap_or_default().as_secs().cast_signed();
+        let since_epoch = context
+            .time()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        let time = since_epoch.as_secs().cast_signed();
         let outcome = self.apply_script(&script, time).map_err(io::Error::other)?;
         if outcome.is_ok() {
             self.batch.push((script, time));
@@ -550,12 +709,7 @@ impl StreamingStateMachine for Database {
     /// Accepts deletes of one ID or of at most 250 rows. The text alone does not show their triggers.
     fn frees_space((text, _): &Script) -> bool {
         let text = text.to_lowercase().replace('=', " = ").replace(')', " ");
-        let is_cheap = |statement: &str| match Vec::from_iter(statement.split_whitespace())[..] {
-            [] | ["delete", "from", _, "where", "id" | "rowid", "=", _] => true,
-            ["delete", .., "limit", rows] => rows.parse().is_ok_and(|rows: u16| rows <= 250),
-            _ => false,
-        };
-        text.split(';').all(is_cheap)
+        text.split(';').all(is_small_delete)
     }
 
     fn digest(&self) -> io::Result<Option<Digest>> {
@@ -583,18 +737,22 @@ impl StreamingStateMachine for Database {
         io::copy(&mut checkpoint.wal, output)?;
         let mut file = lock(&checkpoint.file);
         file.rewind()?;
-        io::copy(&mut io::BufReader::with_capacity(1 << 20, &*file), output).map(drop)
+        io::copy(&mut io::BufReader::with_capacity(1 << 20, &*file), output)?;
+        Ok(())
     }
 
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {
+        // This closes the old connection while its files are replaced.
         *self.sql() = Connection::open_in_memory().map_err(io::Error::other)?;
+
         let mut wal_bytes = [0; 8];
         input.read_exact(&mut wal_bytes)?;
         let wal = (&mut *input).take(u64::from_le_bytes(wal_bytes));
         write_file(&self.path.with_extension("sqlite-wal"), wal)?;
         write_file(&self.path, input)?;
-        let sql = connect(&self.path, self.cache_kib, &self.progress);
-        *self.sql() = sql.map_err(io::Error::other)?;
+
+        let sql = connect(&self.path, self.cache_kib, &self.progress).map_err(io::Error::other)?;
+        *self.sql() = sql;
         Ok(())
     }
 }
@@ -604,9 +762,11 @@ impl DurableStateMachine for Database {
     type Settings = u32;
 
     fn open(directory: &Path, &cache_kib: &u32) -> io::Result<Self> {
-        let (path, progress) = (directory.join("data.sqlite"), Arc::default());
+        let path = directory.join("data.sqlite");
+        let progress = Arc::default();
+        let sql = connect(&path, cache_kib, &progress).map_err(io::Error::other)?;
         Ok(Self {
-            sql: Mutex::new(connect(&path, cache_kib, &progress).map_err(io::Error::other)?),
+            sql: Mutex::new(sql),
             file: Arc::new(Mutex::new(File::open(&path)?)),
             path,
             cache_kib,
@@ -616,32 +776,11 @@ impl DurableStateMachine for Database {
     }
 
     fn bookmarks(&self) -> io::Result<Vec<Vec<u8>>> {
-        let sql = self.sql();
-        let query = sql.prepare("SELECT bytes FROM _bookmarks WHERE number > 0 ORDER BY number");
-        let rows = query.and_then(|mut query| query.query_map([], |row| row.get(0))?.collect());
-        rows.map_err(io::Error::other)
+        self.read_bookmarks().map_err(io::Error::other)
     }
 
     fn commit(&mut self, bookmark: &Bookmark) -> io::Result<()> {
-        let commit = |sql: &Connection| -> Local<()> {
-            self.begin(sql)?;
-            if bookmark.replaces_earlier() {
-                sql.execute("DELETE FROM _bookmarks", [])?;
-            }
-            let insert = "INSERT INTO _bookmarks VALUES (NULL, ?)";
-            sql.execute(insert, [bookmark.bytes()])?;
-            sql.execute_batch("COMMIT")?;
-            // Shrinking the file moves pages through the write-ahead log, which must stay small.
-            let free_pages: u32 = sql.query_one("PRAGMA freelist_count", [], |row| row.get(0))?;
-            for _ in 0..free_pages / VACUUM_PAGES {
-                if move_wal(sql)? > 0 {
-                    break;
-                }
-                sql.pragma(None, "incremental_vacuum", VACUUM_PAGES, |_| Ok(()))?;
-            }
-            Ok(())
-        };
-        commit(&self.sql()).map_err(io::Error::other)?;
+        self.commit_batch(bookmark).map_err(io::Error::other)?;
         self.batch.clear();
         Ok(())
     }
@@ -657,34 +796,40 @@ impl Queryable for Database {
     type Output = Outcome;
 
     fn query(&self, script: &Script) -> Outcome {
-        let outcome = self.execute(&self.sql(), script, None);
-        outcome.map_err(|error| error.to_string())?
+        match self.execute(&self.sql(), script, None) {
+            Ok(outcome) => outcome,
+            Err(error) => Err(error.to_string()),
+        }
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let declare = |node: NodeBuilder| {
-        let node = node.durable_shards::<Database>("sql", 1, 8_192);
-        node.queries::<Database>().replicas("sql", 3)
-    };
-    let mut cluster = quicraft::testing::TestCluster::start(4, declare).await?;
+    let mut cluster = TestCluster::start(4, |node| {
+        node.durable_shards::<Database>("sql", 1, 8_192)
+            .queries::<Database>()
+            .replicas("sql", 3)
+    })
+    .await?;
     let shard = cluster.node(1).shards::<Database>("sql")?.for_key("");
     let schema = "CREATE TABLE accounts (name TEXT PRIMARY KEY, balance CHECK (balance >= 0));
         INSERT INTO accounts VALUES ('rent', 100), ('food', 0)";
     shard.propose((schema.to_owned(), Vec::new())).await??;
 
     // The second transfer fails as a whole, although its first statement succeeds.
-    let transfer = "UPDATE accounts SET balance = balance + ? WHERE name = 'food';
+    let statements = "UPDATE accounts SET balance = balance + ? WHERE name = 'food';
         UPDATE accounts SET balance = balance - ? WHERE name = 'rent' RETURNING balance";
-    let transfer = || shard.propose((transfer.to_owned(), vec![Value::Integer(70); 2]));
-    assert_eq!(transfer().await??[1].rows, [[Value::Integer(30)]]);
-    assert!(transfer().await?.is_err());
+    let transfer = (statements.to_owned(), vec![Value::Integer(70); 2]);
+    let results = shard.propose(transfer.clone()).await??;
+    assert_eq!(results[1].rows, [[Value::Integer(30)]]);
+    let outcome = shard.propose(transfer).await?;
+    assert!(outcome.is_err());
 
     cluster.kill(2).await?;
     cluster.restart(2).await?;
     let total = ("SELECT sum(balance) FROM accounts".to_owned(), Vec::new());
-    assert_eq!(shard.query(total).await??[0].rows, [[Value::Integer(100)]]);
+    let results = shard.query(total).await??;
+    assert_eq!(results[0].rows, [[Value::Integer(100)]]);
     cluster.compare_replicas().await?;
     writeln!(io::stdout(), "the total balance is still 100")?;
     Ok(cluster.shutdown().await?)

@@ -60,8 +60,9 @@ async fn run(node: &Node, line: &str) -> Result<String, Box<dyn Error>> {
             Ok(format!("{name} = {}", count.unwrap_or(0)))
         }
         ["leader", name] => {
-            let (shard, status) = (counters.for_key(name), node.status().await?);
-            let group = status.groups.iter().find(|it| it.name == *shard.name());
+            let shard = counters.for_key(name);
+            let groups = node.status().await?.groups;
+            let group = groups.iter().find(|group| group.name == *shard.name());
             let leader = group.and_then(|group| group.leader).ok_or("no leader")?;
             Ok(format!("node {leader} leads {}", shard.name()))
         }

@@ -55,7 +55,7 @@ async fn write_among_many_stays_within_the_allocation_limit() -> Result<(), Erro
     for _ in 0..ROUNDS {
         let region = Region::new(ALLOCATOR);
         let clients = shards.iter().cycle().take(CLIENTS).cloned().map(write);
-        let results = JoinSet::from_iter(clients).join_all().await;
+        let results = clients.collect::<JoinSet<_>>().join_all().await;
         results.into_iter().collect::<Result<(), _>>()?;
         let counted = region.change();
         fewest = fewest.min(counted.allocations + counted.reallocations);

@@ -244,7 +244,9 @@ async fn groups_without_loss(cluster: &TestCluster, id: u64, other: u64) -> usiz
     let export = directory.path().join("export");
     cluster.builder(other).export(&export).await.unwrap();
     let groups = recovery_plan(cluster, id, &[export]).await.groups;
-    let promised = groups.iter().filter(|it| it.loss == DataLoss::Nothing);
+    let promised = groups
+        .iter()
+        .filter(|group| group.loss == DataLoss::Nothing);
     promised.count()
 }
 
@@ -275,7 +277,7 @@ async fn recovery_does_not_count_an_export_whose_node_has_run_since() {
     let current = export.with_extension("current");
     cluster.builder(2).export(&current).await.unwrap();
     let plan = recovery_plan(&cluster, 3, &[export, current]).await;
-    let losses = Vec::from_iter(plan.groups.iter().map(|it| it.loss));
+    let losses: Vec<_> = plan.groups.iter().map(|group| group.loss).collect();
     assert_eq!(losses, [DataLoss::Nothing; 3], "{plan}");
     assert!(!plan.to_string().contains(advice), "{plan}");
 }
@@ -376,8 +378,8 @@ async fn undeclared_shards_are_kept_until_they_are_retired() {
 async fn topology_lists_the_members_and_the_replicas_of_each_shard() {
     let cluster = TestCluster::start(2, counters).await.unwrap();
     let topology = cluster.node(2).topology();
-    assert_eq!(Vec::from_iter(topology.members.keys()), [&1, &2]);
-    assert_eq!(Vec::from_iter(topology.shards.values()), [&[1, 2]; 2]);
+    assert_eq!(topology.members.keys().collect::<Vec<_>>(), [&1, &2]);
+    assert_eq!(topology.shards.values().collect::<Vec<_>>(), [&[1, 2]; 2]);
     cluster.shutdown().await.unwrap();
 }
 

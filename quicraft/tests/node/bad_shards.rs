@@ -115,7 +115,10 @@ async fn repair_rebuilds_a_damaged_replica_from_the_only_intact_one() {
 
     let plan = cluster.node(1).plan_repair(&[3], None).await.unwrap();
     assert_eq!(
-        Vec::from_iter(plan.groups.iter().map(|it| it.failed)),
+        plan.groups
+            .iter()
+            .map(|group| group.failed)
+            .collect::<Vec<_>>(),
         [Some(2)],
         "{plan}"
     );
@@ -148,7 +151,7 @@ async fn repair_skips_a_shard_that_has_failed_on_every_survivor() {
     let lost = (1..=3).find(|id| !has_failed(id)).unwrap_or(3);
     cluster.kill(lost).await.unwrap();
 
-    let survivors = Vec::from_iter(cluster.nodes());
+    let survivors: Vec<_> = cluster.nodes().collect();
     let plan = survivors[0].plan_repair(&[lost], None).await.unwrap();
     assert!(
         plan.skipped.keys().eq(&first()) && plan.groups.is_empty(),

@@ -36,7 +36,7 @@ impl Probe {
         let blocked = self.blocked.lock().unwrap();
         drop(
             self.changed
-                .wait_timeout_while(blocked, PATIENCE, |it| *it == Some(stage)),
+                .wait_timeout_while(blocked, PATIENCE, |blocked| *blocked == Some(stage)),
         );
     }
 
@@ -45,7 +45,7 @@ impl Probe {
     }
 
     fn counts(&self) -> [u64; 2] {
-        [&self.saves, &self.loads].map(|it| it.load(Ordering::Relaxed))
+        [&self.saves, &self.loads].map(|counter| counter.load(Ordering::Relaxed))
     }
 }
 

@@ -131,7 +131,7 @@ async fn add(node: &Node, count: u64) {
 async fn progress(node: &Node) -> (u64, u64, u64) {
     let shard = shard(node);
     shard
-        .read(|it| (it.sum, it.applied, it.loads))
+        .read(|state| (state.sum, state.applied, state.loads))
         .await
         .unwrap()
 }

@@ -91,7 +91,7 @@ async fn funded(nodes: u64) -> TestCluster {
 
 async fn balances<const SINCE: u64>(node: &Node) -> (u64, u64) {
     let account = account::<New<SINCE>>(node);
-    let read = account.read(|it| (it.balance, it.opening_balance));
+    let read = account.read(|state| (state.balance, state.opening_balance));
     read.await.unwrap()
 }
 

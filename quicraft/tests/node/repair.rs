@@ -43,7 +43,10 @@ async fn cluster(nodes: u64, replicas: usize) -> TestCluster {
 
 fn shards(node: &Node) -> Vec<Shard<Tickets>> {
     let shards = node.shards::<Tickets>("tickets").unwrap();
-    shards.iter().map(|it| it.with_timeout(PATIENCE)).collect()
+    shards
+        .iter()
+        .map(|shard| shard.with_timeout(PATIENCE))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +59,7 @@ async fn shard_continues_from_its_survivor_and_refuses_a_lost_node() {
     );
     let (shards, mut before) = (shards(cluster.node(caller)), Vec::new());
     let is_lost = |shard: &Shard<_>| lost.iter().all(|it| shard.replicas().contains(it));
-    let were_lost = Vec::from_iter(shards.iter().map(is_lost));
+    let were_lost: Vec<_> = shards.iter().map(is_lost).collect();
     for shard in &shards {
         before.push(shard.propose(()).await.unwrap());
     }
@@ -322,12 +325,17 @@ async fn with_outvoted_replica(replicas: usize) -> (TestCluster, Vec<u64>, u64) 
     let replicas = account(cluster.node(1)).replicas();
     let wrong = account(cluster.node(replicas[0]));
     wrong.propose(100).await.unwrap();
-    let falsified = wrong.read(|it| it.0.store(666, Ordering::Relaxed));
+    let falsified = wrong.read(|state| state.0.store(666, Ordering::Relaxed));
     falsified.await.unwrap();
     cluster.compare_replicas().await.unwrap_err();
     let mut bypassed = cluster.node(replicas[0]).manager().bypassed_groups();
-    drop(bypassed.wait_for(|it| !it.is_empty()).await.unwrap());
-    let other = (1..=5).find(|it| !replicas.contains(it)).unwrap();
+    drop(
+        bypassed
+            .wait_for(|groups| !groups.is_empty())
+            .await
+            .unwrap(),
+    );
+    let other = (1..=5).find(|id| !replicas.contains(id)).unwrap();
     (cluster, replicas, other)
 }
 
@@ -341,7 +349,7 @@ async fn assert_right(cluster: TestCluster) {
     cluster.compare_replicas().await.unwrap();
     for node in cluster.nodes() {
         eventually(|| node.manager().bypassed_groups().borrow().is_empty()).await;
-        let sum = account(node).read(|it| it.query(&())).await;
+        let sum = account(node).read(|state| state.query(&())).await;
         assert_eq!(sum.unwrap(), 107);
     }
     cluster.shutdown().await.unwrap();

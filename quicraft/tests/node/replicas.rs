@@ -51,7 +51,7 @@ impl Queryable for Users {
 }
 
 fn on_request(node: NodeBuilder) -> NodeBuilder {
-    let node = node.configure_manager(|it| it.compare_interval = None);
+    let node = node.configure_manager(|config| config.compare_interval = None);
     node.shards::<Users>("users", 1).queries::<Users>()
 }
 
@@ -67,7 +67,7 @@ fn users(node: &Node) -> Shard<Users> {
 async fn damage(node: &Node) {
     let users = users(node);
     users.propose("ann".to_owned()).await.unwrap();
-    let damaged = users.read(|it| it.damage.store(node.id(), Ordering::Relaxed));
+    let damaged = users.read(|state| state.damage.store(node.id(), Ordering::Relaxed));
     damaged.await.unwrap();
 }
 
@@ -79,9 +79,12 @@ async fn compare(node: &Node) -> Comparison {
 async fn assert_bypassed(node: &Node) {
     let mut bypassed = node.manager().bypassed_groups();
     drop(
-        timeout(PATIENCE, bypassed.wait_for(|it| it.contains(&name())))
-            .await
-            .unwrap(),
+        timeout(
+            PATIENCE,
+            bypassed.wait_for(|groups| groups.contains(&name())),
+        )
+        .await
+        .unwrap(),
     );
     assert_eq!(users(node).propose("ann".to_owned()).await.unwrap(), 0);
     assert_eq!(users(node).query(()).await.unwrap(), 0);

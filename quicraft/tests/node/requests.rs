@@ -32,7 +32,7 @@ async fn commands_in_flight_during_a_failover_are_applied_exactly_once() {
     };
     let mut counts = tokio::join!(writers, kill).0.concat();
     counts.sort_unstable();
-    assert_eq!(counts, Vec::from_iter(1..=400));
+    assert_eq!(counts, (1..=400).collect::<Vec<_>>());
 
     for id in 1..=3 {
         cluster.kill(id).await.unwrap();

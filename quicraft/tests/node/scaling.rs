@@ -76,12 +76,12 @@ async fn assert_spread(cluster: &TestCluster, expected: &[usize]) {
         let (mut held, mut led) = (Vec::new(), BTreeSet::new());
         for node in cluster.nodes() {
             let mut groups = node.manager().group_status();
-            groups.retain(|it| it.name.shard().is_some());
+            groups.retain(|group| group.name.shard().is_some());
             held.push(groups.len());
             led.insert(
                 groups
                     .iter()
-                    .filter(|it| it.leader == Some(node.id()))
+                    .filter(|group| group.leader == Some(node.id()))
                     .count(),
             );
         }

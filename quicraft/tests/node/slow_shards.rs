@@ -40,7 +40,7 @@ impl Drop for Hold {
 /// Blocks while the commands with `bit` are held up, but not for longer than a test may take.
 fn wait_while_held(bit: u8) {
     let (held, released) = &HELD;
-    drop(released.wait_timeout_while(held.lock().unwrap(), 2 * PATIENCE, |it| *it & bit != 0));
+    drop(released.wait_timeout_while(held.lock().unwrap(), 2 * PATIENCE, |bits| *bits & bit != 0));
 }
 
 /// Counts its commands. Each has the bit of its test, or 0 if it is never held up, and some ballast.
@@ -86,12 +86,12 @@ async fn cluster_of(nodes: u64, shards: u32, backlog_bytes_max: u64) -> TestClus
         node.shards::<Slow>("slow", shards)
             .replicas("slow", 3)
             .queries::<Slow>()
-            .configure_manager(move |it| {
-                (it.balances_leaders, it.health_grace) = (false, PATIENCE);
-                it.failure_timeout_min = Duration::from_secs(3);
-                it.backlog_bytes_max = backlog_bytes_max;
+            .configure_manager(move |config| {
+                (config.balances_leaders, config.health_grace) = (false, PATIENCE);
+                config.failure_timeout_min = Duration::from_secs(3);
+                config.backlog_bytes_max = backlog_bytes_max;
                 // A comparison adds an entry to the log.
-                it.compare_interval = None;
+                config.compare_interval = None;
             })
     };
     let cluster = TestCluster::start(nodes, configure).await.unwrap();
@@ -127,7 +127,7 @@ async fn healthy_shard_serves_while_all_others_are_stuck() {
             tokio::spawn(async move { shard.propose((1, "x".repeat(bytes))).await })
         })
     });
-    let waiting = Vec::from_iter(commands);
+    let waiting: Vec<_> = commands.collect();
     eventually(|| last_index(node, 1) > before[0] && last_index(node, 2) > before[1]).await;
     for (count, bytes) in [(2, 1), (3, 1 << 20)] {
         let healthy = shard(node, 0).with_timeout(PATIENCE / 3);

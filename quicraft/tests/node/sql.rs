@@ -41,7 +41,7 @@ fn apply(database: &mut Database, text: &str) -> Outcome {
 fn assert_refused(database: &mut Database, text: &str, reason: &str) {
     let outcome = apply(database, text);
     assert!(
-        outcome.as_ref().is_err_and(|it| it.contains(reason)),
+        outcome.as_ref().is_err_and(|error| error.contains(reason)),
         "{text:.200}: {outcome:?}"
     );
 }
@@ -314,7 +314,7 @@ fn table_is_refused_if_sqlite_would_name_a_column_at_random() {
     let directory = tempfile::tempdir().unwrap();
     let mut database = open(directory.path());
     let join = |tables| {
-        let aliases = Vec::from_iter((0..tables).map(|at| format!("t AS t{at}")));
+        let aliases: Vec<_> = (0..tables).map(|at| format!("t AS t{at}")).collect();
         format!("SELECT * FROM {}", aliases.join(" JOIN "))
     };
     let schema = format!("CREATE TABLE t (id); CREATE VIEW six AS {}", join(6));
@@ -520,10 +520,14 @@ async fn sqllogictest_has_the_same_results_as_on_a_plain_connection() {
             let is_head = |line: &str| line.starts_with("statement") || line.starts_with("query");
             let mut lines = record.lines().skip_while(|it| !is_head(it));
             let Some(head) = lines.next() else { continue };
-            let text = Vec::from_iter(lines.take_while(|&it| it != "----")).join("\n");
-            let outcome = match head.starts_with("query") {
-                true => shard.query(script(&text)).await,
-                false => shard.propose(script(&text)).await,
+            let text = lines
+                .take_while(|&line| line != "----")
+                .collect::<Vec<_>>()
+                .join("\n");
+            let outcome = if head.starts_with("query") {
+                shard.query(script(&text)).await
+            } else {
+                shard.propose(script(&text)).await
             };
             let outcome = outcome.unwrap();
             let is_documented =
@@ -546,7 +550,7 @@ async fn sqllogictest_has_the_same_results_as_on_a_plain_connection() {
 /// `name` is zeroed.
 async fn cluster_with_damaged_leader(name: &str) -> TestCluster {
     let declare = |node: NodeBuilder| {
-        let node = node.configure_manager(|it| it.compare_interval = None);
+        let node = node.configure_manager(|config| config.compare_interval = None);
         node.durable_shards::<Database>("sql", 1, 1_024)
             .queries::<Database>()
     };
@@ -580,7 +584,7 @@ async fn cluster_with_damaged_leader(name: &str) -> TestCluster {
 async fn assert_intact(node: &Node) {
     let count =
         script("SELECT count(*) FROM t NOT INDEXED WHERE v IN (SELECT v FROM t WHERE v > '')");
-    let counted = shard(node).read(|it| it.query(&count)).await;
+    let counted = shard(node).read(|database| database.query(&count)).await;
     assert_eq!(value(counted.unwrap()), Value::Integer(500));
 }
 

@@ -18,22 +18,23 @@ type Request = BoxFuture<'static, Result<(), Error>>;
 
 /// The kinds of request. Only the first five work on a node without a replica.
 const KINDS: [fn(Shard<Counters>) -> Request; 8] = [
-    |it| async move { it.propose("a".to_owned()).await.map(drop) }.boxed(),
+    |shard| async move { shard.propose("a".to_owned()).await.map(drop) }.boxed(),
     // This command fills the window.
-    |it| async move { it.propose("x".repeat(200 << 10)).await.map(drop) }.boxed(),
-    |it| async move { it.propose_once("id", "a".to_owned()).await.map(drop) }.boxed(),
-    |it| async move { it.query("a".to_owned()).await.map(drop) }.boxed(),
-    |it| async move { it.wait_for_answer("a".to_owned()).await.map(drop) }.boxed(),
-    |it| async move { it.read(|_| ()).await }.boxed(),
-    |it| {
+    |shard| async move { shard.propose("x".repeat(200 << 10)).await.map(drop) }.boxed(),
+    |shard| async move { shard.propose_once("id", "a".to_owned()).await.map(drop) }.boxed(),
+    |shard| async move { shard.query("a".to_owned()).await.map(drop) }.boxed(),
+    |shard| async move { shard.wait_for_answer("a".to_owned()).await.map(drop) }.boxed(),
+    |shard| async move { shard.read(|_| ()).await }.boxed(),
+    |shard| {
         async move {
-            it.read_local(it.acknowledged_index(), |_| ())
+            shard
+                .read_local(shard.acknowledged_index(), |_| ())
                 .await
                 .map(drop)
         }
         .boxed()
     },
-    |it| async move { it.wait_for(|state| state.0.get("a").map(drop)).await }.boxed(),
+    |shard| async move { shard.wait_for(|state| state.0.get("a").map(drop)).await }.boxed(),
 ];
 
 /// Starts four nodes that allow few requests. Returns the shard's leader, a follower, and the node
@@ -43,13 +44,13 @@ async fn cluster() -> (TestCluster, [Node; 3]) {
         node.shards::<Counters>("counters", 1)
             .replicas("counters", 3)
             .queries::<Counters>()
-            .configure_manager(|it| (it.requests_max, it.balances_leaders) = (8, false))
+            .configure_manager(|config| (config.requests_max, config.balances_leaders) = (8, false))
     };
     let cluster = TestCluster::start(4, configure).await.unwrap();
     let shard = shard(cluster.node(1), "");
     let replicas = shard.replicas();
     transfer(cluster.node(1), shard.name(), replicas[0]).await;
-    let outsider = (1..=4).find(|it| !replicas.contains(it)).unwrap();
+    let outsider = (1..=4).find(|id| !replicas.contains(id)).unwrap();
     let nodes = [replicas[0], replicas[1], outsider].map(|id| cluster.node(id).clone());
     (cluster, nodes)
 }

@@ -72,7 +72,8 @@ async fn set(node: &Node, delay: impl Into<Option<Duration>>) -> Seen {
 /// Waits until `count` alarms have fired, without proposing a command.
 async fn fired(node: &Node, count: usize) {
     let shard = shard(node);
-    let fired = shard.wait_for(move |it| (it.fired.len() >= count).then(|| it.fired.clone()));
+    let fired =
+        shard.wait_for(move |state| (state.fired.len() >= count).then(|| state.fired.clone()));
     let fired = timeout(PATIENCE, fired).await.unwrap().unwrap();
     assert!(
         fired.len() == count && fired.iter().all(|(due, at)| due <= at),
@@ -122,9 +123,12 @@ async fn leader_whose_clock_is_years_wrong_neither_expires_timers_nor_stops_time
 
 /// Gives `node` a system clock that is `error` hours ahead.
 fn set_clock(node: &Node, error: i32) {
-    let error_of = move |time| match error < 0 {
-        true => time - HOUR * error.unsigned_abs(),
-        false => time + HOUR * error.unsigned_abs(),
+    let error_of = move |time| {
+        if error < 0 {
+            time - HOUR * error.unsigned_abs()
+        } else {
+            time + HOUR * error.unsigned_abs()
+        }
     };
     let clock = node.manager().clock();
     clock.set_source(move || error_of(WallClock::system_time()));
@@ -164,7 +168,10 @@ async fn only_the_node_with_the_wrong_clock_reports_it_until_it_is_corrected() {
 async fn assert_paced(node: &Node, earlier: &Seen, sent: Instant) {
     let passed = set(node, None).await.time.duration_since(earlier.time);
     let allowed = sent.elapsed().mul_f64(1.01) + Duration::from_millis(1);
-    assert!(passed.as_ref().is_ok_and(|&it| it <= allowed), "{passed:?}");
+    assert!(
+        passed.as_ref().is_ok_and(|&passed| passed <= allowed),
+        "{passed:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,9 +18,9 @@ async fn wait_for(node: &Node, count: u64, waiters: u32) -> Vec<JoinHandle<Resul
     let checked = Arc::new(Semaphore::new(0));
     let spawn = |_| {
         let (shard, mut checked) = (shard(node, "a"), Some(Arc::clone(&checked)));
-        let find = move |it: &Counters| {
-            checked.take().inspect(|it| it.add_permits(1));
-            it.0.get("a").copied().filter(|&it| it >= count)
+        let find = move |state: &Counters| {
+            checked.take().inspect(|permits| permits.add_permits(1));
+            state.0.get("a").copied().filter(|&value| value >= count)
         };
         tokio::spawn(async move { shard.wait_for(find).await })
     };

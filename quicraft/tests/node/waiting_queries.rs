@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::{Counters, PATIENCE, assert_error, increment, leader, shard};
 
 fn one_shard(node: NodeBuilder) -> NodeBuilder {
-    let node = node.configure_manager(|it| it.rebalance_delay = Duration::from_millis(500));
+    let node = node.configure_manager(|config| config.rebalance_delay = Duration::from_millis(500));
     node.shards::<Counters>("counters", 1)
         .replicas("counters", 3)
         .queries::<Counters>()
@@ -22,7 +22,7 @@ async fn five_nodes() -> (TestCluster, u64, u64) {
     let cluster = TestCluster::start(5, one_shard).await.unwrap();
     cluster.wait_until_balanced().await.unwrap();
     let replicas = shard(cluster.node(1), "").replicas();
-    let outsider = (1..=5).find(|it| !replicas.contains(it)).unwrap();
+    let outsider = (1..=5).find(|id| !replicas.contains(id)).unwrap();
     (cluster, replicas[0], outsider)
 }
 
@@ -55,7 +55,8 @@ async fn waiting_query_survives_a_failover_and_the_move_of_its_replica() {
     assert_eq!(answer(second).await, 1);
     cluster.restart(killed).await.unwrap();
 
-    let local = Vec::from_iter(cluster.nodes().map(|it| wait(it, "c")));
+    #[expect(clippy::needless_collect, reason = "the waits must start now")]
+    let local: Vec<_> = cluster.nodes().map(|node| wait(node, "c")).collect();
     node.set_replicas("counters", 1).await.unwrap();
     cluster.wait_until_balanced().await.unwrap();
     assert!(!third.is_finished());
@@ -92,7 +93,8 @@ async fn thousand_waiting_queries_add_little_idle_traffic() {
         total() - before
     };
     let idle = traffic().await;
-    let waiters = Vec::from_iter((0..1_000).map(|_| wait(node, "a")));
+    #[expect(clippy::needless_collect, reason = "the waits must start now")]
+    let waiters: Vec<_> = (0..1_000).map(|_| wait(node, "a")).collect();
     let waiting = traffic().await;
     println!("{idle} bytes per minute when idle, and {waiting} with waiting queries");
     assert!(waiting < idle + idle / 10);
