@@ -21,6 +21,7 @@ use crate::shard::{Factory, Families, Host, Types};
 /// How long the snapshot of one shard may make no progress during a backup.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
+/// # Backups
 impl Node {
     /// Writes a backup of the whole cluster to the file `path`, while the cluster keeps serving
     /// requests. An existing file is replaced only once the backup is complete and synced.

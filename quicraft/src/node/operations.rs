@@ -13,6 +13,7 @@ use crate::{Error, ErrorKind};
 /// The longest time for which a drain keeps trying to move leaders.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// # Maintenance and changes in progress
 impl Node {
     /// Moves all leaders off the node `id`, and keeps them off until that node has restarted or the
     /// drain is [cancelled](Node::cancel_operation). Call this before maintenance, to learn whether

@@ -8,6 +8,7 @@ use quicraft_manager::recovery::RepairReport;
 use super::{Node, change_options};
 use crate::Error;
 
+/// # Repairing shards that have lost their majority
 impl Node {
     /// Reports which shards a [repair](Node::repair) would continue without their majority, and which
     /// writes they may lose. This changes nothing.

@@ -8,6 +8,7 @@ use super::{Node, change_options};
 use crate::Error;
 use crate::shard::TIMEOUT;
 
+/// # Switching releases
 impl Node {
     /// Returns the [release](crate::NodeBuilder::release) that the cluster has switched to. Every
     /// member runs this release or a later one. The value is stored and never falls.
@@ -17,6 +18,13 @@ impl Node {
     /// find the state [upgraded](crate::StateMachine::upgrade) to that release.
     pub fn active_release(&self) -> u64 {
         self.manager().active_release()
+    }
+
+    /// Returns the lowest [release](crate::NodeBuilder::release) that any member runs, or `None` until this
+    /// node has heard from all members. This shows the progress of an upgrade. To decide whether a
+    /// new command may be proposed, use [`Node::active_release`].
+    pub fn lowest_release(&self) -> Option<u64> {
+        self.manager().lowest_release()
     }
 
     /// Stops the cluster from switching to a new release, or to the formats of a new Quicraft
@@ -56,7 +64,10 @@ impl Node {
             Ok(self.manager().activate_release(deadline).await?)
         })
     }
+}
 
+/// # Comparing and rebuilding replicas
+impl Node {
     /// Compares the replicas of every shard now, and returns the results sorted by name. Nodes also
     /// compare shards in the background. A mismatch appears in [`Node::health`], the metrics and
     /// the log, and a replica that differs from the majority refuses requests until it is

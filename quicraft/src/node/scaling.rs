@@ -8,6 +8,7 @@ use super::Node;
 use crate::Error;
 use crate::shard::TIMEOUT;
 
+/// # Replication factors and rebalancing
 impl Node {
     /// Sets the [replication factor](crate::NodeBuilder::replicas) of the shards named `name`. The
     /// call returns once the factor is recorded, and replicas then move in the background.

@@ -24,6 +24,7 @@ use crate::{Error, ErrorKind};
 /// How long the requests in flight may take after a signal. A long poll would never end by itself.
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// # Running an HTTP service
 impl Node {
     /// Serves the application's `router` on `listener`, until the process receives SIGTERM or Ctrl-C.
     /// Then stops accepting connections, gives the requests in flight up to 2 s, and

@@ -10,6 +10,7 @@ use crate::Error;
 use crate::error::Problem;
 use crate::shard::Host;
 
+/// # Creating and retiring shards
 impl Node {
     /// Creates shards that were [declared](crate::NodeBuilder::shards) after the cluster had formed. Call
     /// this once every member runs a release that declares them. Existing shards are not changed.

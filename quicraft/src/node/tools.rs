@@ -100,6 +100,7 @@ impl NodeBuilder {
     }
 }
 
+/// # The operator's tools
 impl Node {
     /// Returns the operator's tools, or `None` unless they are [enabled](NodeBuilder::admin). Use
     /// [`Admin::router`] to serve the probes, the metrics and the status page in your own server.

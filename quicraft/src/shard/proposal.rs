@@ -1,13 +1,17 @@
-//! A command that the application can send again after a failure.
+//! Proposes commands, either in one call or as a [`Proposal`] that can be sent again after a failure.
 
 use std::fmt;
 use std::time::Duration;
 
 use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::openraft_010::CodecError;
 
 use super::Shard;
 use super::client::{Outgoing, Progress};
+use super::entry::{self, Request};
+use super::limits::HEADERS_BYTES_MAX;
 use super::payload::Payload;
+use crate::error::Problem;
 use crate::{Error, StreamingStateMachine};
 
 /// A command that is applied at most once, however often it is sent. Created by [`Shard::prepare`].
@@ -44,6 +48,78 @@ pub struct Proposal<S> {
 }
 
 impl<S: StreamingStateMachine> Shard<S> {
+    /// Replicates a command, applies it, and returns the state machine's response.
+    ///
+    /// If the leader fails, the command is sent to the next leader until the timeout expires. It is
+    /// applied only once, however often it is sent.
+    ///
+    /// Concurrent proposals may be applied in any order, even those of one task. If the order matters,
+    /// wait for each response before you propose the next command, or put them into one command.
+    ///
+    /// A command may be nested 136 levels deep. With its field names and up to 240 bytes of
+    /// headers, it must fit in a [log entry](quicraft_transport::TransportConfig::entry_bytes_max)
+    /// of 4 MiB. A response must fit in a
+    /// [frame](quicraft_transport::TransportConfig::frame_bytes_max) of 8 MiB. A node may have
+    /// [4,096 requests](quicraft_manager::RaftManagerConfig::requests_max) in flight per shard.
+    ///
+    /// # Errors
+    ///
+    /// The command may have been applied only if [`Error::is_outcome_unknown`] returns `true`. To
+    /// be able to resolve such an outcome, use [`Shard::prepare`] instead.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the command is applied at most once, and not at all if it was still
+    /// queued on this node. A future that is merely not polled delays no other request.
+    pub async fn propose(&self, command: S::Command) -> Result<S::Response, Error> {
+        self.submit(command, None).await
+    }
+
+    /// Proposes a command like [`Shard::propose`], unless the shard has already applied one with
+    /// the same `request_id`. In that case, returns the earlier response and ignores `command`.
+    ///
+    /// Use this when your own clients retry. The retry may arrive on any node, and after any
+    /// restart. An ID may have any length, and must be unique among all clients of the shard. By
+    /// default, it is [remembered](crate::NodeBuilder::remember_requests) for five minutes from the
+    /// first time it was applied.
+    ///
+    /// ```
+    /// use quicraft::{Error, Shard, StateMachine};
+    ///
+    /// async fn handle<S: StateMachine>(
+    ///     shard: &Shard<S>,
+    ///     (user, idempotency_key): (u64, &str),
+    ///     command: S::Command,
+    /// ) -> Result<S::Response, Error> {
+    ///     shard.propose_once(format!("{user}/{idempotency_key}"), command).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// An error describes only this call, so an earlier one may have applied the command. It is
+    /// always safe to call again while the ID is remembered. A shard whose table of IDs is full
+    /// refuses new ones until others have expired. A cluster that has no
+    /// [time](crate::Context::time) yet refuses all of them.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the command may be applied. Call this method again to get its
+    /// response.
+    pub async fn propose_once(
+        &self,
+        request_id: impl AsRef<[u8]>,
+        command: S::Command,
+    ) -> Result<S::Response, Error> {
+        let settings = &self.client.scope.node.host().settings;
+        let request = Request::new(
+            request_id.as_ref(),
+            settings.request_retention,
+            settings.request_bytes_max,
+        );
+        self.submit(command, Some(request)).await
+    }
+
     /// Encodes a command, and returns a [`Proposal`] that can be sent repeatedly without applying
     /// the command twice.
     ///
@@ -62,6 +138,56 @@ impl<S: StreamingStateMachine> Shard<S> {
             progress: Progress::NotApplied,
             result: None,
         })
+    }
+
+    async fn submit(
+        &self,
+        command: S::Command,
+        request: Option<Request>,
+    ) -> Result<S::Response, Error> {
+        let outgoing = self.encode(&command, request)?;
+        drop(command);
+
+        let mut progress = Progress::NotApplied;
+        let response = self.client.propose(&outgoing, &mut progress).await?;
+        self.decode(&response)
+    }
+
+    fn decode(&self, response: &[u8]) -> Result<S::Response, Error> {
+        entry::decode(response).map_err(|error| {
+            Error::from(Problem::NoResponse {
+                shard: self.name().clone(),
+                reason: error.in_full(),
+            })
+        })
+    }
+
+    fn encode(&self, command: &S::Command, request: Option<Request>) -> Result<Outgoing, Error> {
+        // The leader adds its stamp after the manager has checked the size.
+        let limit = self.client.entry_bytes_max();
+        let room = limit.saturating_sub(HEADERS_BYTES_MAX);
+        let too_large = |size: usize| {
+            Error::from(Problem::TooLarge {
+                shard: self.name().clone(),
+                size: size.saturating_add(HEADERS_BYTES_MAX),
+                limit,
+            })
+        };
+
+        match entry::encode_command(command, room) {
+            Ok(value) if value.len() <= room => Ok(Outgoing {
+                value,
+                frees_space: S::frees_space(command),
+                request,
+                may_be_sent_again: false,
+            }),
+            Ok(value) => Err(too_large(value.len())),
+            Err(CodecError::TooLong { size, .. }) => Err(too_large(size)),
+            Err(source) => Err(Error::from(Problem::Unencodable {
+                shard: self.name().clone(),
+                source,
+            })),
+        }
     }
 }
 
