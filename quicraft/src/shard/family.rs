@@ -77,7 +77,13 @@ impl Family {
     }
 
     pub(crate) fn slot(&self, name: &GroupName) -> Option<&Arc<Slot>> {
-        self.slots.get(name.shard()? as usize)
+        let slot = self.slots.get(name.shard()? as usize)?;
+        debug_assert_eq!(
+            slot.name.shard(),
+            name.shard(),
+            "the slots are out of order"
+        );
+        Some(slot)
     }
 
     /// Checks that the shards were declared with the state machine `S`.

@@ -54,6 +54,13 @@ impl Journal {
         time: u64,
         applied: Option<Response>,
     ) {
+        if let Some(&((_, previous_time), ..)) = self.steps.last() {
+            debug_assert!(
+                previous_time <= time,
+                "a replay refuses a time that goes back"
+            );
+        }
+
         let Origin { id, oldest, .. } = origin;
         let session = (id.client, id.opened, id.sequence, oldest);
         // A replay must only repeat the decision, whichever limit has led to it.

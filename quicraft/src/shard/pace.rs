@@ -76,6 +76,7 @@ impl Pace {
         } else if reading.is_agreed {
             // Dividing the difference would always give 0 on a busy shard.
             let slack = reading.uptime / SLEW - since / SLEW;
+            debug_assert!(slack <= counted, "the time must not go back");
             let shown = reading.time.saturating_sub(self.latest);
 
             // Each of the two proofs of real time allows a step, and the longer one applies.

@@ -101,6 +101,17 @@ impl Requests {
                 self.bytes -= cost(&response);
             }
         }
+
+        debug_assert_eq!(
+            self.expiries.len(),
+            self.responses.len(),
+            "each response has one expiry"
+        );
+        debug_assert_eq!(
+            self.bytes == 0,
+            self.is_empty(),
+            "only the responses are counted"
+        );
     }
 
     /// Returns the earlier response to `request`, or else calls `apply` and remembers its response.

@@ -91,8 +91,13 @@ impl Retained {
     /// Returns the next step, if the session's oldest command in flight has the number `in_flight`.
     pub(super) fn step(&self, in_flight: Option<u64>, now: Instant) -> Step {
         let Some((&first_sequence, first)) = self.responses.first_key_value() else {
+            debug_assert_eq!(self.bytes, 0, "only the retained responses are counted");
             return Step::None;
         };
+        debug_assert!(
+            first_sequence >= self.acknowledged,
+            "an acknowledged response is still retained"
+        );
 
         match in_flight {
             None => {

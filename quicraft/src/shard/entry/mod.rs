@@ -210,6 +210,10 @@ impl Command {
             oldest,
             request,
         } = parts.origin;
+        debug_assert!(
+            oldest <= id.sequence,
+            "a command cannot acknowledge a later one"
+        );
         let version = parts.version();
         #[expect(clippy::cast_possible_truncation, reason = "see `Header`")]
         let client = id.client as u64;
