@@ -88,29 +88,36 @@ where
                 return self.forwarded.propose(form, version, body, deadline).await;
             }
             method::PROPOSE_MANY => {
-                let batch = Commands::decode(body);
-                let batch =
-                    batch.map_err(|it| Refusal::new(RefusalCode::Undecodable, it.to_string()))?;
+                let batch = Commands::decode(body).map_err(|malformed| {
+                    Refusal::new(RefusalCode::Undecodable, malformed.to_string())
+                })?;
                 return self.forwarded.propose_many(version, batch, deadline).await;
             }
             method::OUTCOME => return self.forwarded.outcome(&body).boxed().await,
             method::READ_POINT => {
                 self.raft.timers.record_request();
-                Answer::from(self.reader.read_point(policy_of(&body)?).await).encode()
+                let policy = policy_of(&body)?;
+                Answer::from(self.reader.read_point(policy).await).encode()
             }
             method::CHANGE | method::PREPARE => {
-                let (goal, keeps_votes) = (decoded(&body)?, method == method::PREPARE);
-                let (changer, reader) = (&self.membership, &self.reader);
-                let changed = changer.change(reader, goal, keeps_votes, deadline).boxed();
-                let changed = changed.await.map_err(|it| for_version(it, version));
+                let goal = decoded(&body)?;
+                let keeps_votes = method == method::PREPARE;
+                let changed = self
+                    .membership
+                    .change(&self.reader, goal, keeps_votes, deadline)
+                    .boxed()
+                    .await
+                    .map_err(|error| for_version(error, version));
                 or_refusal(changed).encode()
             }
             method::SET_VOTERS => {
-                let change = self.membership.set_voters(decoded(&body)?, deadline);
-                or_refusal(change.boxed().await).encode()
+                let change = decoded(&body)?;
+                let step = self.membership.set_voters(change, deadline).boxed().await;
+                or_refusal(step).encode()
             }
             method::TRUST => {
-                Answer::from(self.trust(decoded(&body)?, deadline).boxed().await).encode()
+                let node = decoded(&body)?;
+                Answer::from(self.trust(node, deadline).boxed().await).encode()
             }
             method::PROGRESS => {
                 let () = decoded(&body)?;
@@ -159,7 +166,8 @@ where
             Ok((output, reserved)) => (Answer::Done(output), reserved),
             Err(error) => (Answer::from(Err(error)), Reserved::default()),
         };
-        Ok(reserved.attach(answer.encode().map_err(unencodable)?))
+        let reply = answer.encode().map_err(unencodable)?;
+        Ok(reserved.attach(reply))
     }
 
     async fn compare(&self, deadline: Instant) -> Result<Comparison, MemberError> {
@@ -167,8 +175,10 @@ where
         let progress = || LeaderState::of(raft).map(|state| state.progress());
         let write_blank = async {
             raft.timers.check_quorum()?;
-            let written = raft.write_blank().await;
-            written.map(drop).map_err(|it| errors::of_write(raft, it))
+            raft.write_blank()
+                .await
+                .map_err(|error| errors::of_write(raft, error))?;
+            Ok(())
         };
         raft.participant
             .lead(&progress, write_blank.boxed(), deadline)
@@ -186,7 +196,8 @@ where
 fn or_refusal<T>(result: Result<T, MemberError>) -> Answer<Result<T, GroupRefusal>> {
     match result {
         Err(MemberError::Refused(refusal)) => Answer::Done(Err(refusal)),
-        other => other.map(Ok).into(),
+        Err(error) => Answer::from(Err(error)),
+        Ok(result) => Answer::Done(Ok(result)),
     }
 }
 
@@ -230,7 +241,7 @@ where
         self.raft.other_voters().collect()
     }
 
-    fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()> {
+    fn until_leader_changes(&self, leader: Option<u64>) -> BoxFuture<'_, ()> {
         self.raft.wait_for_leader_change(leader).boxed()
     }
 

@@ -90,15 +90,11 @@ impl Queries {
         let left = incoming.deadline.saturating_duration_since(Instant::now());
         let deadline = incoming.deadline - MARGIN_MAX.min(left / MARGIN_DIVISOR);
         let run = || (self.0)(incoming.query.clone(), deadline);
-        match timeout_at(
-            deadline,
-            incoming.outputs.produce(incoming.from, group, run),
-        )
-        .await
-        {
+        let output = incoming.outputs.produce(incoming.from, group, run);
+        match timeout_at(deadline, output).await {
             Ok(Ok(output)) => Ok(output),
             Ok(Err(NotServed::NotNow(reason))) => Err(MemberError::NotNow(reason)),
-            Ok(Err(NotServed::Overloaded)) | Err(_) => Err(MemberError::busy()),
+            Ok(Err(NotServed::Overloaded)) | Err(_) => Err(MemberError::Busy),
         }
     }
 
@@ -110,14 +106,16 @@ impl Queries {
         incoming: Incoming<'_>,
     ) -> Result<(Bytes, Reserved), MemberError> {
         let deadline = incoming.deadline;
-        let not_now = |error: &dyn fmt::Display| MemberError::NotNow(error.to_string());
         raft.timers.record_request();
         let point = reader.read_point(ReadPolicy::ReadIndex).await?;
+
         let respond = async {
             let wait = raft.wait(Some(deadline.saturating_duration_since(Instant::now())));
             let applied = Metric::Applied(Some(point.log_id().clone()));
-            let applied = wait.ge(applied, "a query").await;
-            applied.map_err(|_| not_now(&"its state machine has not caught up"))?;
+            if wait.ge(applied, "a query").await.is_err() {
+                let text = "its state machine has not caught up";
+                return Err(MemberError::NotNow(text.to_owned()));
+            }
             self.respond(raft.origin.id, &incoming).await
         };
         // The state machine may be stuck, and a caller without a replica sees no election.
@@ -126,11 +124,14 @@ impl Queries {
             response = respond => response?,
             leader = raft.until_replaced() => return Err(MemberError::NotLeader(Some(leader))),
         };
+
         // A replica that has stopped may have lost its files during the query.
-        match raft.origin.is_closed() {
-            true => Err(not_now(&raft.origin.stopped())),
-            false => raft.origin.accepts().map_err(|error| not_now(&error)),
-        }?;
+        if raft.origin.is_closed() {
+            return Err(MemberError::NotNow(raft.origin.stopped().to_string()));
+        }
+        raft.origin
+            .accepts()
+            .map_err(|error| MemberError::NotNow(error.to_string()))?;
         Ok(response)
     }
 }

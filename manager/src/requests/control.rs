@@ -150,15 +150,21 @@ pub(crate) async fn call(
     deadline: Instant,
 ) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
     let node = NodeId::new(node).map_err(|_| "0 is not a valid node ID")?;
-    let (peer, request) = (handle.peer(node), Request::new(CONTROL, method, body));
+    let peer = handle.peer(node);
+    let request = Request::new(CONTROL, method, body);
     Ok(peer.call(CallLane::Call, request, deadline).await?)
 }
 
 /// Returns whether `node` is known to use an earlier protocol version than `version`.
 pub(crate) fn is_before(handle: &TransportHandle, node: u64, version: u16) -> bool {
-    let peer = NodeId::new(node).ok().filter(|&it| it != handle.node_id());
-    let theirs = peer.and_then(|it| handle.peer(it).version());
-    theirs.is_some_and(|it| it < version)
+    let Ok(node) = NodeId::new(node) else {
+        return false;
+    };
+    if node == handle.node_id() {
+        return false;
+    }
+    let peer_version = handle.peer(node).version();
+    peer_version.is_some_and(|peer_version| peer_version < version)
 }
 
 /// Returns whether `node` is known to use an earlier protocol version than 7, which added the

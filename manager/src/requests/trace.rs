@@ -148,14 +148,19 @@ impl Timeline {
     /// A response does not say how long it was on the way. That time is therefore estimated from the
     /// current state of the link to the leader.
     pub fn longest_stage(mut self, transport: &TransportHandle) -> (Stage, Duration) {
-        let leader = self.leader.and_then(|leader| NodeId::new(leader).ok());
-        if let Some(leader) = leader.filter(|&leader| leader != transport.node_id()) {
+        if let Some(leader) = self.leader
+            && let Ok(leader) = NodeId::new(leader)
+            && leader != transport.node_id()
+        {
             let link = transport.peer(leader).status();
             self.charge_to_link(link_time(link.rtt, link.congestion_window, self.sent_bytes));
         }
-        let stages = Stage::ALL.into_iter().zip(self.spent);
-        let longest = stages.max_by_key(|&(_, spent)| spent);
-        longest.unwrap_or((Stage::Queue, Duration::ZERO))
+
+        Stage::ALL
+            .into_iter()
+            .zip(self.spent)
+            .max_by_key(|&(_, spent)| spent)
+            .unwrap_or((Stage::Queue, Duration::ZERO))
     }
 
     fn enter(&mut self, stage: Stage, now: Instant) {

@@ -87,10 +87,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             let text = "its replica differs from the majority, so it is stepping down";
             return Err(MemberError::NotNow(text.to_owned()));
         }
+
         let refusals = self.admit(&mut batch);
         let mut outcomes = Vec::new();
-        if let Some(deadline) = batch.iter().map(|it| it.deadline).max() {
-            let bytes = batch.iter().map(|it| it.bytes).sum();
+        if let Some(deadline) = batch.iter().map(|submission| submission.deadline).max() {
+            let bytes = batch.iter().map(|submission| submission.bytes).sum();
             let commands = self.stamp(batch).await?;
             let queued = lock(&self.queue).push(commands, bytes, deadline);
             batch::note_work();
@@ -102,6 +103,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             }
             outcomes = queued.outcomes.await.map_err(|_| abandoned())?;
         }
+
         for (position, refusal) in refusals {
             outcomes.insert(position, Outcome::Ready(Err(refusal)));
         }
@@ -111,20 +113,26 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     /// Removes the commands from `batch` that could not be applied in time. Returns the position of
     /// each, and the reason.
     fn admit(&self, batch: &mut Vec<Submission<C::D>>) -> Vec<(usize, MemberError)> {
-        let (now, mut admitted, mut refusals) = (Instant::now(), 0, Vec::new());
+        let now = Instant::now();
+        let mut admitted = 0;
+        let mut refusals = Vec::new();
         batch.retain(|submission| {
             let left = submission.deadline.saturating_duration_since(now);
-            let queued = || (lock(&self.queue).len() + admitted) as u64;
-            let ahead = || self.applied.remaining(&self.raft) + queued();
+            let entries_ahead = || {
+                let in_log = self.applied.remaining(&self.raft);
+                let queued = lock(&self.queue).len() + admitted;
+                in_log + queued as u64
+            };
             let refusal = if left.is_zero() {
                 MemberError::NotNow("the deadline has passed".to_owned())
-            } else if self.entry_time.is_too_long(ahead, left, now) && self.leads() {
-                MemberError::behind()
+            } else if self.entry_time.is_too_long(entries_ahead, left, now) && self.leads() {
+                MemberError::Behind
             } else {
                 admitted += 1;
                 return true;
             };
-            refusals.push((admitted + refusals.len(), refusal));
+            let position = admitted + refusals.len();
+            refusals.push((position, refusal));
             false
         });
         refusals
@@ -132,16 +140,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
 
     /// Returns the commands of `batch`, after adding the cluster's time to those that need it.
     async fn stamp(&self, batch: Vec<Submission<C::D>>) -> Result<Vec<C::D>, MemberError> {
-        let deadline = batch.iter().map(|it| it.deadline).min();
-        let (mut commands, mut known) = (Vec::with_capacity(batch.len()), None);
+        let deadline = batch.iter().map(|submission| submission.deadline).min();
+        let mut commands = Vec::with_capacity(batch.len());
+        // The clock is read at most once, for the first command that needs it.
+        let mut shared_reading = None;
         for Submission { mut command, .. } in batch {
-            if let (Some(Stamping { stamper, clock }), Some(deadline)) = (&self.stamping, deadline)
+            if let Some(Stamping { stamper, clock }) = &self.stamping
+                && let Some(deadline) = deadline
                 && stamper.wants_time(&command)
             {
-                let reading = match known {
+                let reading = match shared_reading {
                     Some(reading) => reading,
-                    None => *known.insert(self.read_time(clock, deadline).await?),
+                    None => self.read_time(clock, deadline).await?,
                 };
+                shared_reading = Some(reading);
                 command = stamper.stamp_reading(command, reading);
             }
             commands.push(command);
@@ -168,9 +180,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             .vote
             .leader_id()
             .term();
-        let mut since = lock(&self.stamping_since);
-        since.take_if(|it| it.0 != term);
-        since.get_or_insert_with(|| (term, Instant::now())).1
+        let mut latest = lock(&self.stamping_since);
+        if let Some((latest_term, since)) = *latest
+            && latest_term == term
+        {
+            return since;
+        }
+        let now = Instant::now();
+        *latest = Some((term, now));
+        now
     }
 
     /// Returns the cluster's time, and waits if this node does not know it in the current term yet.
@@ -183,15 +201,19 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         if let Some(reading) = clock.read_if_compared(after) {
             return Ok(reading);
         }
-        let (me, leader) = (self.raft.origin.me(), self.raft.live_leader());
+
+        let me = self.raft.origin.me();
+        let leader = self.raft.live_leader();
         if leader != Some(me) {
             return Err(MemberError::NotLeader(leader));
         }
         let voters = self.raft.other_voters().chain([me]).collect();
-        let text = "it is the leader, but too few nodes have reported their time to it";
         // Boxed to keep the future of every later batch small.
-        let now = clock.establish(voters, after, deadline).boxed().await;
-        now.ok_or_else(|| MemberError::NotNow(text.to_owned()))
+        let reading = clock.establish(voters, after, deadline).boxed().await;
+        reading.ok_or_else(|| {
+            let text = "it is the leader, but too few nodes have reported their time to it";
+            MemberError::NotNow(text.to_owned())
+        })
     }
 
     /// Arranges for the queue to be drained.
@@ -205,12 +227,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
 
     /// Writes a batch and sends each caller the outcomes of its commands.
     async fn write_batch(self: Arc<Self>, batch: Batch<C::D, Written<C>>) {
-        let (mut callers, deadline) = (batch.callers, batch.deadline);
-        let (started, count) = (Instant::now(), callers.len());
+        let mut callers = batch.callers;
+        let deadline = batch.deadline;
+        let started = Instant::now();
+        let count = callers.len();
         let entries = self.applied.remaining(&self.raft) + count;
+
         let results = Raft::client_write_many.call_with_default(&self.raft.raft, batch.commands);
-        let results = results.try_flatten_stream();
-        let responses = results.map_ok(|result| match result {
+        let responses = results.try_flatten_stream().map_ok(|result| match result {
             Ok(written) => {
                 self.applied.record(written.log_id.index);
                 Ok((written.log_id, written.response))
@@ -218,6 +242,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
             Err(error) => Err(errors::of_write(&self.raft, RaftError::APIError(error))),
         });
         let mut responses = pin!(responses);
+
         let ended = tokio::select! {
             biased;
             ended = timeout_at(deadline, deliver(&mut responses, &mut callers)) => {
@@ -243,10 +268,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
                 ended
             }
         };
+
         lock(&self.patience).end_batch(started.elapsed());
         if callers.len() > 0 {
-            let stopped = |()| errors::of_fatal(&self.raft.stop_reason(), MemberError::Unknown);
-            callers.fail(&ended.map_or_else(|_| MemberError::late(), stopped));
+            let error = match ended {
+                Ok(()) => errors::of_fatal(&self.raft.stop_reason(), MemberError::Unknown),
+                Err(_) => MemberError::late(),
+            };
+            callers.fail(&error);
         }
     }
 
@@ -254,9 +283,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     /// connected are ignored, because they take no part in commits.
     fn are_voters_near(&self) -> bool {
         let handle = &self.raft.origin.handle;
-        let voters = self.raft.other_voters().flat_map(NodeId::new);
-        let mut peers = voters.map(|node| handle.peer(node));
-        peers.all(|peer| is_near(peer.min_rtt(), peer.rtt()))
+        self.raft
+            .other_voters()
+            .flat_map(NodeId::new)
+            .map(|node| handle.peer(node))
+            .all(|peer| is_near(peer.min_rtt(), peer.rtt()))
     }
 }
 
@@ -270,16 +301,19 @@ where
     }
 
     fn propose(self: Arc<Self>, batch: &mut dyn Iterator<Item = Submission<&C::D>>) -> Replying {
-        let batch = batch.map(|it| Submission {
-            command: it.command.clone(),
-            bytes: it.bytes,
-            deadline: it.deadline,
-        });
-        let batch = batch.collect();
-        let erase = |it: Outcome<Written<C>>| it.map(|it| Response::Written(Box::new(it)));
+        let batch = batch
+            .map(|submission| Submission {
+                command: submission.command.clone(),
+                bytes: submission.bytes,
+                deadline: submission.deadline,
+            })
+            .collect();
         Box::pin(async move {
             let outcomes = self.write(batch).await?;
-            Ok(outcomes.into_iter().map(erase).collect())
+            let responses = outcomes
+                .into_iter()
+                .map(|outcome| outcome.map(|written| Response::Written(Box::new(written))));
+            Ok(responses.collect())
         })
     }
 }
@@ -297,11 +331,12 @@ async fn deliver<R: Send + 'static, E>(
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
     fn submit(self: Arc<Self>, batches: &mut Batches) -> usize {
-        let mut prompt = 0;
+        let mut prompt_proposals = 0;
         loop {
             let Some(batch) = lock(&self.queue).take() else {
-                return prompt;
+                return prompt_proposals;
             };
+
             let leader = self.raft.live_leader();
             let leads = leader == Some(self.raft.origin.me());
             let is_busy = leads && batch.commands.len() > 1;
@@ -311,11 +346,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
                 continue;
             }
             if self.raft.has_full_backlog() {
-                batch.callers.fail(&MemberError::behind());
+                batch.callers.fail(&MemberError::Behind);
                 continue;
             }
-            if lock(&self.patience).begin_batch() {
-                prompt += batch.commands.len();
+
+            let is_prompt = lock(&self.patience).begin_batch();
+            if is_prompt {
+                prompt_proposals += batch.commands.len();
             }
             let mut written = Box::pin(Arc::clone(&self).write_batch(batch));
             // Poll the write once here, so that batches reach the Raft in order. A cycle with many

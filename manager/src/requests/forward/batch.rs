@@ -44,25 +44,28 @@ pub(crate) struct Commands {
 
 impl Commands {
     pub(crate) fn encode(&self) -> Bytes {
-        let items = self.commands.iter().map(|it| ITEM_BYTES + it.1.len());
-        let mut body = BytesMut::with_capacity(HEAD_BYTES + items.sum::<usize>());
+        let items_bytes: usize = self
+            .commands
+            .iter()
+            .map(|(_, command)| ITEM_BYTES + command.len())
+            .sum();
+        let mut body = BytesMut::with_capacity(HEAD_BYTES + items_bytes);
         body.put_u32_le(saturated(self.reply_bytes_max));
-        for (left, command) in &self.commands {
-            put_item(
-                &mut body,
-                saturated(left.as_micros().div_ceil(1_000)),
-                command,
-            );
+        for (time_left, command) in &self.commands {
+            let millis = saturated(time_left.as_micros().div_ceil(1_000));
+            put_item(&mut body, millis, command);
         }
         body.freeze()
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        let reply_bytes_max = body.try_get_u32_le().or(Err(Malformed::Truncated))? as usize;
-        let command = |millis: u32, bytes| (Duration::from_millis(millis.into()), bytes);
+        let reply_bytes_max = body.try_get_u32_le().map_err(|_| Malformed::Truncated)?;
+        let commands = items(body, |millis, command| {
+            (Duration::from_millis(millis.into()), command)
+        })?;
         Ok(Self {
-            reply_bytes_max,
-            commands: items(body, command)?,
+            reply_bytes_max: reply_bytes_max as usize,
+            commands,
         })
     }
 
@@ -98,18 +101,19 @@ fn put_item(body: &mut BytesMut, label: u32, bytes: &[u8]) {
     body.put_slice(bytes);
 }
 
-fn items<T>(mut body: Bytes, item: fn(u32, Bytes) -> T) -> Result<Vec<T>, Malformed> {
+/// Splits `body` into its items, and converts the label and the bytes of each with `convert`.
+fn items<T>(mut body: Bytes, convert: fn(u32, Bytes) -> T) -> Result<Vec<T>, Malformed> {
     let mut items = Vec::with_capacity(REQUESTS_MAX.min(body.len() / ITEM_BYTES));
     while !body.is_empty() {
         if items.len() == REQUESTS_MAX {
             return Err(Malformed::TooMany);
         }
-        match (body.try_get_u32_le(), body.try_get_u32_le()) {
-            (Ok(label), Ok(length)) if length as usize <= body.len() => {
-                items.push(item(label, body.split_to(length as usize)));
-            }
-            _ => return Err(Malformed::Truncated),
+        let label = body.try_get_u32_le().map_err(|_| Malformed::Truncated)?;
+        let length = body.try_get_u32_le().map_err(|_| Malformed::Truncated)? as usize;
+        if length > body.len() {
+            return Err(Malformed::Truncated);
         }
+        items.push(convert(label, body.split_to(length)));
     }
     Ok(items)
 }

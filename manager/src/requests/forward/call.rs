@@ -9,7 +9,9 @@ use futures_util::future::ready;
 use quicraft_transport::limits::CALL_SHARED_BYTES_MAX;
 use quicraft_transport::link::{CallLane, Peer, Request};
 use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
-use quicraft_transport::{CallError, NodeId, Refusal, RefusalCode, UnreachableReason};
+use quicraft_transport::{
+    CallError, NodeId, Refusal, RefusalCode, TransportConfig, UnreachableReason,
+};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -23,15 +25,19 @@ impl GroupClient {
     /// would need a stream of its own.
     pub(super) fn batch_bytes_max(&self, node: u64) -> usize {
         let handle = &self.origin.handle;
-        let call_bytes = match NodeId::new(node) {
-            Ok(id) if id == handle.node_id() => CALL_SHARED_BYTES_MAX,
-            // A request that waits for a link is sent alone, so that its caller can still cancel it.
-            Ok(id) => match handle.peer(id) {
-                peer if !peer.is_linked() || peer.version() < Some(BATCHES_SINCE) => 0,
-                peer => CALL_SHARED_BYTES_MAX.min(peer.frame_bytes_max()),
-            },
-            Err(_) => 0,
+        let Ok(id) = NodeId::new(node) else {
+            return 0;
         };
+        if id == handle.node_id() {
+            return CALL_SHARED_BYTES_MAX - HEAD_BYTES;
+        }
+
+        let peer = handle.peer(id);
+        // A request that waits for a link is sent alone, so that its caller can still cancel it.
+        if !peer.is_linked() || peer.version().is_none_or(|version| version < BATCHES_SINCE) {
+            return 0;
+        }
+        let call_bytes = CALL_SHARED_BYTES_MAX.min(peer.frame_bytes_max());
         call_bytes.saturating_sub(HEAD_BYTES)
     }
 
@@ -46,12 +52,17 @@ impl GroupClient {
         let [first, ..] = requests else {
             return ready(Ok(Vec::new())).boxed();
         };
-        if let (Body::Command(command, _), None) = (&first.question.body, peer)
+        if peer.is_none()
+            && let Body::Command(command, _) = &first.question.body
             && let Some(reply) = command.propose_here(requests)
         {
             return reply;
         }
-        let encoder = peer.map_or(const { ValueForm::Named.encoder() }, ValueEncoder::for_peer);
+
+        let encoder = match peer {
+            Some(peer) => ValueEncoder::for_peer(peer),
+            None => ValueForm::Named.encoder(),
+        };
         let call = Call {
             client: self.clone(),
             peer: peer.cloned(),
@@ -59,26 +70,48 @@ impl GroupClient {
             repeatable: first.question.repeatable,
             deadline,
         };
-        let (config, count) = (self.origin.handle.config(), requests.len());
-        let encode = |request: &Pending| match &request.question.body {
-            Body::Encoded(body) => Ok(body.clone()),
-            Body::Command(command, _) => command.encode(config, encoder),
-        };
+
+        let config = self.origin.handle.config();
+        let count = requests.len();
         let reply = if call.method == method::PROPOSE_NAMED && count > 1 {
-            let now = Instant::now();
-            let command = |it: &Pending| Ok((it.question.deadline - now, encode(it)?));
-            let commands: Result<_, _> = requests.iter().map(command).collect();
-            // The error may concern only one command, which gets it once it is retried alone.
-            let commands = commands.map_err(|it: MemberError| MemberError::NotNow(it.to_string()));
-            commands.map(|commands| call.propose_many(commands).boxed())
+            encode_commands(requests, config, encoder)
+                .map(|commands| call.propose_many(commands).boxed())
         } else if first.bytes().is_some() && count > 1 {
             let text = "it has just restarted with an older protocol version";
             Err(MemberError::NotNow(text.to_owned()))
         } else {
-            encode(first).map(|body| call.ask(body, count).boxed())
+            encode_body(first, config, encoder).map(|body| call.ask(body, count).boxed())
         };
         reply.unwrap_or_else(|error| ready(Err(error)).boxed())
     }
+}
+
+fn encode_body(
+    request: &Pending,
+    config: &TransportConfig,
+    encoder: ValueEncoder,
+) -> Result<Bytes, MemberError> {
+    match &request.question.body {
+        Body::Encoded(body) => Ok(body.clone()),
+        Body::Command(command, _) => command.encode(config, encoder),
+    }
+}
+
+/// Encodes the command of each request, and pairs it with the time that the request has left.
+fn encode_commands(
+    requests: &[Pending],
+    config: &TransportConfig,
+    encoder: ValueEncoder,
+) -> Result<Vec<(Duration, Bytes)>, MemberError> {
+    let now = Instant::now();
+    let mut commands = Vec::with_capacity(requests.len());
+    for request in requests {
+        // The error may concern only one command, which gets it once it is retried alone.
+        let command = encode_body(request, config, encoder)
+            .map_err(|error| MemberError::NotNow(error.to_string()))?;
+        commands.push((request.question.deadline - now, command));
+    }
+    Ok(commands)
 }
 
 /// The destination and the kind of a batch.
@@ -100,42 +133,44 @@ impl Call {
     }
 
     async fn propose_many(self, commands: Vec<(Duration, Bytes)>) -> Reply {
-        let own_limit = || self.client.origin.handle.config().frame_bytes_max;
-        let reply_bytes_max = self
-            .peer
-            .as_ref()
-            .map_or_else(own_limit, Peer::frame_bytes_max);
+        let reply_bytes_max = match &self.peer {
+            Some(peer) => peer.frame_bytes_max(),
+            None => self.client.origin.handle.config().frame_bytes_max,
+        };
         let count = commands.len();
         let body = Commands {
             reply_bytes_max,
             commands,
         }
         .encode();
+
         let reply = self.call(method::PROPOSE_MANY, body).await?;
-        let responses = batch::responses(reply).map_err(|it| it.to_string());
-        let responses = responses.map_err(MemberError::Unanswerable)?;
+        let responses = batch::responses(reply)
+            .map_err(|malformed| MemberError::Unanswerable(malformed.to_string()))?;
         if responses.len() != count {
             let text = format!("it sent {} responses to {count} commands", responses.len());
             return Err(MemberError::Unanswerable(text));
         }
-        let outcome = |response: Result<Bytes, Refusal>| match response {
+
+        let outcomes = responses.into_iter().map(|response| match response {
             Ok(response) => self.outcome(&response),
             Err(refusal) => Outcome::Ready(Err(refused(refusal.code, refusal.to_string()))),
-        };
-        Ok(responses.into_iter().map(outcome).collect())
+        });
+        Ok(outcomes.collect())
     }
 
+    /// Interprets the `response` to one request, which may be the ticket of a parked proposal.
     fn outcome(&self, response: &Bytes) -> Outcome<Response> {
-        match parked_ticket(response).filter(|_| self.method == method::PROPOSE_NAMED) {
-            Some((awaited, ticket)) => {
-                Outcome::Parked(awaited, self.clone().collect(ticket).boxed())
-            }
-            None => Outcome::Ready(self.result(response)),
+        if self.method == method::PROPOSE_NAMED
+            && let Some((awaited, ticket)) = parked_ticket(response)
+        {
+            return Outcome::Parked(awaited, self.clone().collect_parked(ticket).boxed());
         }
+        Outcome::Ready(self.result(response))
     }
 
     /// Waits for the result of the proposal that is parked with `ticket`.
-    async fn collect(self, ticket: Bytes) -> Result<Response, MemberError> {
+    async fn collect_parked(self, ticket: Bytes) -> Result<Response, MemberError> {
         // The proposal is in the log, so no error may claim that it had no effect.
         match self.call(method::OUTCOME, ticket).await {
             Ok(response) => self.result(&response),
@@ -149,14 +184,18 @@ impl Call {
             // A retry would apply the command again, only to get the same response.
             method::PROPOSE | method::PROPOSE_NAMED => MemberError::Unanswerable(error.in_full()),
             _ => MemberError::Unknown(error.in_full()),
-        });
-        let is_own = self.peer.is_none() && self.client.is_hosted;
-        match answer? {
+        })?;
+
+        let is_own_replica = self.peer.is_none() && self.client.is_hosted;
+        match answer {
             // The group continues without the failed member, so another member may serve the
             // request.
-            Answer::Failed(why) if self.repeatable && !is_own => Err(MemberError::Unknown(why)),
+            Answer::Failed(why) if self.repeatable && !is_own_replica => {
+                Err(MemberError::Unknown(why))
+            }
             answer => {
-                Result::from(answer).map(|it| Response::Encoded(it, method::form(self.method)))
+                let result: Bytes = Result::from(answer)?;
+                Ok(Response::Encoded(result, method::form(self.method)))
             }
         }
     }
@@ -172,11 +211,14 @@ impl Call {
             }
             return reply.map_err(not_answered);
         }
+
         let reply = Arc::clone(guide).serve(method, body, self.deadline);
         // A query may be slow, so it gets a task of its own, as it does when a peer sends it.
         let reply = if method == method::QUERY {
-            let reply = AbortOnDropHandle::new(origin.handle.runtime().spawn(reply)).await;
-            reply.unwrap_or_else(|it| Err(Refusal::new(RefusalCode::Internal, it.to_string())))
+            match AbortOnDropHandle::new(origin.handle.runtime().spawn(reply)).await {
+                Ok(reply) => reply,
+                Err(error) => Err(Refusal::new(RefusalCode::Internal, error.to_string())),
+            }
         } else {
             reply.await
         };
@@ -186,7 +228,13 @@ impl Call {
 
 /// Returns whether a call has failed because this node's transport has been shut down.
 fn is_shut_down(error: &CallError) -> bool {
-    matches!(error, CallError::Unreachable { reason, .. } if *reason == UnreachableReason::ShuttingDown)
+    matches!(
+        error,
+        CallError::Unreachable {
+            reason: UnreachableReason::ShuttingDown,
+            ..
+        }
+    )
 }
 
 /// Converts a transport error to a `MemberError` that says whether the request may have been

@@ -93,18 +93,20 @@ impl GroupClient {
         deadline: Instant,
     ) -> Result<Changed, OperationError> {
         if let Err(source) = goal.node.validate() {
-            let group = self.name().clone();
-            return Err(OperationError::InvalidNode { group, source });
+            return Err(OperationError::InvalidNode {
+                group: self.name().clone(),
+                source,
+            });
         }
         // Adding a node checks every group, which must not give each idle group a time series.
         let is_step = |result: &[u8]| {
             let result = RaftCodec::decode::<Result<Changed, GroupRefusal>>(result);
-            !matches!(result, Ok(Ok(it)) if it.step == GroupStep::Done)
+            !matches!(result, Ok(Ok(changed)) if changed.step == GroupStep::Done)
         };
-        self.accepted(
-            self.request(method::CHANGE, &goal, deadline, is_step)
-                .await?,
-        )
+        let (leader, response) = self
+            .request(method::CHANGE, &goal, deadline, is_step)
+            .await?;
+        self.unless_refused(leader, response)
     }
 
     /// Asks the group's leader to take one step towards `goal`, unless that step changes a vote.
@@ -113,8 +115,10 @@ impl GroupClient {
         goal: &GroupGoal,
         deadline: Instant,
     ) -> Result<Changed, OperationError> {
-        let response = self.request(method::PREPARE, goal, deadline, |_| true);
-        self.accepted(response.await?)
+        let (leader, response) = self
+            .request(method::PREPARE, goal, deadline, |_| true)
+            .await?;
+        self.unless_refused(leader, response)
     }
 
     /// Asks the group's leader to take one step of a joint change.
@@ -123,8 +127,10 @@ impl GroupClient {
         change: &JointChange,
         deadline: Instant,
     ) -> Result<GroupStep, OperationError> {
-        let response = self.request(method::SET_VOTERS, change, deadline, |_| true);
-        self.accepted(response.await?)
+        let (leader, response) = self
+            .request(method::SET_VOTERS, change, deadline, |_| true)
+            .await?;
+        self.unless_refused(leader, response)
     }
 
     /// Returns the group's membership and replication progress, as seen by its leader. See
@@ -139,10 +145,10 @@ impl GroupClient {
     ///
     /// This method is cancel safe.
     pub async fn progress(&self, deadline: Instant) -> Result<GroupProgress, OperationError> {
-        Ok(self
+        let (_leader, progress) = self
             .request(method::PROGRESS, &(), deadline, |_| true)
-            .await?
-            .1)
+            .await?;
+        Ok(progress)
     }
 
     /// Transfers leadership to the voter `to`. See
@@ -161,10 +167,10 @@ impl GroupClient {
         to: u64,
         deadline: Instant,
     ) -> Result<Transferred, OperationError> {
-        self.accepted(
-            self.request(method::TRANSFER, &to, deadline, |_| true)
-                .await?,
-        )
+        let (leader, response) = self
+            .request(method::TRANSFER, &to, deadline, |_| true)
+            .await?;
+        self.unless_refused(leader, response)
     }
 
     /// Makes a linearizable read on the leader, whose [`Queries`](crate::Queries) function receives
@@ -181,9 +187,9 @@ impl GroupClient {
     /// This method is cancel safe.
     pub async fn query(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
         let question = Question::encoded(method::QUERY, query, deadline, |_| true);
-        Ok(self
-            .decode(self.ask(&self.origin.queries, question).await?)?
-            .1)
+        let served = self.ask(&self.origin.queries, question).await?;
+        let (_leader, output) = self.decode(served)?;
+        Ok(output)
     }
 
     /// Works like [`GroupClient::query`], for a query whose response the leader holds back on purpose.
@@ -198,7 +204,9 @@ impl GroupClient {
     /// This method is cancel safe.
     pub async fn long_poll(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
         let question = Question::encoded(method::QUERY, query, deadline, |_| false);
-        Ok(self.decode(self.ask(&Arc::default(), question).await?)?.1)
+        let served = self.ask(&Arc::default(), question).await?;
+        let (_leader, output) = self.decode(served)?;
+        Ok(output)
     }
 
     /// Sends a request to the leader, and returns the leader's ID and its response. The request has a
@@ -206,17 +214,17 @@ impl GroupClient {
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         method: u16,
-        what: &(impl Serialize + Sync),
+        request: &(impl Serialize + Sync),
         deadline: Instant,
         is_measured: fn(&[u8]) -> bool,
     ) -> Result<(u64, T), RequestError> {
-        let unsendable = |text| {
+        let body = encoded(request).map_err(|error| {
             self.origin
-                .error(self.origin.me(), MemberError::Unsendable(text))
-        };
-        let body = encoded(what).map_err(|error| unsendable(error.to_string()))?;
+                .error(self.origin.me(), MemberError::Unsendable(error.to_string()))
+        })?;
         let question = Question::encoded(method, body, deadline, is_measured);
-        self.decode(self.ask(&Arc::default(), question).await?)
+        let served = self.ask(&Arc::default(), question).await?;
+        self.decode(served)
     }
 
     /// Adds a request to `queue`, and waits for its result. From here on, the node's own tasks do all
@@ -226,7 +234,8 @@ impl GroupClient {
         queue: &Arc<GroupQueue>,
         question: Question,
     ) -> Result<Served, RequestError> {
-        let (origin, method) = (&*self.origin, question.method);
+        let origin = &*self.origin;
+        let method = question.method;
         let permit = match method {
             method::PROPOSE | method::READ_POINT | method::QUERY => {
                 origin.check_cluster().and_then(|()| origin.admit())
@@ -235,6 +244,7 @@ impl GroupClient {
             _ => origin.admit(),
         };
         let permit = permit.inspect_err(|error| origin.meter.record(method, Err(error)))?;
+
         let (caller, result) = oneshot::channel();
         let number = queue.push(Pending {
             client: self.clone(),
@@ -246,6 +256,7 @@ impl GroupClient {
             permit,
             caller,
         });
+
         let mut waiting = Waiting {
             result,
             origin,
@@ -264,19 +275,23 @@ impl GroupClient {
         &self,
         served: Served,
     ) -> Result<(u64, T), RequestError> {
-        let result = match served.response {
-            Response::Encoded(bytes, _) => RaftCodec::decode(&bytes).map_err(|it| it.in_full()),
-            Response::Written(_) => Err("it responded as if to a proposal".to_owned()),
+        let reason = match served.response {
+            Response::Encoded(bytes, _) => match RaftCodec::decode(&bytes) {
+                Ok(result) => return Ok((served.node, result)),
+                Err(error) => error.in_full(),
+            },
+            Response::Written(_) => "it responded as if to a proposal".to_owned(),
         };
-        let unknown = |text| self.origin.error(served.node, MemberError::Unknown(text));
-        Ok((served.node, result.map_err(unknown)?))
+        Err(self.origin.error(served.node, MemberError::Unknown(reason)))
     }
 
-    fn accepted<T>(
+    /// Returns the result in the `response` of `leader`, or converts its refusal to an error.
+    fn unless_refused<T>(
         &self,
-        (leader, answer): (u64, Result<T, GroupRefusal>),
+        leader: u64,
+        response: Result<T, GroupRefusal>,
     ) -> Result<T, OperationError> {
-        answer.map_err(|refusal| OperationError::Refused {
+        response.map_err(|refusal| OperationError::Refused {
             group: self.name().clone(),
             leader: self.origin.node_at(leader),
             refusal,

@@ -43,6 +43,7 @@ pub(crate) fn fits_log(
 ) -> Result<(), MemberError> {
     let (size, written) = match form {
         ValueForm::Positional => (command.len(), form),
+        // The first byte names the form in which the rest is written.
         ValueForm::Named => (
             command.len().saturating_sub(1),
             written_form(command).unwrap_or(form),
@@ -93,8 +94,11 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
         let encoder = ValueEncoder::for_cluster(handle);
         let mut bytes = BUFFER.take();
         bytes.reserve(*BUFFER_BYTES.start());
-        let command = encode(handle.config(), encoder, &command, &mut bytes)?.unwrap_or(command);
-        let (size, mut encoded) = (bytes.len(), None);
+        let decoded = encode(handle.config(), encoder, &command, &mut bytes)?;
+        let command = decoded.unwrap_or(command);
+        let size = bytes.len();
+
+        let mut encoded = None;
         if will_be_sent {
             encoded = Some((encoder, bytes.freeze()));
         } else if BUFFER_BYTES.contains(&bytes.capacity()) {

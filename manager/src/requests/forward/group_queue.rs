@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use super::attempt::{Attempt, Parked, Sent};
 use super::batch::{ITEM_BYTES, REQUESTS_MAX};
 use super::pace::Pace;
-use super::pending::{Ended, Pending};
-use super::retry::Retry;
+use super::pending::{Ended, Pending, Responded};
+use super::retry::{Next, Retry};
 use super::window::{Full, Window};
 use super::{GroupClient, MemberError, Outcome, method};
 use crate::lock::lock;
@@ -59,13 +59,46 @@ struct State {
 
 /// The latest reason why the requests of a queue had to wait.
 enum Delay {
-    /// A node has not served a request. If it has refused the request for now, the duration is the time
-    /// that a proposal should have left to try again.
-    Missed(String, Option<Duration>),
+    /// A node has not served a request.
+    Missed {
+        reason: String,
+        /// If the node has refused the request for now, the time that a proposal should have left
+        /// to try again.
+        reserve: Option<Duration>,
+    },
     /// The leader has refused a proposal, because its state machine is behind.
-    Behind(String),
-    /// The window had this number of requests in flight, and its latest success was at this time.
-    Full(usize, Option<Instant>),
+    Behind { reason: String },
+    /// The window had no room.
+    Full {
+        /// The number of requests that were in flight.
+        in_flight: usize,
+        /// The time of the window's latest success.
+        applied_at: Option<Instant>,
+    },
+}
+
+impl Delay {
+    /// Adds the `earlier` reason to this one, if the earlier one was a refusal. An attempt that the
+    /// deadline has cut short must not hide the reason for the retries.
+    fn after(self, earlier: Option<&Self>) -> Self {
+        let Some(
+            Self::Missed {
+                reason: refusal,
+                reserve: Some(_),
+            }
+            | Self::Behind { reason: refusal },
+        ) = earlier
+        else {
+            return self;
+        };
+        match self {
+            Self::Missed { reason, reserve } => Self::Missed {
+                reason: format!("{refusal}; then {reason}"),
+                reserve,
+            },
+            other => other,
+        }
+    }
 }
 
 /// The result of a queue's turn.
@@ -85,16 +118,21 @@ impl GroupQueue {
             pending.finish(Err(error));
             return 0;
         }
+
         let mut state = lock(&self.state);
         if state.waiting.is_empty() && state.in_flight == 0 {
-            (state.retry, state.delay) = (None, None);
+            state.retry = None;
+            state.delay = None;
             state.pace.relax();
         }
+
         state.last_number += 1;
-        let (number, deadline) = (state.last_number, pending.question.deadline);
+        let number = state.last_number;
+        let deadline = pending.question.deadline;
         pending.number = number;
         state.waiting.push_back(pending);
         batch::note_work();
+
         self.wake_by(&mut state, deadline);
         if state.listed.is_none() {
             self.dispatch(state);
@@ -105,7 +143,10 @@ impl GroupQueue {
     /// Removes the request with this number, if it is waiting.
     pub(super) fn withdraw(&self, number: u64) {
         let mut state = lock(&self.state);
-        if let Ok(position) = state.waiting.binary_search_by_key(&number, |it| it.number) {
+        if let Ok(position) = state
+            .waiting
+            .binary_search_by_key(&number, |request| request.number)
+        {
             state.waiting.remove(position);
             // A queue that was held back may now have a request that fits, or none at all.
             if position == 0 && state.wake_at.is_some() {
@@ -118,9 +159,11 @@ impl GroupQueue {
     /// Removes the next batch for the node that has this `listing`, and counts it in its `window`.
     pub(super) fn take(self: &Arc<Self>, listing: u64, window: &mut Window, now: Instant) -> Turn {
         let mut state = lock(&self.state);
-        let Some(node) = state.listed.filter(|_| state.listing == listing) else {
-            return Turn::Over;
+        let node = match state.listed {
+            Some(node) if state.listing == listing => node,
+            _ => return Turn::Over,
         };
+
         let (requests, full) = state.take_batch(node, window, now);
         if !requests.is_empty() {
             state.in_flight += requests.len();
@@ -133,14 +176,19 @@ impl GroupQueue {
             };
             return Turn::Sent(Attempt::new(sent, requests));
         }
+
         if let Some(full) = full {
-            state.delay = Some(Delay::Full(window.calls(), window.limit.applied_at()));
+            state.delay = Some(Delay::Full {
+                in_flight: window.calls(),
+                applied_at: window.limit.applied_at(),
+            });
             if full == Full::Bytes {
                 state.held_back = state.last_number;
             }
             self.watch(state);
             return Turn::Full;
         }
+
         state.listed = None;
         state.waiting.shrink_to(KEPT_REQUESTS);
         // The queue's task starts the next pause, or ends.
@@ -157,11 +205,20 @@ impl GroupQueue {
     /// Completes the requests that have `ended` at the time `now`, or queues them again. Returns those
     /// that are parked.
     pub(super) fn settle(self: &Arc<Self>, sent: Sent, ended: Ended, now: Instant) -> Parked {
-        let served = ended.iter().filter(|it| it.1.is_served()).count();
-        let parked = ended.iter().filter(|it| it.1.is_parked()).count();
-        if let Some((pending, _)) = ended.first().filter(|_| served > 0) {
-            pending.client.guide.note(sent.node, true);
+        let served = ended
+            .iter()
+            .filter(|(_, outcome)| outcome.is_served())
+            .count();
+        let parked = ended
+            .iter()
+            .filter(|(_, outcome)| outcome.is_parked())
+            .count();
+        if served > 0
+            && let Some((pending, _)) = ended.first()
+        {
+            pending.client.guide.record_served(sent.node);
         }
+
         let mut state = lock(&self.state);
         state.in_flight -= served;
         if ended.first().is_some_and(|(pending, _)| pending.is_read()) {
@@ -170,14 +227,21 @@ impl GroupQueue {
         if served > 0 {
             state.pace.record_served(now);
         }
-        match served + parked {
-            accepted if accepted > 0 && !sent.is_parked => self.record_accepted(state, accepted),
-            _ => drop(state),
+        let accepted = served + parked;
+        if accepted > 0 && !sent.is_parked {
+            self.record_accepted(state, accepted);
+        } else {
+            drop(state);
         }
+
         let mut waiting = Vec::with_capacity(parked);
         for (pending, outcome) in ended {
             match outcome {
-                Outcome::Ready(Ok(response)) => pending.finish(Ok((sent.node, response, now))),
+                Outcome::Ready(Ok(response)) => pending.finish(Ok(Responded {
+                    node: sent.node,
+                    response,
+                    at: now,
+                })),
                 Outcome::Ready(Err(error)) => self.record_missed(sent, pending, error, now),
                 Outcome::Parked(awaited, result) => {
                     pending.trace_stage(awaited.stage(), now);
@@ -199,69 +263,60 @@ impl GroupQueue {
         let Sent { node, leader, .. } = sent;
         let is_late = now >= pending.question.deadline;
         let is_overload = self.is_overload(sent, &pending, &error, is_late);
-        // A request that is merely late may be waiting anywhere.
-        let is_unanswered = matches!(error, MemberError::Unreachable(_))
-            || matches!(error, MemberError::Unknown(_)) && !is_late;
-        if let Some(trace) = &pending.trace
-            && is_unanswered
-            && node != pending.client.origin.me()
-        {
-            trace.record_unanswered();
-        }
-        if is_overload || error.is_behind() {
-            pending.client.guide.note(node, true);
-        } else if is_late || !pending.caller.is_closed() {
-            pending.client.guide.note(node, false);
-        }
-        if is_late && !is_overload {
-            pending.client.guide.note_timeout(node);
-        }
+        pending.record_miss(node, &error, is_late, is_overload);
+
         let mut state = lock(&self.state);
         state.in_flight -= 1;
         let origin = Arc::clone(&pending.client.origin);
         if is_overload && pending.is_read() {
-            return pending.finish(Err(origin.overloaded(state.in_flight + 1)));
+            pending.finish(Err(origin.overloaded(state.in_flight + 1)));
+            return;
         }
+
         let is_unknown = matches!(error, MemberError::Unknown(_));
-        let may_repeat = error.is_temporary() || is_unknown && pending.question.repeatable;
+        let may_repeat = error.is_temporary() || (is_unknown && pending.question.repeatable);
         // The caller is checked again under the lock, because it withdraws only a waiting request.
         let is_repeated = may_repeat && !is_late && !pending.caller.is_closed();
         if is_repeated && sent.round == state.round {
             state.round += 1;
-            let retry = Retry::new(origin.backoff(), leader);
-            state
+            let retry = state
                 .retry
-                .get_or_insert(retry)
-                .record_missed(node, Some(&error));
+                .get_or_insert_with(|| Retry::new(origin.backoff(), leader));
+            retry.record_missed(node, Some(&error));
         } else if !is_repeated && let Some(retry) = &mut state.retry {
             retry.record_missed(node, None);
         }
-        let text = format!("{}: {error}", origin.node_at(node));
+
+        let reason = format!("{}: {error}", origin.node_at(node));
         let delay = match &error {
-            error if error.is_behind() => {
-                let left = pending.question.deadline.saturating_duration_since(now);
-                state.pace.record_behind(left, pending.timeout(), now);
-                Delay::Behind(text)
+            MemberError::Behind => {
+                let time_left = pending.question.deadline.saturating_duration_since(now);
+                state.pace.record_behind(time_left, pending.timeout(), now);
+                Delay::Behind { reason }
             }
-            MemberError::NotNow(_) => Delay::Missed(text, Some(origin.config.retry_min)),
-            _ => Delay::Missed(text, None),
+            MemberError::NotNow(_) | MemberError::Busy => Delay::Missed {
+                reason,
+                reserve: Some(origin.config.retry_min),
+            },
+            _ => Delay::Missed {
+                reason,
+                reserve: None,
+            },
         };
+
         if !may_repeat {
-            return pending.finish(Err(origin.error(node, error)));
-        } else if is_unknown {
+            pending.finish(Err(origin.error(node, error)));
+            return;
+        }
+        if is_unknown {
             pending.lost = Some(Box::new(origin.error(node, error)));
         }
         if !is_repeated {
-            // An attempt that the deadline has cut short must not hide the reason for the retries.
-            let delay = match (&state.delay, delay) {
-                (
-                    Some(Delay::Missed(refusal, Some(_)) | Delay::Behind(refusal)),
-                    Delay::Missed(text, reserve),
-                ) => Delay::Missed(format!("{refusal}; then {text}"), reserve),
-                (_, delay) => delay,
-            };
-            return state.expire(pending, Some(&delay));
+            let delay = delay.after(state.delay.as_ref());
+            state.expire(pending, Some(&delay));
+            return;
         }
+
         if let Some(trace) = &pending.trace {
             trace.record_retry(now);
         }
@@ -269,7 +324,7 @@ impl GroupQueue {
         self.wake_by(&mut state, pending.question.deadline);
         let position = state
             .waiting
-            .partition_point(|it| it.number < pending.number);
+            .partition_point(|request| request.number < pending.number);
         state.waiting.insert(position, pending);
         self.dispatch(state);
     }
@@ -282,25 +337,30 @@ impl GroupQueue {
         error: &MemberError,
         is_late: bool,
     ) -> bool {
-        let is_unanswered = is_late && matches!(error, MemberError::Unknown(_));
-        error.is_busy()
-            || is_unanswered
-                && pending.client.guide.leader() == Some(sent.node)
-                && lock(&self.state)
-                    .pace
-                    .has_served_since(sent.at + (pending.question.deadline - sent.at) / 2)
+        match error {
+            MemberError::Busy => true,
+            MemberError::Unknown(_)
+                if is_late && pending.client.guide.leader() == Some(sent.node) =>
+            {
+                let halfway = sent.at + (pending.question.deadline - sent.at) / 2;
+                lock(&self.state).pace.has_served_since(halfway)
+            }
+            _ => false,
+        }
     }
 
     /// Drops all waiting requests, because the runtime has shut down.
     pub(super) fn abandon(&self) {
         let mut state = lock(&self.state);
-        (state.listed, state.wake_at) = (None, None);
+        state.listed = None;
+        state.wake_at = None;
         state.waiting.clear();
     }
 
     fn record_accepted(self: &Arc<Self>, mut state: MutexGuard<'_, State>, requests: usize) {
         if state.waiting.is_empty() {
-            (state.retry, state.delay) = (None, None);
+            state.retry = None;
+            state.delay = None;
         } else if let Some(retry) = &mut state.retry {
             retry.record_accepted(requests);
             self.dispatch(state);
@@ -315,30 +375,36 @@ impl GroupQueue {
         };
         let GroupClient { origin, guide, .. } = &head.client;
         state.leader = guide.leader();
+
         let next = match (&mut state.retry, state.leader) {
-            (None, Some(leader)) => Ok(leader),
+            (None, Some(leader)) => Next::Send(leader),
             (retry, leader) => {
                 let retry = retry.get_or_insert_with(|| Retry::new(origin.backoff(), None));
                 let now = Instant::now();
                 let waiting = state.waiting.len();
                 retry.mean_pause = match state.delay {
-                    Some(Delay::Behind(_)) => state.pace.behind_pause(waiting, head.timeout(), now),
+                    Some(Delay::Behind { .. }) => {
+                        state.pace.behind_pause(waiting, head.timeout(), now)
+                    }
                     _ => None,
                 };
                 retry.next(leader, &|| guide.others(), chance::random(), now)
             }
         };
+
         match next {
-            Ok(node) if state.listed == Some(node) => {}
-            Ok(node) => {
-                let (origin, listing) = (Arc::clone(origin), state.listing + 1);
-                (state.listed, state.listing) = (Some(node), listing);
+            Next::Send(node) if state.listed == Some(node) => {}
+            Next::Send(node) => {
+                state.listed = Some(node);
+                state.listing += 1;
+                let listing = state.listing;
+                let origin = Arc::clone(origin);
                 drop(guard);
                 origin.leaders.list(node, Arc::clone(self), listing);
             }
-            Err(paused_until) => {
+            Next::PauseUntil(until) => {
                 state.listed = None;
-                self.wake_by(state, paused_until);
+                self.wake_by(state, until);
                 self.watch(guard);
             }
         }
@@ -346,7 +412,7 @@ impl GroupQueue {
 
     /// Makes the queue's task wake up no later than `at`, if there is a task.
     fn wake_by(&self, state: &mut State, at: Instant) {
-        if state.wake_at > Some(at) {
+        if state.wake_at.is_some_and(|wake_at| wake_at > at) {
             state.wake_at = Some(at);
             self.changed.notify_one();
         }
@@ -354,41 +420,58 @@ impl GroupQueue {
 
     /// Starts the queue's task, unless there is one or no request is waiting.
     fn watch(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        let Some(head) = state.waiting.front().filter(|_| state.wake_at.is_none()) else {
+        if state.wake_at.is_some() {
+            return;
+        }
+        let Some(head) = state.waiting.front() else {
             return;
         };
         let client = head.client.clone();
         state.wake_at = Some(head.started);
         drop(state);
-        let (runtime, queue) = (client.origin.handle.runtime().clone(), Arc::clone(self));
-        detach(&runtime, Watcher(Some(queue)).run(client));
+
+        let runtime = client.origin.handle.runtime().clone();
+        let watcher = Watcher {
+            queue: Some(Arc::clone(self)),
+        };
+        detach(&runtime, watcher.run(client));
     }
 
     /// Fails the requests whose time is up, and dispatches the others. Returns `false` if there are
     /// none, and the queue's task must end.
     fn review(self: &Arc<Self>) -> bool {
-        let (mut state, now) = (lock(&self.state), Instant::now());
-        let is_over = |it: &Pending| it.question.deadline <= now;
+        let mut state = lock(&self.state);
+        let now = Instant::now();
         let is_stopped = state.waiting.front().is_some_and(Pending::is_stopped);
         let mut position = 0;
         while let Some(pending) = state.waiting.get(position) {
-            if !is_stopped && !is_over(pending) {
+            if !is_stopped && now < pending.question.deadline {
                 position += 1;
             } else if let Some(pending) = state.waiting.remove(position) {
                 state.expire(pending, state.delay.as_ref());
             }
         }
-        state.wake_at = state.waiting.iter().map(|it| it.question.deadline).min();
+
+        state.wake_at = state
+            .waiting
+            .iter()
+            .map(|request| request.question.deadline)
+            .min();
         let has_requests = state.wake_at.is_some();
         self.dispatch(state);
         has_requests
     }
 
+    /// Waits until `wake_at`, which may change in the meantime.
     async fn until_due(&self) {
-        let wake_at = || lock(&self.state).wake_at;
-        while let Some(wake_at) = wake_at()
-            && timeout_at(wake_at, self.changed.notified()).await.is_ok()
-        {}
+        loop {
+            let Some(wake_at) = lock(&self.state).wake_at else {
+                return;
+            };
+            if timeout_at(wake_at, self.changed.notified()).await.is_err() {
+                return;
+            }
+        }
     }
 }
 
@@ -401,10 +484,16 @@ impl State {
         window: &mut Window,
         now: Instant,
     ) -> (Vec<Pending>, Option<Full>) {
-        if let (Some(Delay::Full(..)), Some(newest)) = (&self.delay, self.waiting.back()) {
+        if let Some(Delay::Full { .. }) = self.delay
+            && let Some(newest) = self.waiting.back()
+        {
             window.limit.record_waiting(newest.question.deadline);
         }
-        let (mut batch, mut bytes, mut bytes_max) = (Vec::<Pending>::new(), 0, None);
+
+        let mut batch = Vec::<Pending>::new();
+        let mut bytes = 0;
+        // The limit is looked up only once a second request could join the batch.
+        let mut bytes_max = None;
         while batch.len() < REQUESTS_MAX
             && self.retry.as_ref().is_none_or(Retry::has_credit)
             && let Some(head) = self.waiting.pop_front()
@@ -413,17 +502,24 @@ impl State {
                 self.expire(head, self.delay.as_ref());
                 continue;
             }
+
             bytes += ITEM_BYTES + head.bytes().unwrap_or(0);
-            let fits = batch.first().is_none_or(|first| {
+            let fits_call = batch.first().is_none_or(|first| {
                 head.question.may_join(&first.question)
                     && bytes <= *bytes_max.get_or_insert_with(|| head.client.batch_bytes_max(node))
             });
-            let admitted = fits.then(|| window.admit(head.client.id(), head.bytes()));
-            if admitted != Some(Ok(())) {
+            if !fits_call {
                 self.waiting.push_front(head);
-                return (batch, admitted.and_then(Result::err));
+                return (batch, None);
             }
-            self.retry.iter_mut().for_each(Retry::record_sent);
+            if let Err(full) = window.admit(head.client.id(), head.bytes()) {
+                self.waiting.push_front(head);
+                return (batch, Some(full));
+            }
+
+            if let Some(retry) = &mut self.retry {
+                retry.record_sent();
+            }
             if batch.is_empty() {
                 batch.reserve_exact(REQUESTS_MAX.min(1 + self.waiting.len()));
             }
@@ -438,11 +534,14 @@ impl State {
     /// one.
     fn reserve(&self, request: &Pending, window: &Window, now: Instant) -> Duration {
         let reserve = match &self.delay {
-            Some(Delay::Full(..)) if request.is_read() => self.pace.read_reserve(),
+            Some(Delay::Full { .. }) if request.is_read() => self.pace.read_reserve(),
             _ if request.bytes().is_none() => return Duration::ZERO,
-            Some(Delay::Full(..)) => window.limit.reserve(now),
-            Some(Delay::Behind(_)) => self.pace.behind_reserve(request.timeout()),
-            Some(Delay::Missed(_, Some(reserve))) => *reserve,
+            Some(Delay::Full { .. }) => window.limit.reserve(now),
+            Some(Delay::Behind { .. }) => self.pace.behind_reserve(request.timeout()),
+            Some(Delay::Missed {
+                reserve: Some(reserve),
+                ..
+            }) => *reserve,
             _ => return Duration::ZERO,
         };
         // A wrong estimate must not refuse a request that has hardly waited.
@@ -458,45 +557,53 @@ impl State {
             origin.no_leader(leader, request.started.elapsed(), last)
         };
         let has_worked = self.pace.has_served_since(request.started);
+
         let error = match delay {
             _ if request.is_stopped() => origin.stopped(),
             None if leader.is_some() => {
                 no_leader("the deadline passed before the request was sent")
             }
             None => no_leader("no leader is known"),
-            Some(Delay::Behind(_)) if has_worked => {
+            Some(Delay::Behind { .. }) if has_worked => {
                 origin.overloaded(self.in_flight + self.waiting.len() + 1)
             }
-            Some(Delay::Missed(text, _) | Delay::Behind(text)) => no_leader(text),
-            // The window of a leader that cannot commit fills up without any overload.
-            Some(&Delay::Full(_, applied_at))
-                if applied_at < Some(request.started)
-                    && !(request.is_read() && has_worked)
-                    && (leader.is_none() || origin.has_concerns()) =>
-            {
-                no_leader("earlier requests are still in flight")
+            Some(Delay::Missed { reason, .. } | Delay::Behind { reason }) => no_leader(reason),
+            Some(&Delay::Full {
+                in_flight,
+                applied_at,
+            }) => {
+                let has_applied = applied_at.is_some_and(|at| at >= request.started);
+                let has_progressed = has_applied || (request.is_read() && has_worked);
+                // The window of a leader that cannot commit fills up without any overload.
+                if !has_progressed && (leader.is_none() || origin.has_concerns()) {
+                    no_leader("earlier requests are still in flight")
+                } else {
+                    origin.overloaded(in_flight)
+                }
             }
-            Some(&Delay::Full(in_flight, _)) => origin.overloaded(in_flight),
         };
         request.finish(Err(error));
     }
 }
 
 /// The task of a queue whose requests are held up.
-struct Watcher(Option<Arc<GroupQueue>>);
+struct Watcher {
+    /// `None` once the task has finished. A task that is dropped before then abandons the queue.
+    queue: Option<Arc<GroupQueue>>,
+}
 
 impl Watcher {
     async fn run(mut self, client: GroupClient) {
-        while let Some(queue) = &self.0 {
+        while let Some(queue) = &self.queue {
             let leader = client.guide.leader();
             if !queue.review() {
-                self.0 = None;
+                self.queue = None;
                 return;
             }
             tokio::select! {
                 biased;
                 () = queue.until_due() => {}
-                () = client.guide.another_than(leader) => {}
+                () = client.guide.until_leader_changes(leader) => {}
             }
         }
     }
@@ -504,16 +611,47 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.0.iter().for_each(|queue| queue.abandon());
+        if let Some(queue) = &self.queue {
+            queue.abandon();
+        }
     }
 }
 
 impl Pending {
+    /// Records in the request's trace and in its group's guide that `node` has not served it.
+    fn record_miss(&self, node: u64, error: &MemberError, is_late: bool, is_overload: bool) {
+        let is_unanswered = match error {
+            MemberError::Unreachable(_) => true,
+            // A request that is merely late may be waiting anywhere.
+            MemberError::Unknown(_) => !is_late,
+            _ => false,
+        };
+        if let Some(trace) = &self.trace
+            && is_unanswered
+            && node != self.client.origin.me()
+        {
+            trace.record_unanswered();
+        }
+
+        let guide = &self.client.guide;
+        if is_overload || matches!(error, MemberError::Behind) {
+            // The node has too much to do, but it is the leader.
+            guide.record_served(node);
+        } else if is_late || !self.caller.is_closed() {
+            guide.record_missed(node);
+        }
+        if is_late && !is_overload {
+            guide.record_timeout(node);
+        }
+    }
+
     /// Returns whether no node will serve the request, because this node or its replica has stopped.
     fn is_stopped(&self) -> bool {
         let GroupClient { origin, guide, .. } = &self.client;
+        if origin.is_closed() {
+            return true;
+        }
         // A removed node still drives the rest of its own removal, so changes continue.
-        let is_removed = || origin.is_removed() || guide.is_removed();
-        origin.is_closed() || !method::is_change(self.question.method) && is_removed()
+        !method::is_change(self.question.method) && (origin.is_removed() || guide.is_removed())
     }
 }

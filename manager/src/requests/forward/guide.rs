@@ -21,15 +21,17 @@ pub(crate) trait Guide: Send + Sync {
     fn others(&self) -> Vec<u64>;
     /// Waits until this node believes that the leader is no longer `leader`. Never completes if the
     /// implementation cannot observe leader changes.
-    fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()>;
+    fn until_leader_changes(&self, leader: Option<u64>) -> BoxFuture<'_, ()>;
     /// Returns whether a failure detector watches a member, and has not declared it failed.
     fn is_alive(&self, _node: u64) -> bool {
         false
     }
-    /// Records whether a node served a request as the leader.
-    fn note(&self, _node: u64, _served: bool) {}
+    /// Records that a node has served a request as the leader.
+    fn record_served(&self, _node: u64) {}
+    /// Records that a node has not served a request.
+    fn record_missed(&self, _node: u64) {}
     /// Records that a request's deadline has passed while it waited for a node.
-    fn note_timeout(&self, _node: u64) {}
+    fn record_timeout(&self, _node: u64) {}
     /// Returns whether this node knows that it was removed from its cluster. Peers do not respond
     /// to a removed node.
     fn is_removed(&self) -> bool {
@@ -89,27 +91,29 @@ impl Guide for Members {
     fn others(&self) -> Vec<u64> {
         let mut members = (self.named)();
         let timed_out = lock(&self.timed_out.0);
-        members.sort_by_key(|member| timed_out.iter().position(|it| it == member));
+        members.sort_by_key(|member| timed_out.iter().position(|node| node == member));
         members
     }
 
-    fn another_than(&self, _leader: Option<u64>) -> BoxFuture<'_, ()> {
+    fn until_leader_changes(&self, _leader: Option<u64>) -> BoxFuture<'_, ()> {
         // This node is not notified of leader changes, so the caller's timeout ends the wait.
         pending().boxed()
     }
 
-    fn note(&self, node: u64, served: bool) {
-        let mut last = lock(&self.served);
-        if served {
-            *last = Some(node);
-        } else if *last == Some(node) {
-            *last = None;
+    fn record_served(&self, node: u64) {
+        *lock(&self.served) = Some(node);
+    }
+
+    fn record_missed(&self, node: u64) {
+        let mut served = lock(&self.served);
+        if *served == Some(node) {
+            *served = None;
         }
     }
 
-    fn note_timeout(&self, node: u64) {
+    fn record_timeout(&self, node: u64) {
         let mut timed_out = lock(&self.timed_out.0);
-        timed_out.retain(|&it| it != node);
+        timed_out.retain(|&other| other != node);
         timed_out.push(node);
     }
 
@@ -142,11 +146,11 @@ mod tests {
     fn last_serving_node_is_the_leader_until_it_fails_to_serve() {
         let guide = Members::new(|| vec![1, 4, 2], || None, || false, TimedOut::default());
         assert_eq!((guide.leader(), guide.others()), (None, vec![1, 4, 2]));
-        guide.note(2, true);
+        guide.record_served(2);
         assert_eq!(guide.leader(), Some(2));
-        guide.note(1, false);
+        guide.record_missed(1);
         assert_eq!(guide.leader(), Some(2));
-        guide.note(2, false);
+        guide.record_missed(2);
         assert_eq!(guide.leader(), None);
     }
 
@@ -155,7 +159,7 @@ mod tests {
         let shared = TimedOut::default();
         let guide = || Members::new(|| vec![1, 4, 2], || None, || false, shared.clone());
         for (node, order) in [(1, [4, 2, 1]), (4, [2, 1, 4]), (1, [2, 4, 1])] {
-            guide().note_timeout(node);
+            guide().record_timeout(node);
             assert_eq!(guide().others(), order);
         }
     }

@@ -41,30 +41,38 @@ struct LeaderQueue {
 
 impl LeaderQueues {
     pub(crate) fn new(me: u64, tasks: TaskOwner) -> Self {
-        let queues = Mutex::default();
-        Self { me, tasks, queues }
+        Self {
+            me,
+            tasks,
+            queues: Mutex::default(),
+        }
     }
 
     /// Adds a group's queue to the turns of `node`.
     pub(super) fn list(self: &Arc<Self>, node: u64, group: Arc<GroupQueue>, listing: u64) {
+        let calls_max = if node == self.me {
+            usize::MAX
+        } else {
+            PEER_CALLS_MAX
+        };
         let mut queues = lock(&self.queues);
         let queue = queues.entry(node).or_insert_with(|| LeaderQueue {
-            window: Window::new(if node == self.me {
-                usize::MAX
-            } else {
-                PEER_CALLS_MAX
-            }),
+            window: Window::new(calls_max),
             turns: VecDeque::new(),
             task: None,
         });
         queue.turns.push_back((group, listing));
         if let Some(task) = &queue.task {
-            return task.notify_one();
+            task.notify_one();
+            return;
         }
+
+        let changed = Arc::new(Notify::new());
+        queue.task = Some(Arc::clone(&changed));
         let sender = Sender {
             leaders: Arc::clone(self),
             node,
-            changed: Arc::clone(queue.task.insert(Arc::default())),
+            changed,
         };
         drop(queues);
         self.tasks.spawn(async move { sender.run().await });
@@ -74,7 +82,8 @@ impl LeaderQueues {
 impl LeaderQueue {
     /// Takes batches from the groups in turn, until none is left that fits into the window.
     fn fill(&mut self, mut send: impl FnMut(Arc<GroupQueue>, Attempt)) {
-        let (mut held_back, now) = (Vec::new(), Instant::now());
+        let now = Instant::now();
+        let mut held_back = Vec::new();
         while let Some((group, listing)) = self.turns.pop_front() {
             match group.take(listing, &mut self.window, now) {
                 Turn::Sent(attempt) => {
@@ -104,9 +113,11 @@ impl Sender {
         loop {
             // Otherwise this task would run after each caller, and send its request alone.
             batch::collect().await;
-            if !self.fill(|group, attempt| in_flight.push(self.send(group, attempt))) {
+            let has_work = self.fill(|group, attempt| in_flight.push(self.send(group, attempt)));
+            if !has_work {
                 return;
             }
+
             // tokio would interrupt a burst of responses after 128, and all others would then be
             // polled in vain. The burst is bounded, because no request is added in the meantime.
             let mut ended = tokio::select! {
@@ -115,11 +126,9 @@ impl Sender {
                 () = self.changed.notified() => None,
             };
             while let Some((group, parked)) = ended {
-                in_flight.extend(
-                    parked
-                        .into_iter()
-                        .map(|it| self.send(Arc::clone(&group), it)),
-                );
+                for attempt in parked {
+                    in_flight.push(self.send(Arc::clone(&group), attempt));
+                }
                 ended = unconstrained(in_flight.next()).now_or_never().flatten();
             }
         }
@@ -135,6 +144,7 @@ impl Sender {
         if queue.window.calls() > 0 {
             return true;
         }
+
         queue.task = None;
         // A peer can name any node as the leader, so only real leaders are remembered.
         if queue.window.limit.applied_at().is_none() {
@@ -150,7 +160,8 @@ impl Sender {
         group: Arc<GroupQueue>,
         attempt: Attempt,
     ) -> (Arc<GroupQueue>, Vec<Attempt>) {
-        let (sent, count) = (attempt.sent, attempt.requests.len());
+        let sent = attempt.sent;
+        let count = attempt.requests.len();
         let settle = |ended: Ended| {
             if ended.len() < count {
                 self.changed.notify_one();
@@ -175,7 +186,9 @@ impl Sender {
             if !outcome.is_parked() {
                 window.release_call(group);
             }
-            if let Some(bytes) = pending.bytes().filter(|_| !sent.is_parked) {
+            if !sent.is_parked
+                && let Some(bytes) = pending.bytes()
+            {
                 let sample = Sample {
                     bytes,
                     took: now - sent.at,
@@ -193,13 +206,21 @@ impl Drop for Sender {
     /// Releases the callers of the queued requests, if the runtime has shut down.
     fn drop(&mut self) {
         let mut queues = lock(&self.leaders.queues);
-        let is_own = |it: &Arc<Notify>| Arc::ptr_eq(it, &self.changed);
-        if let Some(queue) = queues.get_mut(&self.node)
-            && queue.task.take_if(|it| is_own(it)).is_some()
-        {
-            mem::take(&mut queue.turns)
-                .iter()
-                .for_each(|it| it.0.abandon());
+        let Some(queue) = queues.get_mut(&self.node) else {
+            return;
+        };
+        // A task that has finished is no longer registered, and another may have replaced it.
+        let is_registered = queue
+            .task
+            .as_ref()
+            .is_some_and(|task| Arc::ptr_eq(task, &self.changed));
+        if !is_registered {
+            return;
+        }
+
+        queue.task = None;
+        for (group, _) in &mem::take(&mut queue.turns) {
+            group.abandon();
         }
     }
 }

@@ -18,6 +18,12 @@ pub(crate) enum MemberError {
     /// expired.
     #[error("{0}")]
     NotNow(String),
+    /// The proposal was not executed, because the leader's state machine is slow.
+    #[error("{BEHIND}")]
+    Behind,
+    /// The query was not executed, because the leader cannot finish it in time.
+    #[error("{BUSY}")]
+    Busy,
     /// The request was not executed, because the node could not be reached.
     #[error("{0}")]
     Unreachable(String),
@@ -48,27 +54,26 @@ const BEHIND: &str = "its state machine is behind with earlier commands";
 const BUSY: &str = "its state machine is busy with queries";
 
 impl MemberError {
-    pub(crate) fn busy() -> Self {
-        Self::NotNow(BUSY.to_owned())
-    }
-
-    pub(super) fn is_busy(&self) -> bool {
-        matches!(self, Self::NotNow(text) if text == BUSY)
-    }
-
-    pub(crate) fn behind() -> Self {
-        Self::NotNow(BEHIND.to_owned())
-    }
-
-    pub(super) fn is_behind(&self) -> bool {
-        matches!(self, Self::NotNow(text) if text == BEHIND)
+    /// Converts the `reason` in an [`Answer::NotNow`](super::Answer::NotNow). The wire format has
+    /// no tags for [`Self::Behind`] and [`Self::Busy`], so the protocol fixes their text.
+    pub(super) fn from_not_now(reason: String) -> Self {
+        match reason.as_str() {
+            BEHIND => Self::Behind,
+            BUSY => Self::Busy,
+            _ => Self::NotNow(reason),
+        }
     }
 
     /// Returns whether the request was not executed, and another attempt may succeed.
     pub(super) const fn is_temporary(&self) -> bool {
         matches!(
             self,
-            Self::NotLeader(_) | Self::NotHosted(_) | Self::NotNow(_) | Self::Unreachable(_)
+            Self::NotLeader(_)
+                | Self::NotHosted(_)
+                | Self::NotNow(_)
+                | Self::Behind
+                | Self::Busy
+                | Self::Unreachable(_)
         )
     }
 

@@ -27,8 +27,12 @@ fn operation(method: u16) -> (usize, &'static str) {
         method::TRUST => method::COMPARE,
         other => other,
     };
-    let position = OPERATIONS.iter().position(|it| it.0 == method).unwrap_or(0);
-    (position, OPERATIONS[position].1)
+    let position = OPERATIONS
+        .iter()
+        .position(|&(listed, _)| listed == method)
+        .unwrap_or(0);
+    let (_, label) = OPERATIONS[position];
+    (position, label)
 }
 
 /// The value of the `outcome` metric label for a successful request.
@@ -72,12 +76,15 @@ impl CommandMeter {
         let (position, operation) = operation(method);
         let took = match result {
             Ok(took) => took,
-            Err(error) => return self.counter(operation, outcome(error)).increment(1),
+            Err(error) => {
+                self.counter(operation, outcome(error)).increment(1);
+                return;
+            }
         };
+
         let (seconds, counter) = self.done[position].get_or_init(|| {
-            let group = self.group.clone();
             let seconds = metrics::histogram!(
-                "quicraft_command_seconds", "group" => group, "operation" => operation
+                "quicraft_command_seconds", "group" => self.group.clone(), "operation" => operation
             );
             (seconds, self.counter(operation, DONE))
         });
@@ -87,7 +94,8 @@ impl CommandMeter {
 
     /// Records a request whose caller has stopped waiting before it had a result.
     pub(super) fn record_dropped(&self, method: u16) {
-        self.counter(operation(method).1, "dropped").increment(1);
+        let (_, operation) = operation(method);
+        self.counter(operation, "dropped").increment(1);
     }
 
     fn counter(&self, operation: &'static str, outcome: &'static str) -> Counter {

@@ -49,7 +49,8 @@ impl Numbers {
     /// the oldest command that is still in flight.
     pub(crate) fn take(self: &Arc<Self>) -> Option<Number> {
         let mut state = self.state();
-        let (oldest, ahead) = (state.oldest, state.in_flight.len() as u64);
+        let oldest = state.oldest;
+        let ahead = state.in_flight.len() as u64;
         if ahead >= self.window {
             return None;
         }
@@ -64,7 +65,10 @@ impl Numbers {
 
     pub(crate) fn oldest_in_flight(&self) -> Option<u64> {
         let state = self.state();
-        (!state.in_flight.is_empty()).then_some(state.oldest)
+        if state.in_flight.is_empty() {
+            return None;
+        }
+        Some(state.oldest)
     }
 
     /// Returns whether no command is in flight.

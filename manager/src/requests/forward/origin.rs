@@ -20,8 +20,7 @@ use crate::{GroupName, NodeAt, OperationError, RequestError};
 
 /// Returns `true` if `node` is the local node or is currently connected to the local node.
 pub(crate) fn reaches(handle: &TransportHandle, node: u64) -> bool {
-    let id = NodeId::new(node);
-    id.is_ok_and(|id| id == handle.node_id() || handle.peer(id).is_linked())
+    NodeId::new(node).is_ok_and(|id| id == handle.node_id() || handle.peer(id).is_linked())
 }
 
 /// Describes why `node` does not respond, including any refusal of this node.
@@ -55,7 +54,8 @@ impl Concerns {
     }
 
     fn text(&self) -> String {
-        Vec::from_iter(lock(&self.reasons).iter().map(Reason::to_string)).join("; and ")
+        let reasons: Vec<_> = lock(&self.reasons).iter().map(Reason::to_string).collect();
+        reasons.join("; and ")
     }
 
     /// Adds the problems to the `text` of an error in `group`. If one of them explains the error, it
@@ -64,10 +64,13 @@ impl Concerns {
         let cause = lock(&self.reasons)
             .iter()
             .find_map(|reason| reason.cause_in(group));
-        let cause = cause.map(|it| it + "; ").unwrap_or_default();
-        match self.text().as_str() {
-            "" => text,
-            concerns => format!("{cause}{text}; this node reports that {concerns}"),
+        let concerns = self.text();
+        if concerns.is_empty() {
+            return text;
+        }
+        match cause {
+            Some(cause) => format!("{cause}; {text}; this node reports that {concerns}"),
+            None => format!("{text}; this node reports that {concerns}"),
         }
     }
 }
@@ -143,8 +146,10 @@ impl Origin {
     }
 
     pub(super) fn overloaded(&self, limit: usize) -> RequestError {
-        let group = self.name.clone();
-        RequestError::Overloaded { group, limit }
+        RequestError::Overloaded {
+            group: self.name.clone(),
+            limit,
+        }
     }
 
     /// Returns whether the node's latest health report has any problem.
@@ -209,8 +214,10 @@ impl Origin {
             return Err(self.stopped());
         }
         if self.is_outvoted() {
-            let (group, node) = (self.name.clone(), self.me());
-            return Err(RequestError::Outvoted { group, node });
+            return Err(RequestError::Outvoted {
+                group: self.name.clone(),
+                node: self.me(),
+            });
         }
         self.check_cluster()
     }
@@ -236,13 +243,13 @@ impl Origin {
     /// Waits until no request is in flight or `deadline` passes. Returns the number of requests
     /// that are still in flight.
     pub(crate) async fn settle(&self, deadline: Instant) -> usize {
-        let all = self.config.requests_max;
+        let permits = self.config.requests_max;
         let idle = self
             .requests
-            .acquire_many(u32::try_from(all).unwrap_or(u32::MAX));
+            .acquire_many(u32::try_from(permits).unwrap_or(u32::MAX));
         match timeout_at(deadline, idle).await {
             Ok(_) => 0,
-            Err(_) => all.saturating_sub(self.requests.available_permits()),
+            Err(_) => permits.saturating_sub(self.requests.available_permits()),
         }
     }
 
@@ -267,8 +274,9 @@ impl Origin {
 
     /// Returns the error for a group that is stopping on this node.
     pub(crate) fn stopped(&self) -> RequestError {
-        let group = self.name.clone();
-        RequestError::Stopped { group }
+        RequestError::Stopped {
+            group: self.name.clone(),
+        }
     }
 
     /// Returns the error for a request that no node served in time.
@@ -289,22 +297,28 @@ impl Origin {
     /// Adds those of `voters` to which there is no link to `text`, each with the cause. The health
     /// report lists the causes only after its grace period, and they are not repeated then.
     pub(super) fn with_unreachable(&self, text: String, mut voters: Vec<u64>) -> String {
-        voters.retain(|&it| !reaches(&self.handle, it));
+        voters.retain(|&voter| !reaches(&self.handle, voter));
         voters.truncate(PEERS_NAMED_MAX);
         if voters.is_empty() {
             return text;
         }
-        let cause = |&it: &u64| format!("; node {it}: {}", link_problem(&self.handle, it));
+
         let concerns = self.concerns.text();
-        let causes = voters.iter().map(cause).filter(|it| !concerns.contains(it));
-        let text = format!("this node cannot reach {}; {text}", nodes(&voters));
-        causes.fold(text, |all, it| all + &it)
+        let mut text = format!("this node cannot reach {}; {text}", nodes(&voters));
+        for voter in voters {
+            let cause = format!("; node {voter}: {}", link_problem(&self.handle, voter));
+            if !concerns.contains(&cause) {
+                text.push_str(&cause);
+            }
+        }
+        text
     }
 
     /// Converts the error from one attempt into the error that the application sees. `asked` is the
     /// node that the attempt was sent to.
     pub(crate) fn error(&self, asked: u64, error: MemberError) -> RequestError {
-        let (group, asked) = (self.name.clone(), self.node_at(asked));
+        let group = self.name.clone();
+        let asked = self.node_at(asked);
         match error {
             MemberError::TooLarge { size, limit } => RequestError::TooLarge { group, size, limit },
             MemberError::Unsendable(reason) => RequestError::Unsendable { group, reason },
@@ -323,8 +337,10 @@ impl Origin {
 
     /// Returns the error for an operation that did not finish within `limit`.
     pub(crate) fn timed_out(&self, limit: Duration) -> OperationError {
-        let group = self.name.clone();
-        OperationError::Timeout { group, limit }
+        OperationError::Timeout {
+            group: self.name.clone(),
+            limit,
+        }
     }
 
     /// Returns the error for a group that has failed on this node.

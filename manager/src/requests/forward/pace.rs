@@ -34,9 +34,9 @@ pub(super) struct Pace {
     served_at: Option<Instant>,
     /// The longest recent time for which a read or a query was in flight.
     read_latency: Duration,
-    /// How often the reserve for a leader that is behind has been doubled, and the time since which no
-    /// proposal has been served with that reserve.
+    /// How often the reserve for a leader that is behind has been doubled.
     doublings: u32,
+    /// The time since which no proposal has been served with that reserve.
     refused_since: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl Pace {
 
     /// Returns whether a leader has served any request since the time `since`.
     pub(super) fn has_served_since(&self, since: Instant) -> bool {
-        self.served_at >= Some(since)
+        self.served_at.is_some_and(|served_at| served_at >= since)
     }
 
     /// Records that a read or a query was in flight for the time `took`, whatever its result. If the
@@ -78,7 +78,8 @@ impl Pace {
         if left > reserve * 3 / 2 || reserve >= longest_reserve(timeout) {
             return;
         }
-        if now - *self.refused_since.get_or_insert(now) > reserve {
+        let refused_since = *self.refused_since.get_or_insert(now);
+        if now - refused_since > reserve {
             self.doublings += 1;
             self.refused_since = None;
         }
@@ -102,7 +103,13 @@ impl Pace {
         timeout: Duration,
         now: Instant,
     ) -> Option<Duration> {
-        self.served_at.filter(|&at| now - at < WORKING_TIME)?;
+        let is_working = self
+            .served_at
+            .is_some_and(|served_at| now - served_at < WORKING_TIME);
+        if !is_working {
+            return None;
+        }
+
         let waiting = u32::try_from(waiting).unwrap_or(u32::MAX);
         let pause = CHANCE_INTERVAL / waiting.saturating_add(EXTRA_CHANCES);
         // The leader's backlog must not run out during a pause.

@@ -49,7 +49,9 @@ impl Question {
         match (&self.body, &first.body) {
             (Body::Command(..), Body::Command(..)) => self.repeatable == first.repeatable,
             (Body::Encoded(own), Body::Encoded(other)) => {
-                [self.method, first.method] == [method::READ_POINT; 2] && own == other
+                self.method == method::READ_POINT
+                    && first.method == method::READ_POINT
+                    && own == other
             }
             _ => false,
         }
@@ -92,6 +94,14 @@ pub(crate) enum Response {
     Encoded(Bytes, ValueForm),
     /// The [result](super::Written) of a command that was proposed on this node.
     Written(Box<dyn Any + Send>),
+}
+
+/// A successful response, as the queue receives it.
+pub(super) struct Responded {
+    pub(super) node: u64,
+    pub(super) response: Response,
+    /// The time at which the response arrived.
+    pub(super) at: Instant,
 }
 
 /// The result of a request, and how it was obtained.
@@ -154,36 +164,46 @@ impl Pending {
         }
     }
 
-    /// Sends the caller an error, or the response of a node and the time at which that arrived.
-    pub(super) fn finish(self, result: Result<(u64, Response, Instant), RequestError>) {
-        let (method, was_repeated) = (self.question.method, self.lost.is_some());
-        if let Ok((_, _, now)) = result {
+    /// Sends the caller a response or an error.
+    pub(super) fn finish(self, result: Result<Responded, RequestError>) {
+        let method = self.question.method;
+        let was_repeated = self.lost.is_some();
+        if let Ok(responded) = &result {
             // The caller of a read point goes on to wait for its replica.
             let stage = match method {
                 method::READ_POINT => Stage::Apply,
                 _ => Stage::Queue,
             };
-            self.trace_stage(stage, now);
+            self.trace_stage(stage, responded.at);
         }
-        let result = result.map_err(|error| reported(method, error, self.lost.map(|it| *it)));
+
+        let result = result.map_err(|error| reported(method, error, self.lost.map(|lost| *lost)));
         let is_measured = match &result {
-            Ok((_, Response::Encoded(bytes, _), _)) => (self.question.is_measured)(bytes),
+            Ok(Responded {
+                response: Response::Encoded(bytes, _),
+                ..
+            }) => (self.question.is_measured)(bytes),
             _ => true,
         };
         if is_measured && !self.caller.is_closed() {
-            let outcome = result.as_ref().map(|it| it.2 - self.started);
+            let outcome = result.as_ref().map(|responded| responded.at - self.started);
             self.client.origin.meter.record(method, outcome);
         }
-        if let (Ok(_), Body::Command(command, _)) = (&result, &self.question.body) {
+        if result.is_ok()
+            && let Body::Command(command, _) = &self.question.body
+        {
             command.record_applied();
         }
+
         // The caller may make its next request immediately.
-        drop((self.permit, self.question));
-        drop(self.caller.send(result.map(|(node, response, _)| Served {
-            node,
-            response,
+        drop(self.permit);
+        drop(self.question);
+        let served = result.map(|responded| Served {
+            node: responded.node,
+            response: responded.response,
             was_repeated,
-        })));
+        });
+        drop(self.caller.send(served));
     }
 }
 
@@ -193,14 +213,18 @@ impl Pending {
 /// attempt may have taken effect even though later attempts failed, so the reported error must not
 /// claim otherwise.
 fn reported(method: u16, mut error: RequestError, lost: Option<RequestError>) -> RequestError {
-    match (method, &mut error, lost) {
-        (method::PROPOSE, error, Some(lost)) if !error.is_unknown() => return lost,
-        (
-            method::CHANGE | method::PREPARE | method::SET_VOTERS | method::TRANSFER,
-            RequestError::NoLeader { last, .. },
-            Some(RequestError::Unknown { asked, .. }),
-        ) => *last = format!("the attempt on {asked} may have taken effect; {last}"),
-        _ => {}
+    let Some(lost) = lost else {
+        return error;
+    };
+    if method == method::PROPOSE && !error.is_unknown() {
+        return lost;
+    }
+
+    if (method::is_change(method) || method == method::TRANSFER)
+        && let RequestError::NoLeader { last, .. } = &mut error
+        && let RequestError::Unknown { asked, .. } = lost
+    {
+        *last = format!("the attempt on {asked} may have taken effect; {last}");
     }
     error
 }

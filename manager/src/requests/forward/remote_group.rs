@@ -79,7 +79,10 @@ impl<C: RaftTypeConfig> RemoteGroup<C> {
     /// Asks the leader for a read point, which is a log ID at or after every entry committed so
     /// far. The leader confirms with a majority that it still leads before it responds.
     pub(crate) async fn read_point(&self, deadline: Instant) -> Result<ReadLogId<C>, RequestError> {
-        let point = self.client.read_point(&ReadPolicy::ReadIndex, deadline);
-        Ok(point.await?.1)
+        let (_leader, point) = self
+            .client
+            .read_point(&ReadPolicy::ReadIndex, deadline)
+            .await?;
+        Ok(point)
     }
 }

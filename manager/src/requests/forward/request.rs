@@ -111,7 +111,10 @@ impl<C: RaftTypeConfig> Command for Proposal<C> {
     fn propose_here(&self, requests: &[Pending]) -> Option<Replying> {
         let here = self.here.clone()?;
         let mut batch = requests.iter().filter_map(Self::submission);
-        (batch.clone().count() == requests.len()).then(|| here.propose(&mut batch))
+        if batch.clone().count() != requests.len() {
+            return None;
+        }
+        Some(here.propose(&mut batch))
     }
 
     fn record_applied(&self) {
@@ -146,10 +149,11 @@ impl GroupClient {
     ) -> Result<Proposed<C>, RequestError> {
         let origin = &*self.origin;
         // The local Raft does not need the encoded bytes, and it may hold many proposals.
-        let will_be_sent = !here.as_ref().is_some_and(|it| it.seems_to_lead());
+        let will_be_sent = !here.as_ref().is_some_and(|writer| writer.seems_to_lead());
         let checked = Checked::new(&origin.handle, command, will_be_sent)
             .map_err(|error| origin.error(origin.me(), error))
             .inspect_err(|error| origin.meter.record(method::PROPOSE, Err(error)))?;
+
         let size = checked.size;
         let proposal = Box::new(Proposal {
             checked,
@@ -163,6 +167,7 @@ impl GroupClient {
             deadline: options.deadline,
             is_measured: |_| true,
         };
+
         let served = self.ask(&origin.proposals, question).await?;
         let (log_id, response): Written<C> = match served.response {
             Response::Encoded(bytes, form) => decode_value(form, &bytes).map_err(|error| {
@@ -190,7 +195,8 @@ impl GroupClient {
     ) -> Result<(u64, ReadLogId<C>), RequestError> {
         let body = policy_body(policy);
         let question = Question::encoded(method::READ_POINT, body, deadline, |_| true);
-        self.decode(self.ask(&self.origin.reads, question).await?)
+        let served = self.ask(&self.origin.reads, question).await?;
+        self.decode(served)
     }
 
     /// Makes `leader` send the commits that it is holding back, as it does for a lease read. If the

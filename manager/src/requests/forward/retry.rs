@@ -24,6 +24,15 @@ const PACED_GROWTH: usize = 2;
 /// The longest pause on such a leader, as a multiple of the mean pause.
 const PAUSE_FACTOR_MAX: f64 = 3.0;
 
+/// The next step of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    /// Send requests to this node.
+    Send(u64),
+    /// Send nothing, and decide again at this time.
+    PauseUntil(Instant),
+}
+
 /// The retries of one queue.
 #[derive(Debug)]
 pub(super) struct Retry {
@@ -60,27 +69,28 @@ impl Retry {
         }
     }
 
-    /// Returns the node to send requests to, or the time at which to ask again. See [`Route::next`]
-    /// for the arguments.
+    /// Returns the queue's next step. See [`Route::next`] for the arguments.
     pub(super) fn next(
         &mut self,
         leader: Option<u64>,
         others: &dyn Fn() -> Vec<u64>,
         random: f64,
         now: Instant,
-    ) -> Result<u64, Instant> {
+    ) -> Next {
         // A new leader refuses proposals for its first round trip, so the first retry there must not
         // inherit the long pause that has built up during the election.
         if leader.is_some() && leader != self.leader {
             *self = Self::new(self.route.first_backoff(), leader);
         }
+
         if let (Some(leader), Some(mean)) = (leader, self.mean_pause) {
             // With exponential pauses, the gap before an attempt is equally long for every node.
             let factor = -(1.0 - random).ln();
             return self.next_paced(leader, mean.mul_f64(factor.min(PAUSE_FACTOR_MAX)), now);
         }
+
         match self.paused_until {
-            Some(until) if now < until && self.credit == 0 => return Err(until),
+            Some(until) if now < until && self.credit == 0 => return Next::PauseUntil(until),
             Some(until) if now >= until => {
                 self.pauses += 1;
                 self.credit = self.credit.max(self.pauses);
@@ -88,37 +98,49 @@ impl Retry {
             _ => {}
         }
         self.paused_until = None;
+
         let step = match self.target {
             Some(node) => Step::Ask(node),
             None => self.route.next(leader, others, random),
         };
         let pause = match step {
-            Step::Ask(node) if self.credit > 0 => return Ok(*self.target.insert(node)),
-            // The requests in flight may take any time, so the queue does not only wait for them.
             Step::Ask(node) => {
                 self.target = Some(node);
+                if self.has_credit() {
+                    return Next::Send(node);
+                }
+                // Requests in flight may take any time, so the queue does not only wait for them.
                 self.route.pause(random)
             }
             Step::Wait(pause) => pause,
         };
+
+        let until = now + pause;
         self.credit = 0;
-        Err(*self.paused_until.insert(now + pause))
+        self.paused_until = Some(until);
+        Next::PauseUntil(until)
     }
 
     /// Works like [`Retry::next`] while there is a mean pause.
-    fn next_paced(&mut self, leader: u64, pause: Duration, now: Instant) -> Result<u64, Instant> {
+    fn next_paced(&mut self, leader: u64, pause: Duration, now: Instant) -> Next {
         self.target = Some(leader);
         let until = match self.paused_until {
             Some(until) if now < until => until,
-            ended => {
-                self.credit = ended.map_or(0, |_| GROWTH + mem::take(&mut self.earned));
-                *self.paused_until.insert(now + pause)
+            Some(_) => {
+                self.credit = GROWTH + mem::take(&mut self.earned);
+                now + pause
+            }
+            None => {
+                self.credit = 0;
+                now + pause
             }
         };
+        self.paused_until = Some(until);
+
         if self.has_credit() {
-            Ok(leader)
+            Next::Send(leader)
         } else {
-            Err(until)
+            Next::PauseUntil(until)
         }
     }
 
@@ -144,12 +166,12 @@ impl Retry {
     /// Records that `node` did not serve a request. Only a request that is repeated has a reason `why`,
     /// which may cause a pause. The others that were sent to the same target are then ignored.
     pub(super) fn record_missed(&mut self, node: u64, why: Option<&MemberError>) {
-        if self.mean_pause.is_some() && why.is_some_and(MemberError::is_behind) {
+        if self.mean_pause.is_some() && matches!(why, Some(MemberError::Behind)) {
             self.credit = 0;
         } else if self.target.is_none_or(|target| target == node) {
             self.target = None;
             if let Some(why) = why {
-                self.route.missed(node, why);
+                self.route.record_missed(node, why);
                 // The route decides whether the request may try another node without a pause.
                 self.credit = self.credit.max(1);
             }
@@ -182,8 +204,8 @@ mod tests {
             let start = self.1;
             loop {
                 match self.0.next(leader, &|| vec![2, 3], 1.0, self.1) {
-                    Ok(node) => return ((self.1 - start).as_millis(), node),
-                    Err(until) => self.1 = until,
+                    Next::Send(node) => return ((self.1 - start).as_millis(), node),
+                    Next::PauseUntil(until) => self.1 = until,
                 }
             }
         }
@@ -241,7 +263,7 @@ mod tests {
         retry.0.mean_pause = Some(100 * MS);
         assert_eq!((retry.wait(Some(2)), retry.send()), ((300, 2), GROWTH));
         retry.0.record_accepted(2);
-        retry.0.record_missed(2, Some(&MemberError::behind()));
+        retry.0.record_missed(2, Some(&MemberError::Behind));
         assert_eq!((retry.wait(Some(2)), retry.send()), ((300, 2), GROWTH + 4));
         assert_eq!((retry.wait(Some(3)), retry.send()), ((0, 3), 100));
     }

@@ -3,6 +3,7 @@
 //! This module does no I/O. It computes the next step from the known leader and the earlier
 //! failures.
 
+use std::mem;
 use std::time::Duration;
 
 use quicraft_transport::connection_state::Backoff;
@@ -29,16 +30,20 @@ pub(crate) enum Step {
 #[derive(Debug)]
 pub(crate) struct Route {
     /// The position of the next member to try. While no leader is known, members are tried in
-    /// round-robin order. The `others` field holds the number of those members.
+    /// round-robin order.
     turn: usize,
-    others: usize,
+    /// The number of those members.
+    members: usize,
+    /// The leader that the latest redirect has named.
     hint: Option<u64>,
+    /// The number of attempts that have counted towards [`HINTS_MAX`].
     hints: u32,
     /// The number of consecutive attempts that went to a node that does not host the group.
-    strangers: usize,
-    wait: bool,
+    not_hosted: usize,
+    /// Whether the next attempt has to wait first.
+    must_wait: bool,
     /// Whether the next attempt may skip the wait if a leader is known.
-    again: bool,
+    may_skip_wait: bool,
     backoff: Backoff,
 }
 
@@ -46,12 +51,12 @@ impl Route {
     pub(crate) const fn new(backoff: Backoff) -> Self {
         Self {
             turn: 0,
-            others: 0,
+            members: 0,
             hint: None,
             hints: 0,
-            strangers: 0,
-            wait: false,
-            again: false,
+            not_hosted: 0,
+            must_wait: false,
+            may_skip_wait: false,
             backoff,
         }
     }
@@ -67,12 +72,15 @@ impl Route {
         others: impl FnOnce() -> Vec<u64>,
         random: f64,
     ) -> Step {
-        let known = self.hint.take().or(leader);
-        let again = std::mem::take(&mut self.again) && known.is_some();
-        if std::mem::take(&mut self.wait) && !again {
+        let known_leader = self.hint.take().or(leader);
+        let must_wait = mem::take(&mut self.must_wait);
+        let may_skip_wait = mem::take(&mut self.may_skip_wait);
+        let skips_wait = may_skip_wait && known_leader.is_some();
+        if must_wait && !skips_wait {
             return Step::Wait(self.pause(random));
         }
-        match known.or_else(|| self.take_turn(&others())) {
+
+        match known_leader.or_else(|| self.take_turn(&others())) {
             Some(node) => Step::Ask(node),
             None => Step::Wait(self.pause(random)),
         }
@@ -80,7 +88,7 @@ impl Route {
 
     /// Returns the time to wait before the next attempt, which then needs no further wait.
     pub(crate) fn pause(&mut self, random: f64) -> Duration {
-        self.wait = false;
+        self.must_wait = false;
         self.backoff.next_wait(random)
     }
 
@@ -92,31 +100,31 @@ impl Route {
     }
 
     /// Records that `node` did not serve the request, and why.
-    pub(crate) fn missed(&mut self, node: u64, why: &MemberError) {
+    pub(crate) fn record_missed(&mut self, node: u64, why: &MemberError) {
         match why {
             MemberError::NotLeader(Some(leader)) if *leader != node && self.hints < HINTS_MAX => {
                 self.hints += 1;
-                self.strangers = 0;
+                self.not_hosted = 0;
                 self.hint = Some(*leader);
             }
             // Try the next member immediately, until all have been tried.
-            MemberError::NotHosted(_) if self.strangers + 1 < self.others => self.strangers += 1,
+            MemberError::NotHosted(_) if self.not_hosted + 1 < self.members => self.not_hosted += 1,
             // The cause is a lost link or a busy node, so there is no election to wait for.
             MemberError::Unknown(_) if self.hints < HINTS_MAX => {
                 self.hints += 1;
-                self.wait = true;
-                self.again = true;
+                self.must_wait = true;
+                self.may_skip_wait = true;
             }
             _ => {
                 self.hints = 0;
-                self.strangers = 0;
-                self.wait = true;
+                self.not_hosted = 0;
+                self.must_wait = true;
             }
         }
     }
 
     fn take_turn(&mut self, others: &[u64]) -> Option<u64> {
-        self.others = others.len();
+        self.members = others.len();
         let node = others.get(self.turn % others.len().max(1)).copied();
         self.turn = self.turn.wrapping_add(1);
         node
@@ -140,7 +148,7 @@ mod tests {
         }
 
         fn missed(&mut self, node: u64, why: MemberError) {
-            self.0.missed(node, &why);
+            self.0.record_missed(node, &why);
         }
     }
 

@@ -66,10 +66,12 @@ impl Counts {
 
     fn remove(&mut self, group: GroupId, count: usize) {
         self.total -= count;
-        match self.of(group) - count {
-            0 => self.groups.remove(&group),
-            rest => self.groups.insert(group, rest),
-        };
+        let rest = self.of(group) - count;
+        if rest == 0 {
+            self.groups.remove(&group);
+        } else {
+            self.groups.insert(group, rest);
+        }
     }
 }
 
@@ -93,9 +95,15 @@ impl Window {
         if !self.has_call_for(group) {
             return Err(Full::Calls);
         }
+
         if let Some(bytes) = bytes {
             let used = self.bytes.of(group);
-            let share = self.limit.bytes / (self.bytes.groups.len() + usize::from(used == 0));
+            let mut groups = self.bytes.groups.len();
+            if used == 0 {
+                // This group is not among those with bytes in flight yet.
+                groups += 1;
+            }
+            let share = self.limit.bytes / groups;
             // The last proposal may exceed the limit, because a large one would otherwise never fit.
             if self.bytes.total >= self.limit.bytes && used + bytes > share {
                 return Err(Full::Bytes);

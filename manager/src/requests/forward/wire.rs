@@ -112,7 +112,10 @@ pub(crate) fn parked(ticket: u64, awaited: Awaited, version: u16) -> Bytes {
     } else {
         PARKED
     };
-    [&[tag][..], &ticket.to_le_bytes()].concat().into()
+    let mut response = Vec::with_capacity(1 + size_of::<u64>());
+    response.push(tag);
+    response.extend_from_slice(&ticket.to_le_bytes());
+    response.into()
 }
 
 /// Returns the reason and the encoded ticket in a response from [`parked`], or `None` for any other
@@ -143,7 +146,7 @@ impl<T> From<Answer<T>> for Result<T, MemberError> {
         match answer {
             Answer::Done(result) => Ok(result),
             Answer::NotLeader(leader) => Err(MemberError::NotLeader(leader)),
-            Answer::NotNow(why) => Err(MemberError::NotNow(why)),
+            Answer::NotNow(why) => Err(MemberError::from_not_now(why)),
             Answer::Unknown(why) => Err(MemberError::Unknown(why)),
             Answer::Failed(why) => Err(MemberError::Failed(why)),
         }
@@ -167,8 +170,8 @@ impl<T: Serialize + DeserializeOwned> Answer<T> {
             return RaftCodec::encode(self, into);
         };
         into.extend_from_slice(&[DONE]);
-        let encoded = encoder.limiting_depth().encode(result, bytes_max, into);
-        encoded.map(drop)
+        encoder.limiting_depth().encode(result, bytes_max, into)?;
+        Ok(())
     }
 
     #[cfg(test)]
