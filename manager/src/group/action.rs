@@ -82,12 +82,15 @@ async fn build_snapshot<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     };
     loop {
         let before = raft.metrics().borrow_watched().snapshot.index();
-        if let Some(index) = before.filter(|&index| index >= applied) {
+        if let Some(index) = before
+            && index >= applied
+        {
             return Ok(ActionOutcome::Snapshot { index });
         }
         raft.trigger().snapshot().await?;
         // A snapshot that was already being built may end before the requested entry.
-        raft.wait_until(|now| now.snapshot.index() > before).await?;
+        raft.wait_until(|metrics| metrics.snapshot.index() > before)
+            .await?;
     }
 }
 
@@ -100,9 +103,12 @@ async fn purge<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     };
     let upto = upto.min(snapshot);
     raft.trigger().purge_log(upto).await?;
-    let purged = raft.wait_until(|now| now.purged.index() >= Some(upto));
-    let upto = purged.await?.purged.index().unwrap_or(upto);
-    Ok(ActionOutcome::Purged { upto })
+    let metrics = raft
+        .wait_until(|metrics| metrics.purged.index() >= Some(upto))
+        .await?;
+    Ok(ActionOutcome::Purged {
+        upto: metrics.purged.index().unwrap_or(upto),
+    })
 }
 
 async fn elect<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
@@ -111,14 +117,16 @@ async fn elect<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     if !raft.restrictions.campaigns() {
         return nothing("it has rejoined the group and has not caught up with the log yet");
     }
+
     // Allow as much time as an election may take.
-    let limit = Instant::now() + raft.silence();
+    let deadline = Instant::now() + raft.silence();
     raft.trigger().elect(true).await?;
-    let leads = raft.wait_until(|now| now.state == ServerState::Leader);
-    if let Ok(leads) = timeout_at(limit, leads).await {
-        let term = leads?.current_term.to_string();
+    let elected = raft.wait_until(|metrics| metrics.state == ServerState::Leader);
+    if let Ok(metrics) = timeout_at(deadline, elected).await {
+        let term = metrics?.current_term.to_string();
         return Ok(ActionOutcome::Leads { term });
     }
+
     match raft.named_leader() {
         None => nothing("it was not elected, and knows no leader"),
         Some(leader) => nothing(format!("it was not elected: node {leader} leads")),
@@ -138,6 +146,7 @@ async fn step_down<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
         }
         Err(refusal) => return nothing(format!("no other voter can become leader: {refusal}")),
     };
+
     match transfer.execute(to).await {
         Ok(_) => Ok(ActionOutcome::SteppedDown { leader: to }),
         // A different node than the intended one won, but this node has still stepped down.
@@ -150,6 +159,7 @@ async fn step_down<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
 }
 
 fn nothing(reason: impl Into<String>) -> Result<ActionOutcome, MemberError> {
-    let reason = reason.into();
-    Ok(ActionOutcome::Nothing { reason })
+    Ok(ActionOutcome::Nothing {
+        reason: reason.into(),
+    })
 }

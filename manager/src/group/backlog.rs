@@ -63,25 +63,36 @@ pub(super) struct Backlog {
     sizes: Arc<dyn LogSizes>,
     unapplied: Box<dyn Fn() -> Range<u64> + Send + Sync>,
     /// The start of the backlog and its size, so that a growing backlog is not measured from its start.
-    measured: Mutex<(Range<u64>, u64)>,
+    measured: Mutex<Measured>,
+}
+
+/// A range of entries, and their total size.
+#[derive(Default)]
+struct Measured {
+    indexes: Range<u64>,
+    bytes: u64,
 }
 
 impl Backlog {
     /// Returns whether the replica must accept no more entries for now.
     pub(super) fn is_full(self: &Arc<Self>) -> bool {
-        let (own, half) = (self.bytes(), self.all.bytes_max / 2);
-        let share = half / self.all.groups.load(Ordering::Relaxed).max(1);
-        if own <= share {
+        let own_bytes = self.bytes();
+        let half = self.all.bytes_max / 2;
+        let groups = self.all.groups.load(Ordering::Relaxed).max(1);
+        let share = half / groups;
+        if own_bytes <= share {
             return false;
         }
-        let (mut behind, mut excess) = (lock(&self.all.behind), 0);
+
+        let mut behind = lock(&self.all.behind);
         behind.insert(self.group, Arc::downgrade(self));
+        let mut total_excess = 0;
         behind.retain(|_, backlog| {
-            let bytes = backlog.upgrade().map_or(0, |it| it.bytes());
-            excess += bytes.saturating_sub(share);
+            let bytes = backlog.upgrade().map_or(0, |backlog| backlog.bytes());
+            total_excess += bytes.saturating_sub(share);
             bytes > share
         });
-        own - share > half.saturating_sub(excess)
+        own_bytes - share > half.saturating_sub(total_excess)
     }
 
     fn bytes(&self) -> u64 {
@@ -89,14 +100,18 @@ impl Backlog {
         if range.is_empty() {
             return 0;
         }
-        let recent = range.end.saturating_sub(RECENT_ENTRIES).max(range.start);
-        let (known, bytes) = &mut *lock(&self.measured);
-        if known.start != range.start || known.end > recent {
-            (*known, *bytes) = (range.start..range.start, 0);
+
+        let recent_start = range.end.saturating_sub(RECENT_ENTRIES).max(range.start);
+        let mut measured = lock(&self.measured);
+        if measured.indexes.start != range.start || measured.indexes.end > recent_start {
+            *measured = Measured {
+                indexes: range.start..range.start,
+                bytes: 0,
+            };
         }
-        *bytes += self.sizes.bytes(known.end..recent);
-        known.end = recent;
-        *bytes + self.sizes.bytes(recent..range.end)
+        measured.bytes += self.sizes.bytes(measured.indexes.end..recent_start);
+        measured.indexes.end = recent_start;
+        measured.bytes + self.sizes.bytes(recent_start..range.end)
     }
 }
 

@@ -24,32 +24,38 @@ where
     C::Node: ClusterNode,
 {
     for voter in &voters {
-        voter.validate().map_err(|source| {
-            let group = raft.origin.name.clone();
-            OperationError::InvalidNode { group, source }
-        })?;
+        voter
+            .validate()
+            .map_err(|source| OperationError::InvalidNode {
+                group: raft.origin.name.clone(),
+                source,
+            })?;
     }
+
     let mut nodes = BTreeMap::new();
     for voter in &voters {
-        let id = raft.id_of(voter.node);
-        let id = id.map_err(|reason| raft.origin.failed(reason))?;
+        let id = raft
+            .id_of(voter.node)
+            .map_err(|error| raft.origin.failed(error))?;
         nodes.insert(id, C::Node::of(voter));
     }
     match raft.initialize(raft.standard.initial(nodes)).await {
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
         Err(error) => return Err(raft.origin.failed(error)),
     }
+
     // openraft responds before the membership is on disk. If the group counted as bootstrapped
     // at that point, no node would bootstrap it again after a crash. A vote is stored after the
     // membership, so a flushed vote also shows that the membership is durable.
     let mut log = raft.watch_log_progress();
-    let kept = log.wait_until(|flushed| {
+    log.wait_until(|flushed| {
         flushed.as_ref().is_some_and(|last| {
             last.last_log_id.is_some() || last.vote.leader_id.term() != Default::default()
         })
-    });
-    let kept = kept.await;
-    kept.map(drop).map_err(|error| raft.origin.failed(error))
+    })
+    .await
+    .map_err(|error| raft.origin.failed(error))?;
+    Ok(())
 }
 
 /// Starts elections repeatedly until the group has a leader. Gives up after one election
@@ -71,14 +77,18 @@ pub(super) async fn elect_first<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     if raft.timers.is_adaptive() {
         return;
     }
+
     let silence = raft.silence();
     let end = Instant::now() + silence;
     let mut backoff = Backoff::new(raft.origin.config.retry_min, silence);
     while Instant::now() < end {
         let next = end.min(Instant::now() + backoff.next_wait(chance::random()));
-        let led = raft.wait_until(|metrics| metrics.current_leader.is_some());
+        let has_leader = raft.wait_until(|metrics| metrics.current_leader.is_some());
         // Stop once there is a leader or the Raft has shut down.
-        if timeout_at(next, led).await.is_ok() || raft.trigger().elect(true).await.is_err() {
+        if timeout_at(next, has_leader).await.is_ok() {
+            return;
+        }
+        if raft.trigger().elect(true).await.is_err() {
             return;
         }
     }

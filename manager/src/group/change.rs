@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::errors;
 use super::leader::LeaderState;
-use super::local_raft::{LocalRaft, matched};
+use super::local_raft::{LocalRaft, NoRaftId, matched};
 use super::plan::{Aim, View, joint_step, next_step};
 use super::reads::Reader;
 use super::transfer::Transfer;
@@ -76,17 +76,23 @@ where
     ) -> Result<GroupStep, MemberError> {
         let raft = &*self.raft;
         let state = LeaderState::of(raft)?;
-        let (view, plan) = (state.view(), |view: &View| joint_step(view, change));
+        let view = state.view();
+        let plan = |view: &View| joint_step(view, change);
         let step = match plan(&view)? {
             GroupStep::Settle => GroupStep::Settle,
             _ => self.confirm_demotion(&view, plan, deadline).await?,
         };
         if let GroupStep::MoveLeader { to } = step {
-            return self.move_leader(to, deadline).await.map(|()| step);
+            self.move_leader(to, deadline).await?;
+            return Ok(step);
         }
-        let ids = change.to.iter().map(|&node| raft.id_of(node));
-        let ids = ids.collect::<Result<_, _>>();
-        let ids = ids.map_err(|reason| GroupRefusal::InvalidNode { reason })?;
+
+        let ids = change
+            .to
+            .iter()
+            .map(|&node| raft.id_of(node))
+            .collect::<Result<_, _>>()
+            .map_err(invalid_node)?;
         let members = match step {
             GroupStep::Settle => ChangeMembers::AddVoterIds(BTreeSet::new()),
             _ => ChangeMembers::ReplaceAllVoters(ids),
@@ -105,20 +111,25 @@ where
     ) -> Result<Option<<C as MembershipTypes>::Stored>, MemberError> {
         let raft = &*self.raft;
         raft.timers.check_quorum()?;
-        let seen = Precondition::LastMembershipLogId {
+
+        let unchanged = Precondition::LastMembershipLogId {
             last_membership_log_id: planned.membership_config.log_id().clone(),
         };
         let members = raft.standard.edit(members);
-        let written = raft.change_membership_if(members, retain, [seen]).await;
-        Ok(written.map_err(|it| errors::of_write(raft, it))?.membership)
+        let written = raft
+            .change_membership_if(members, retain, [unchanged])
+            .await
+            .map_err(|error| errors::of_write(raft, error))?;
+        Ok(written.membership)
     }
 
     /// Transfers leadership so that this node can lose its vote. If the transfer fails, the leader
     /// at that time decides the next step.
     async fn move_leader(&self, to: u64, deadline: Instant) -> Result<(), MemberError> {
-        let moved = Transfer::new(&self.raft, deadline).execute(to).await;
-        let moved = moved.map_err(|refusal| MemberError::NotNow(refusal.to_string()));
-        moved.map(drop)
+        match Transfer::new(&self.raft, deadline).execute(to).await {
+            Ok(_) => Ok(()),
+            Err(refusal) => Err(MemberError::NotNow(refusal.to_string())),
+        }
     }
 
     async fn step(
@@ -131,17 +142,18 @@ where
         let raft = &*self.raft;
         let state = LeaderState::of(raft)?;
         let metrics = &state.metrics;
-        let id = raft.id_of(goal.node.node);
-        let id = id.map_err(|reason| GroupRefusal::InvalidNode { reason })?;
-        let known = metrics.membership_config.get_node(&id);
-        let node = known
-            .filter(|_| self.keep_nodes)
-            .map_or_else(|| C::Node::of(&goal.node), Clone::clone);
+        let id = raft.id_of(goal.node.node).map_err(invalid_node)?;
+        let stored_node = metrics.membership_config.get_node(&id);
+        let node = match stored_node {
+            Some(stored_node) if self.keep_nodes => stored_node.clone(),
+            _ => C::Node::of(&goal.node),
+        };
         let aim = Aim {
             node: goal.node.node,
             role: goal.role,
-            same: known == Some(&node),
+            has_current_record: stored_node == Some(&node),
         };
+
         let view = state.view();
         let votes = view.votes(aim.node);
         let step = match next_step(&view, aim)? {
@@ -157,7 +169,8 @@ where
             }
             step => step,
         };
-        let (mut leader, mut changed) = (view.me, None);
+
+        let mut leader = view.me;
         if step == GroupStep::AddLearner && !goal.dry {
             let source = view.rank(leader);
             source.warn_if_doubtful(&raft.origin.name, leader, "a new replica");
@@ -167,9 +180,15 @@ where
         {
             return Err(GroupRefusal::NoRoomForCopy { leader, missing }.into());
         }
-        let change = change_of(step, id, votes, node).filter(|_| !goal.dry);
+
+        let mut new_membership = None;
+        let change = if goal.dry {
+            None
+        } else {
+            change_of(step, id, votes, node)
+        };
         if let Some((members, retain)) = change {
-            changed = self.write(members, retain, metrics).await?;
+            new_membership = self.write(members, retain, metrics).await?;
         } else if let GroupStep::MoveLeader { to } = step
             && !goal.dry
         {
@@ -179,11 +198,14 @@ where
             // There is nothing to change. Confirm that this node is still the leader, because a
             // partitioned leader may see an outdated membership.
             let point = reader.read_point(ReadPolicy::ReadIndex).await?;
-            confirms::<C>(&point, &metrics.vote)?;
+            check_same_leadership::<C>(&point, &metrics.vote)?;
         }
-        let now = changed.as_ref();
-        let now = now.unwrap_or_else(|| metrics.membership_config.membership());
-        let (voters, learners) = raft.voters_and_learners(now);
+
+        let membership = match &new_membership {
+            Some(membership) => membership,
+            None => metrics.membership_config.membership(),
+        };
+        let (voters, learners) = raft.voters_and_learners(membership);
         Ok(Changed {
             step,
             leader,
@@ -209,7 +231,8 @@ where
             let matched = matched(metrics, learner)?;
             Some(planned.last_log_index?.saturating_sub(matched))
         };
-        let (mut metrics, mut entries) = (self.raft.metrics(), None);
+        let mut metrics = self.raft.metrics();
+        let mut entries = None;
         let catching_up = async {
             loop {
                 entries = missing(&metrics.borrow_watched());
@@ -219,6 +242,7 @@ where
             }
         };
         drop(timeout_at(catch_up_by(deadline), catching_up).await);
+
         match entries {
             Some(0) => GroupStep::Promote,
             entries => GroupStep::AwaitLag { entries },
@@ -236,13 +260,19 @@ where
         plan: impl Fn(&View) -> Result<GroupStep, MemberError> + Copy,
         deadline: Instant,
     ) -> Result<GroupStep, MemberError> {
-        let (raft, until) = (&*self.raft, catch_up_by(deadline));
+        let raft = &*self.raft;
+        let until = catch_up_by(deadline);
         // A step that is repeated while a disk hangs must not write another entry each time.
-        let last = raft.now.borrow_watched().last_log_index;
-        self.plan_once_stored(last, planned, plan, until).await?;
+        let last_index = raft.now.borrow_watched().last_log_index;
+        self.plan_once_stored(last_index, planned, plan, until)
+            .await?;
+
         raft.timers.check_quorum()?;
-        let written = raft.write_blank().await;
-        let blank = written.map_err(|it| errors::of_write(raft, it))?.log_id;
+        let blank = raft
+            .write_blank()
+            .await
+            .map_err(|error| errors::of_write(raft, error))?
+            .log_id;
         self.plan_once_stored(Some(blank.index()), planned, plan, until)
             .await
     }
@@ -256,32 +286,50 @@ where
         plan: impl Fn(&View) -> Result<GroupStep, MemberError>,
         until: Instant,
     ) -> Result<GroupStep, MemberError> {
-        let (raft, mut changes) = (&*self.raft, self.raft.metrics());
+        let raft = &*self.raft;
+        let mut changes = raft.metrics();
         loop {
             let metrics = LeaderState::of(raft)?.metrics;
             // A transfer to a node that has lost its vote would leave the group without a leader.
             if raft.voter_sets(metrics.membership_config.membership()) != planned.configs {
                 return Err(MemberError::NotNow("its voters have changed".to_owned()));
             }
-            let has_entry = |id| matched(&metrics, &id) >= index;
+
             let mut view = planned.clone();
-            view.lag
-                .retain(|&node, _| raft.id_of(node).is_ok_and(has_entry));
-            let step = plan(&view);
-            if step.is_ok() || !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(()))) {
-                return step;
-            }
+            view.lag.retain(|&node, _| {
+                raft.id_of(node)
+                    .is_ok_and(|id| matched(&metrics, &id) >= index)
+            });
+            let error = match plan(&view) {
+                Ok(step) => return Ok(step),
+                Err(error) => error,
+            };
+
+            let Ok(Ok(())) = timeout_at(until, changes.changed()).await else {
+                return Err(error);
+            };
         }
     }
 }
 
+/// Runs `step`, but gives up at `deadline`.
 async fn in_time<T>(
     deadline: Instant,
     step: impl Future<Output = Result<T, MemberError>>,
 ) -> Result<T, MemberError> {
-    let late = || MemberError::Unknown("the step was not done before the deadline".to_owned());
-    let result = timeout_at(deadline, step).await;
-    result.unwrap_or_else(|_| Err(late()))
+    match timeout_at(deadline, step).await {
+        Ok(result) => result,
+        Err(_) => {
+            let text = "the step was not done before the deadline";
+            Err(MemberError::Unknown(text.to_owned()))
+        }
+    }
+}
+
+fn invalid_node(error: NoRaftId) -> GroupRefusal {
+    GroupRefusal::InvalidNode {
+        reason: error.to_string(),
+    }
 }
 
 /// Returns the time until which a step waits for members to store entries. This leaves half of the
@@ -293,7 +341,10 @@ fn catch_up_by(deadline: Instant) -> Instant {
 
 /// Checks that `point` confirms the leadership under which a membership was seen, which is `seen`.
 /// This thread may have been paused for so long that the node was replaced and elected again.
-fn confirms<C: RaftTypeConfig>(point: &ReadLogId<C>, seen: &VoteOf<C>) -> Result<(), MemberError> {
+fn check_same_leadership<C: RaftTypeConfig>(
+    point: &ReadLogId<C>,
+    seen: &VoteOf<C>,
+) -> Result<(), MemberError> {
     if *point.committed_leader_id() == seen.leader_id().to_committed() {
         return Ok(());
     }
@@ -310,14 +361,14 @@ fn change_of<I: openraft::NodeId, N: openraft::Node>(
     votes: bool,
     node: N,
 ) -> Option<(ChangeMembers<I, N>, bool)> {
-    let one = BTreeSet::from([id.clone()]);
+    let ids = BTreeSet::from([id.clone()]);
     Some(match step {
         GroupStep::AddLearner => (ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true),
         GroupStep::SetNode => (ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true),
-        GroupStep::Promote => (ChangeMembers::AddVoterIds(one), true),
-        GroupStep::Demote => (ChangeMembers::RemoveVoters(one), true),
-        GroupStep::Remove if votes => (ChangeMembers::RemoveVoters(one), false),
-        GroupStep::Remove => (ChangeMembers::RemoveNodes(one), true),
+        GroupStep::Promote => (ChangeMembers::AddVoterIds(ids), true),
+        GroupStep::Demote => (ChangeMembers::RemoveVoters(ids), true),
+        GroupStep::Remove if votes => (ChangeMembers::RemoveVoters(ids), false),
+        GroupStep::Remove => (ChangeMembers::RemoveNodes(ids), true),
         // Adding no voters makes openraft move from the joint config to its target config.
         GroupStep::Settle => (ChangeMembers::AddVoterIds(BTreeSet::new()), true),
         GroupStep::Done | GroupStep::AwaitLag { .. } | GroupStep::MoveLeader { .. } => return None,

@@ -24,7 +24,7 @@ impl CommitWaiters {
     /// Creates the counter. The manager itself always waits for the commits of the meta group.
     pub(super) fn new(is_meta: bool) -> Self {
         Self(Arc::new(Mutex::new(State {
-            waiters: usize::from(is_meta),
+            waiters: if is_meta { 1 } else { 0 },
             has_allowed_delay: false,
         })))
     }

@@ -77,6 +77,7 @@ impl Contradictions {
             let lines: Vec<_> = groups.iter().map(u64::to_string).collect();
             lines.join("\n")
         };
+
         let transport = self.transport.clone();
         let write = move || transport.keep(CONTRADICTED_FILE, &text);
         if let Ok(Err(error)) = spawn_blocking_on(self.transport.runtime(), write).await {
@@ -125,13 +126,18 @@ impl HistoryCheck {
         let Some(committed) = committed.map(entry_of::<C>) else {
             return Ok(());
         };
-        let mut entries = log_ids.map(entry_of::<C>);
-        // The uncommitted entries of an outdated leader may differ. openraft makes it step down.
-        if !entries.any(|entry| entry.contradicts(&committed))
-            || is_outdated::<C>(vote, &raft.now.borrow_watched().vote)
-        {
+
+        let is_contradicted = log_ids
+            .map(entry_of::<C>)
+            .any(|entry| entry.contradicts(&committed));
+        if !is_contradicted {
             return Ok(());
         }
+        // The uncommitted entries of an outdated leader may differ. openraft makes it step down.
+        if is_outdated::<C>(vote, &raft.now.borrow_watched().vote) {
+            return Ok(());
+        }
+
         if !self.is_confirming.swap(true, Ordering::AcqRel) {
             self.confirm(raft, vote.clone());
         }

@@ -1,4 +1,6 @@
 //! Converts the errors that the local Raft returns from openraft's types to this crate's types.
+//!
+//! The fields of openraft's storage error are private, so this module parses that error's text.
 
 use openraft::RaftTypeConfig;
 use openraft::errors::{
@@ -66,11 +68,12 @@ pub(super) fn with_timing_hint<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     else {
         return error;
     };
-    let mut warnings = raft.other_voters().filter_map(|voter| {
+
+    let warning = raft.other_voters().find_map(|voter| {
         let peer = raft.origin.handle.peer(NodeId::new(voter).ok()?);
         TimingWarning::of(voter, raft.config(), peer.rtt()?)
     });
-    if let Some(warning) = warnings.next() {
+    if let Some(warning) = warning {
         *text = format!("{text}; {warning}, or use adaptive timing");
     }
     error
@@ -102,10 +105,17 @@ pub(super) fn describe<C: RaftTypeConfig>(error: &Fatal<C>) -> String {
 /// Removes the prefix `when VERB SUBJECT: ` of a storage error, whose fields are private. The
 /// subject may contain colons of its own, but only inside parentheses.
 fn without_subject(text: &str) -> &str {
-    let is_balanced = |it: &str| it.matches('(').count() == it.matches(')').count();
-    let mut splits = text.match_indices(": ").map(|(at, _)| text.split_at(at));
-    let found = splits.find(|(subject, _)| subject.starts_with("when ") && is_balanced(subject));
-    found.map_or(text, |(_, cause)| cause.trim_start_matches(": "))
+    if !text.starts_with("when ") {
+        return text;
+    }
+    for (position, _) in text.match_indices(": ") {
+        let (prefix, cause) = text.split_at(position);
+        let is_outside_parentheses = prefix.matches('(').count() == prefix.matches(')').count();
+        if is_outside_parentheses {
+            return cause.trim_start_matches(": ");
+        }
+    }
+    text
 }
 
 /// Converts every fatal Raft error to a failure, including a graceful shutdown, because an

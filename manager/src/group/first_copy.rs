@@ -47,10 +47,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         };
         let entries = {
             let metrics = self.now.borrow_watched();
-            match metrics.purged {
-                None => metrics.snapshot.next_index(),
-                Some(_) => return,
+            if metrics.purged.is_some() {
+                return;
             }
+            metrics.snapshot.next_index()
         };
         let state_bytes = copies.state_bytes();
         if !is_copy_cheaper(state_bytes, entries, sizes.bytes(0..entries))
@@ -58,11 +58,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         {
             return;
         }
+
         // The node holds the snapshot and the state at the same time, which a replay avoids. Its
         // reserve is assumed to equal this node's.
-        let reserve = sizes.disk().level().map_or(0, |it| it.needed(true));
+        let reserve = sizes.disk().level().map_or(0, |level| level.needed(true));
         let needed = state_bytes.saturating_mul(2).saturating_add(reserve);
-        if self.free_bytes_of(node, halfway_to(deadline)).await >= Some(needed) {
+        let free_bytes = self.free_bytes_of(node, halfway_to(deadline)).await;
+        if free_bytes.is_some_and(|free_bytes| free_bytes >= needed) {
             // If the Raft has stopped, the change that follows reports that.
             drop(self.trigger().purge_log(0).await);
         }
@@ -70,17 +72,25 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
 
     async fn free_bytes_of(&self, node: u64, deadline: Instant) -> Option<u64> {
         let transport = &self.origin.handle;
-        let reply = control::call(transport, node, method::VITALS, Bytes::new(), deadline);
-        Vitals::decode(&reply.await.ok()?)?.free_bytes
+        let reply = control::call(transport, node, method::VITALS, Bytes::new(), deadline)
+            .await
+            .ok()?;
+        Vitals::decode(&reply)?.free_bytes
     }
 
     /// Returns the space that is missing, if `member` waits for a copy that this leader has refused.
     pub(super) fn missing_for_copy_to(&self, member: &C::NodeId) -> Option<u64> {
-        let is_refused = self.copies.as_ref()?.is_refused() && {
+        if !self.copies.as_ref()?.is_refused() {
+            return None;
+        }
+        let needs_copy = {
             let metrics = self.now.borrow_watched();
             matched(&metrics, member) < metrics.purged.index()
         };
-        is_refused.then(|| self.missing_for_copy())?
+        if !needs_copy {
+            return None;
+        }
+        self.missing_for_copy()
     }
 
     fn missing_for_copy(&self) -> Option<u64> {

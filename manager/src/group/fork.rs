@@ -32,10 +32,14 @@ fn terms_after<T: RaftTerm>(term: T, unix_seconds: u64) -> impl Iterator<Item = 
             .map(|seconds| history::term_after_fork(own, seconds))
             .find(|&number| from_number(number).is_some())
     });
+
+    // The leaps start at `first`, and double in size for as long as the type can hold them.
     let margins = successors(Some(0), |margin: &u64| {
         margin.checked_mul(2)?.checked_add(FORK_TERMS)
     });
     let leaps = margins.map_while(move |margin| from_number(first?.checked_add(margin)?));
+
+    // Any type of term can be incremented.
     let steps = successors(Some(term.next()), |term| Some(term.next()));
     leaps
         .filter(move |leap| *leap > term)
@@ -57,8 +61,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let Some(term) = self.fork_terms(C::Term::default()).next() else {
             return Ok(false);
         };
-        let other = self.voter_ids().find(|id| id != self.node_id());
-        if let Some(other) = other.filter(|_| self.competes())
+        let other_voter = self.voter_ids().find(|id| id != self.node_id());
+        if let Some(other) = other_voter
+            && self.competes()
             && !self.grant_vote(term, other).await?
         {
             return Ok(false);
@@ -93,9 +98,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let followed = self
             .with_raft_state(|state| state.vote_ref().clone())
             .await?;
-        let last = self.data_metrics().borrow_watched().last_log.clone();
+        let last_log_id = self.data_metrics().borrow_watched().last_log.clone();
         let vote = VoteOf::<C>::from_leader_id(LeaderIdOf::<C>::new(term, candidate), false);
-        let request = transfer_vote_request(VoteRequest::new(vote, last), followed);
+        let request = transfer_vote_request(VoteRequest::new(vote, last_log_id), followed);
         Ok(self.vote(request).await?.vote_granted)
     }
 }

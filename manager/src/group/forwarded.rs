@@ -82,6 +82,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         let _token = self.unanswered.token();
         let batch = vec![self.decode(form, &body, deadline)?];
         drop(body);
+
         let encoder = self.encoder(form, version);
         let outcome = self.write(batch).await.next();
         match outcome.unwrap_or_else(|| Outcome::Ready(Err(MemberError::late()))) {
@@ -103,47 +104,52 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         batch: Commands,
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
-        let (_token, now) = (self.unanswered.token(), Instant::now());
-        let deadlines = batch
-            .commands
-            .iter()
-            .map(|it| deadline.min(now + it.0.min(WAIT_MAX)));
-        let (deadlines, count) = (Vec::from_iter(deadlines), batch.commands.len());
-        let (mut valid, mut refusals) = (Vec::with_capacity(count), Vec::new());
-        for (position, (_, body)) in batch.commands.into_iter().enumerate() {
-            match self.decode(ValueForm::Named, &body, deadlines[position]) {
+        let _token = self.unanswered.token();
+        let now = Instant::now();
+        let count = batch.commands.len();
+        let mut deadlines = Vec::with_capacity(count);
+        let mut valid = Vec::with_capacity(count);
+        let mut refusals = Vec::new();
+        for (position, (time_left, body)) in batch.commands.into_iter().enumerate() {
+            let deadline = deadline.min(now + time_left.min(WAIT_MAX));
+            deadlines.push(deadline);
+            match self.decode(ValueForm::Named, &body, deadline) {
                 Ok(submission) => valid.push(submission),
                 Err(refusal) => refusals.push((position, refusal)),
             }
         }
-        let (mut outcomes, mut refusals) = (self.write(valid).await, refusals.iter().peekable());
+
+        let mut outcomes = self.write(valid).await;
+
+        let mut refusals = refusals.iter().peekable();
         let encoder = self.encoder(ValueForm::Named, version);
         let bytes_max = encoder.bytes_max.min(batch.reply_bytes_max);
         let mut reply = BytesMut::with_capacity(count * (ITEM_BYTES + RESPONSE_BYTES));
         let mut response = BytesMut::with_capacity(2 * RESPONSE_BYTES);
         for (position, deadline) in deadlines.into_iter().enumerate() {
             response.clear();
-            let encoded = match refusals.next_if(|it| it.0 == position) {
+            let encoded = match refusals.next_if(|(refused, _)| *refused == position) {
                 Some((_, refusal)) => Err(refusal.clone()),
                 None => match outcomes.next() {
                     Some(Outcome::Ready(written)) => encoder.write(written, &mut response),
                     Some(Outcome::Parked(awaited, written)) => {
                         let later = self.respond_later(written, encoder);
-                        let parked = self.park(later, awaited, version, deadline);
-                        parked.await.map(|it| response.extend_from_slice(&it))
+                        self.park(later, awaited, version, deadline)
+                            .await
+                            .map(|bytes| response.extend_from_slice(&bytes))
                     }
                     None => break,
                 },
             };
-            let (start, reserved) = (reply.len(), (count - position - 1) * RESERVED_BYTES);
+
+            let start = reply.len();
+            let reserved = (count - position - 1) * RESERVED_BYTES;
             put_response(&mut reply, encoded.as_ref().map(|()| &response[..]));
             if reply.len() + reserved > bytes_max {
                 reply.truncate(start);
                 let encoded = encoded.map(|()| response.split().freeze());
-                put_response(
-                    &mut reply,
-                    self.defer(encoded, version, deadline).as_deref(),
-                );
+                let deferred = self.defer(encoded, version, deadline);
+                put_response(&mut reply, deferred.as_deref());
             }
         }
         Ok(reply.freeze())
@@ -151,11 +157,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
 
     /// Waits for the outcome of the proposal that is parked with `ticket`.
     pub(super) async fn outcome(&self, ticket: &[u8]) -> Result<Bytes, Refusal> {
-        let ticket = ticket.try_into().map(u64::from_le_bytes);
+        let ticket = ticket.try_into().ok().map(u64::from_le_bytes);
         // The state machine may be stuck, and a caller without a replica sees no election. A caller
         // with a replica gives up sooner.
         let replaced = self.raft.until_replaced().then(|_| sleep(2 * LAST_WORD));
-        let reason = match ticket.ok().and_then(|it| self.parked.take(it)) {
+        let reason = match ticket.and_then(|ticket| self.parked.take(ticket)) {
             Some(response) => tokio::select! {
                 biased;
                 response = response => return response,
@@ -163,8 +169,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
             },
             None => "it has forgotten the proposal",
         };
-        let response = Answer::<()>::Unknown(reason.to_owned()).encode();
-        response.map_err(unsendable_response)
+        Answer::<()>::Unknown(reason.to_owned())
+            .encode()
+            .map_err(unsendable_response)
     }
 
     fn decode(
@@ -193,10 +200,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         if ValueEncoder::for_cluster(handle) == ValueForm::Named.encoder() {
             return Ok(command);
         }
-        let checked = Checked::new(handle, command, false);
-        let checked =
-            checked.map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()));
-        Ok(checked?.command)
+        let checked = Checked::new(handle, command, false)
+            .map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()))?;
+        Ok(checked.command)
     }
 
     /// Returns the outcome of each command of `batch`.
@@ -204,10 +210,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         &self,
         batch: Vec<Submission<C::D>>,
     ) -> impl Iterator<Item = Outcome<Written<C>>> {
-        let (count, outcomes) = (batch.len(), self.writer.write(batch).await);
-        let failed =
-            |error: MemberError| (0..count).map(move |_| Outcome::Ready(Err(error.clone())));
-        let outcomes = outcomes.unwrap_or_else(|error| failed(error).collect());
+        let count = batch.len();
+        let outcomes = match self.writer.write(batch).await {
+            Ok(outcomes) => outcomes,
+            Err(error) => (0..count)
+                .map(|_| Outcome::Ready(Err(error.clone())))
+                .collect(),
+        };
         outcomes.into_iter()
     }
 
@@ -249,11 +258,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
         let response = self.unanswered.track_future(ready(response));
-        let ticket = self.parked.insert(response.boxed(), deadline);
-        let text = "too many responses are waiting to be collected";
-        ticket
-            .map(|ticket| parked(ticket, Awaited::StateMachine, version))
-            .map_err(|_| Refusal::new(RefusalCode::Internal, text))
+        match self.parked.insert(response.boxed(), deadline) {
+            Ok(ticket) => Ok(parked(ticket, Awaited::StateMachine, version)),
+            Err(_) => {
+                let text = "too many responses are waiting to be collected";
+                Err(Refusal::new(RefusalCode::Internal, text))
+            }
+        }
     }
 }
 
@@ -270,8 +281,9 @@ impl ResponseEncoder {
         written: Result<T, MemberError>,
         into: &mut BytesMut,
     ) -> Result<(), Refusal> {
-        let encoded = Answer::from(written).write(self.values, self.bytes_max, into);
-        encoded.map_err(unsendable_response)
+        Answer::from(written)
+            .write(self.values, self.bytes_max, into)
+            .map_err(unsendable_response)
     }
 
     fn encode<T: Serialize + DeserializeOwned>(

@@ -1,5 +1,7 @@
 //! The local Raft's view of its group while this node is the leader.
 
+use std::collections::BTreeMap;
+
 use openraft::RaftTypeConfig;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftMetrics;
@@ -7,7 +9,6 @@ use openraft::storage::RaftStateMachine;
 
 use super::LocalRaft;
 use super::plan::View;
-use crate::FollowerSample;
 use crate::data::change::GroupProgress;
 use crate::plan::rank::Rank;
 use crate::requests::forward::{MemberError, reaches};
@@ -39,45 +40,61 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> LeaderState<'a, C, SM> {
         let Self { raft, metrics } = self;
         let effective = &metrics.membership_config;
         let progress = self.progress();
-        let known = progress.lag.iter().zip(progress.since_acked.values());
-        let heard = known.filter(|(_, since)| since.is_some_and(|since| since <= raft.silence()));
-        let (cluster, table) = (raft.peers.cluster(), raft.peers.table());
+
+        let mut lag = BTreeMap::new();
+        for (&node, since_acked) in &progress.since_acked {
+            let is_responsive = since_acked.is_some_and(|since| since <= raft.silence());
+            if is_responsive
+                && reaches(&raft.origin.handle, node)
+                && let Some(&Some(entries)) = progress.lag.get(&node)
+            {
+                lag.insert(node, entries);
+            }
+        }
+
+        let cluster = raft.peers.cluster();
+        let table = raft.peers.table();
         let group = (&raft.origin.name, raft.origin.id);
-        let rank = |&node: &u64| (node, Rank::of(&cluster, &table, group, node));
+        let ranks = progress
+            .lag
+            .keys()
+            .map(|&node| (node, Rank::of(&cluster, &table, group, node)))
+            .collect();
+
         View {
             me: progress.leader,
             configs: raft.voter_sets(effective.membership()),
             committed: effective.log_id() == metrics.committed_membership_config.log_id(),
             members: progress.lag.keys().copied().collect(),
-            lag: heard
-                .filter(|((node, _), _)| reaches(&raft.origin.handle, **node))
-                .filter_map(|((&node, &lag), _)| Some((node, lag?)))
-                .collect(),
+            lag,
             lag_max: raft.origin.config.promote_lag_max,
-            ranks: progress.lag.keys().map(rank).collect(),
+            ranks,
         }
     }
 
     /// Returns the group's membership and replication progress, as seen by this leader.
     pub(super) fn progress(&self) -> GroupProgress {
         let Self { raft, metrics } = self;
-        let last = metrics.last_log_index;
+        let last_log_index = metrics.last_log_index;
         let membership = metrics.membership_config.membership();
         let (voters, learners) = raft.voters_and_learners(membership);
         let membership = raft.standard.get(membership);
-        let lag = |member: &FollowerSample| {
-            let matched = member.matched?;
-            Some(last.unwrap_or(matched).saturating_sub(matched))
-        };
-        let members = raft.members(metrics).into_iter();
-        let (lag, since_acked) = members
-            .map(|(node, member)| ((node, lag(&member)), (node, member.since_acked)))
-            .unzip();
+
+        let mut lag = BTreeMap::new();
+        let mut since_acked = BTreeMap::new();
+        for (node, member) in raft.members(metrics) {
+            let entries = member
+                .matched
+                .map(|matched| last_log_index.unwrap_or(matched).saturating_sub(matched));
+            lag.insert(node, entries);
+            since_acked.insert(node, member.since_acked);
+        }
+
         GroupProgress {
             leader: raft.origin.me(),
             term: metrics.current_term.to_string(),
             joint: membership.get_joint_config().len() > 1,
-            last_log_index: last,
+            last_log_index,
             lag,
             since_acked,
             voters,

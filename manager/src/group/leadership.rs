@@ -23,15 +23,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
         let term = server.vote.leader_id().term();
         let is_leader = server.state == ServerState::Leader;
         drop(server);
-        let can_commit = || match raft.timers.adaptive() {
+        if !is_leader || raft.now.borrow_watched().running_state.is_err() {
+            return None;
+        }
+
+        let can_commit = match raft.timers.adaptive() {
             Some(timers) => !timers.is_resigned(),
             None => {
                 let status = raft.status_from(&raft.now.borrow_watched());
-                status.since_quorum.is_some_and(|it| it <= raft.silence())
+                status
+                    .since_quorum
+                    .is_some_and(|since| since <= raft.silence())
             }
         };
-        let is_running = || raft.now.borrow_watched().running_state.is_ok();
-        (is_leader && is_running() && can_commit()).then_some(term)
+        can_commit.then_some(term)
     }
 
     /// Waits until [`Group::leading_term`] differs from `seen`, and returns the new value. A group
@@ -44,12 +49,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
         let raft = &self.inner.raft;
         let mut changes = raft.role_changes.clone();
         loop {
-            let resigned = raft.timers.adaptive().map(|it| it.resignation.notified());
+            let resigned = raft
+                .timers
+                .adaptive()
+                .map(|timers| timers.resignation.notified());
             let is_leader = raft.server_now.borrow_watched().state == ServerState::Leader;
             let term = self.leading_term();
             if term != seen {
                 return term;
             }
+
             // With fixed timing, nothing signals that the majority has fallen silent.
             let interval = Duration::from_millis(raft.config().heartbeat_interval);
             let poll = (is_leader && resigned.is_none()).then(|| Box::pin(sleep(interval)));

@@ -33,6 +33,11 @@ use crate::observation::peers::Peers;
 use crate::requests::forward::{MemberError, Origin};
 use crate::{FollowerSample, GroupStatus};
 
+/// The application's [`NodeIds`] cannot convert this node ID.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("`NodeIds` has no Raft ID for node {0}")]
+pub(super) struct NoRaftId(pub(super) u64);
+
 /// The local member of a group. It reports the state of the Raft, and decides whose messages the
 /// Raft accepts. Operations on the Raft, such as writes and reads, belong in their own modules.
 pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -61,16 +66,17 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Returns openraft's ID for `node`, or an error message if `node` is 0 or has no Raft ID.
-    pub(super) fn id_of(&self, node: u64) -> Result<C::NodeId, String> {
-        let id = NodeId::new(node).ok().and_then(|it| self.ids.try_raft(it));
-        id.ok_or_else(|| format!("`NodeIds` has no Raft ID for node {node}"))
+    /// Returns openraft's ID for `node`, or an error if `node` is 0 or has no Raft ID.
+    pub(super) fn id_of(&self, node: u64) -> Result<C::NodeId, NoRaftId> {
+        let id = NodeId::new(node).map_err(|_| NoRaftId(node))?;
+        self.ids.try_raft(id).ok_or(NoRaftId(node))
     }
 
     /// Returns the voters other than this node.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = u64> {
-        let voters = self.voter_ids().map(|node| self.ids.number(&node));
-        voters.filter(|&node| node != self.origin.me())
+        self.voter_ids()
+            .map(|id| self.ids.number(&id))
+            .filter(|&node| node != self.origin.me())
     }
 
     /// Returns the leader that openraft reports.
@@ -85,8 +91,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         if self.now.borrow_watched().running_state.is_ok() {
             return self.named_leader();
         }
+        if self.is_left_to_others() {
+            return None;
+        }
         // Without other voters, only this node can respond, and it reports why it has stopped.
-        (!self.is_left_to_others()).then(|| self.origin.me())
+        Some(self.origin.me())
     }
 
     /// Returns the leader's node ID, given the leader and the server state from openraft's metrics.
@@ -94,9 +103,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// If a leader removes itself from the group and then restarts, openraft still reports that
     /// node as the leader. This function returns `None` in that case.
     pub(super) fn leader_in(&self, named: Option<&C::NodeId>, state: ServerState) -> Option<u64> {
-        let leads = state == ServerState::Leader;
-        let named = named.filter(|&node| leads || node != self.node_id());
-        named.map(|node| self.ids.number(node))
+        let named = named?;
+        if named == self.node_id() && state != ServerState::Leader {
+            return None;
+        }
+        Some(self.ids.number(named))
     }
 
     /// Waits until [`Self::live_leader`] is no longer `leader`. A change to "no known leader" also
@@ -127,16 +138,21 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// leader.
     pub(super) fn is_left_to_others(&self) -> bool {
         let metrics = self.now.borrow_watched();
-        let voters = || metrics.membership_config.voter_ids();
-        metrics.running_state.is_err() && voters().any(|node| node != metrics.id)
+        metrics.running_state.is_err()
+            && metrics
+                .membership_config
+                .voter_ids()
+                .any(|id| id != metrics.id)
     }
 
     /// Returns how long a member may go without acknowledging a message before it is presumed dead.
     /// With fixed timing this is the maximum election timeout, which is also how long followers wait
     /// for a silent leader.
     pub(crate) fn silence(&self) -> Duration {
-        let fixed = || Duration::from_millis(self.config().election_timeout_max);
-        self.timers.adaptive().map_or_else(fixed, |it| it.silence())
+        match self.timers.adaptive() {
+            Some(timers) => timers.silence(),
+            None => Duration::from_millis(self.config().election_timeout_max),
+        }
     }
 
     /// Returns whether the member `id` has acknowledged a message within [`Self::silence`].
@@ -156,13 +172,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         &self,
         holds: impl Fn(&RaftMetrics<C>) -> bool + Send + Sync,
     ) -> Result<RaftMetrics<C>, MemberError> {
-        let mut metrics = self.metrics();
-        let now = metrics.wait_until(|now| holds(now) || now.running_state.is_err());
-        let now = now.await;
-        let now = now.map_err(|_| MemberError::Failed("the Raft has stopped".to_owned()))?;
-        match &now.running_state {
-            Err(error) if !holds(&now) => Err(error.clone().into()),
-            _ => Ok(now),
+        let mut changes = self.metrics();
+        let metrics = changes
+            .wait_until(|metrics| holds(metrics) || metrics.running_state.is_err())
+            .await
+            .map_err(|_| MemberError::Failed("the Raft has stopped".to_owned()))?;
+        match &metrics.running_state {
+            Err(error) if !holds(&metrics) => Err(error.clone().into()),
+            _ => Ok(metrics),
         }
     }
 
@@ -188,9 +205,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         &self,
         membership: &<C as MembershipTypes>::Stored,
     ) -> Vec<BTreeSet<u64>> {
-        let sets = self.standard.get(membership).get_joint_config().iter();
-        let numbers = |set: &BTreeSet<_>| set.iter().map(|id| self.ids.number(id)).collect();
-        sets.map(numbers).collect()
+        self.standard
+            .get(membership)
+            .get_joint_config()
+            .iter()
+            .map(|voters| voters.iter().map(|id| self.ids.number(id)).collect())
+            .collect()
     }
 
     /// Returns the voters and the learners, each sorted by node ID.
@@ -199,12 +219,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         membership: &<C as MembershipTypes>::Stored,
     ) -> (Vec<u64>, Vec<u64>) {
         let membership = self.standard.get(membership);
-        let voters = membership.get_joint_config().iter().flatten();
-        let mut voters: Vec<_> = voters.map(|id| self.ids.number(id)).collect();
-        let members = membership.nodes().map(|(id, _)| self.ids.number(id));
-        let mut learners: Vec<_> = members.filter(|node| !voters.contains(node)).collect();
+        let mut voters: Vec<_> = membership
+            .get_joint_config()
+            .iter()
+            .flatten()
+            .map(|id| self.ids.number(id))
+            .collect();
         voters.sort_unstable();
         voters.dedup();
+
+        let mut learners: Vec<_> = membership
+            .nodes()
+            .map(|(id, _)| self.ids.number(id))
+            .filter(|node| !voters.contains(node))
+            .collect();
         learners.sort_unstable();
         (voters, learners)
     }
@@ -215,16 +243,19 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let membership = self.standard.get(metrics.membership_config.membership());
         let members = membership.nodes().map(|(id, _)| {
             let node = self.ids.number(id);
-            let (matched, since_acked) = if *id == metrics.id {
-                (metrics.last_log_index, Some(Duration::ZERO))
+            let member = if *id == metrics.id {
+                FollowerSample {
+                    node,
+                    matched: metrics.last_log_index,
+                    since_acked: Some(Duration::ZERO),
+                }
             } else {
-                let heard = |acked| self.timers.since_heard(node, acked);
-                (matched(metrics, id), since_acked(metrics, id).map(heard))
-            };
-            let member = FollowerSample {
-                node,
-                matched,
-                since_acked,
+                FollowerSample {
+                    node,
+                    matched: matched(metrics, id),
+                    since_acked: since_acked(metrics, id)
+                        .map(|since| self.timers.since_heard(node, since)),
+                }
             };
             (node, member)
         });
@@ -238,13 +269,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let acked = metrics.last_quorum_acked?.elapsed();
         let members = self.members(metrics);
         let membership = self.standard.get(metrics.membership_config.membership());
-        let majorities = membership.get_joint_config().iter().map(|voters| {
-            let heard = |id| members.get(&self.ids.number(id))?.since_acked;
-            let mut times: Vec<_> = voters.iter().filter_map(heard).collect();
+        let since_majorities = membership.get_joint_config().iter().map(|voters| {
+            let mut times: Vec<_> = voters
+                .iter()
+                .filter_map(|id| members.get(&self.ids.number(id))?.since_acked)
+                .collect();
             times.sort_unstable();
             times.get(voters.len() / 2).copied().unwrap_or(acked)
         });
-        majorities.max()
+        since_majorities.max()
     }
 
     /// Returns the group's status as of `metrics`.
@@ -274,7 +307,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns whether the group has a working leader: either this node leads and reaches a quorum,
     /// or its leader is known to be alive. Returns `None` with fixed timing.
     pub(crate) fn has_leader(&self) -> Option<bool> {
-        self.timers.adaptive()?;
+        if !self.timers.is_adaptive() {
+            return None;
+        }
         let vote = self.server_now.borrow_watched().vote.clone();
         Some(self.is_leader_alive(&vote) == Some(true))
     }
@@ -282,7 +317,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns whether the leader of `vote` can commit, even if slowly. Returns `None` with fixed
     /// timing, or if the vote has elected no leader.
     fn is_leader_alive(&self, vote: &VoteOf<C>) -> Option<bool> {
-        let timers = self.timers.adaptive().filter(|_| vote.is_committed())?;
+        let timers = self.timers.adaptive()?;
+        if !vote.is_committed() {
+            return None;
+        }
+
         let leader = vote.leader_id().node_id();
         if leader == self.node_id() {
             // A leader that has removed itself from the group keeps its vote.
@@ -296,7 +335,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     pub(super) fn is_node_alive(&self, node: u64) -> bool {
         self.timers
             .adaptive()
-            .is_some_and(|it| it.is_node_alive(node))
+            .is_some_and(|timers| timers.is_node_alive(node))
     }
 
     /// See [`Backlog::is_full`].
@@ -333,7 +372,8 @@ pub(super) fn since_acked<C: RaftTypeConfig>(
     metrics: &RaftMetrics<C>,
     id: &C::NodeId,
 ) -> Option<Duration> {
-    Some(metrics.heartbeat.as_ref()?.get(id)?.as_ref()?.elapsed())
+    let acked_at = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
+    Some(acked_at.elapsed())
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Deref for LocalRaft<C, SM> {
@@ -383,7 +423,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, S
 
     fn is_leader_working(&self, vote: &VoteOf<C>) -> Option<bool> {
         let leader = self.ids.number(vote.leader_id().node_id());
-        Some(self.is_leader_alive(vote)? && !self.timers.adaptive()?.is_slow(leader))
+        let timers = self.timers.adaptive()?;
+        let is_alive = self.is_leader_alive(vote)?;
+        Some(is_alive && !timers.is_slow(leader))
     }
 
     fn commit_delay(&self) -> Duration {

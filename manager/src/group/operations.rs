@@ -283,7 +283,8 @@ where
         action: GroupAction,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ActionOutcome, OperationError>> {
-        let (raft, started) = (&self.inner.raft, Instant::now());
+        let raft = &self.inner.raft;
+        let started = Instant::now();
         async move {
             match timeout_at(deadline, action::run(raft, action, deadline)).await {
                 Ok(Ok(outcome)) => Ok(outcome),
@@ -319,22 +320,24 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupInner<C, SM> {
         let origin = &self.client.origin;
         origin.close();
         drop(lock(&self.registration).take());
+
         let limit = origin.config.shutdown_timeout;
         let raft = Raft::clone(&self.raft);
         // Shut down in a separate task, so that the shutdown cannot be cancelled. Otherwise
         // openraft would lose the result of its core task and panic in every request still in
         // flight.
-        let ending = origin.handle.runtime().spawn(async move {
-            let ended = raft.shutdown().await;
-            ended.map_err(|error| error.to_string())
-        });
-        let ended = async {
-            let ended = ending.await;
+        let runtime = origin.handle.runtime();
+        let task = runtime.spawn(async move { raft.shutdown().await });
+        let stopped = async {
+            let joined = task.await;
             self.machine.wait().await;
-            ended.unwrap_or_else(|error| Err(error.to_string()))
+            match joined {
+                Ok(result) => result.map_err(|error| origin.failed(error)),
+                Err(error) => Err(origin.failed(error)),
+            }
         };
-        match timeout(limit, ended).await {
-            Ok(ended) => ended.map_err(|reason| origin.failed(reason)),
+        match timeout(limit, stopped).await {
+            Ok(result) => result,
             Err(_) => Err(origin.timed_out(limit)),
         }
     }
@@ -346,7 +349,8 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    let (me, metrics) = (raft.origin.me(), raft.now.borrow_watched());
+    let me = raft.origin.me();
+    let metrics = raft.now.borrow_watched();
     // The last metrics of a stopped Raft are stale.
     let leads = metrics.replication.is_some() && metrics.running_state.is_ok();
     let followers = leads.then(|| {
@@ -378,7 +382,8 @@ where
 {
     let changes = raft.role_changes.clone();
     let moves = stream::unfold(changes, |mut changes| async move {
-        changes.changed().await.ok().map(|()| ((), changes))
+        changes.changed().await.ok()?;
+        Some(((), changes))
     });
     moves.boxed()
 }

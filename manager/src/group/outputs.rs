@@ -48,6 +48,7 @@ impl Outputs {
             if output.len() <= REPLY_FREE_BYTES_MAX {
                 return Ok((output, Reserved::default()));
             }
+
             let bytes = u32::try_from(output.len()).unwrap_or(u32::MAX);
             let bytes = bytes.min(WAITING_BYTES_MAX);
             // The state may have changed since the first run, and the output with it.
@@ -55,6 +56,7 @@ impl Outputs {
                 return Ok((output, reserved));
             }
             drop(reserved);
+
             let room = self.rooms.get(peer, WAITING_BYTES_MAX);
             if let Ok(permit) = Arc::clone(&room).try_acquire_many_owned(bytes) {
                 return Ok((output, Reserved(Some(permit))));
@@ -101,7 +103,10 @@ impl Reserved {
     /// Returns `reply` as bytes that keep the room until the link has sent and dropped them.
     pub(super) fn attach(self, reply: Bytes) -> Bytes {
         match self.0 {
-            Some(_permit) => Bytes::from_owner(Reply { reply, _permit }),
+            Some(permit) => Bytes::from_owner(Reply {
+                reply,
+                _permit: permit,
+            }),
             None => reply,
         }
     }

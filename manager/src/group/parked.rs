@@ -4,7 +4,6 @@
 //! machine therefore ends its call with a ticket, and the caller waits in a second, small call.
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -28,10 +27,15 @@ pub(super) struct Parked<T> {
 
 struct State<T> {
     last_number: u64,
-    /// The proposals and their deadlines, by number.
-    proposals: BTreeMap<u64, (T, Instant)>,
+    /// The proposals, by number.
+    proposals: BTreeMap<u64, Entry<T>>,
     /// Whether a task runs [`sweep`].
     is_swept: bool,
+}
+
+struct Entry<T> {
+    proposal: T,
+    deadline: Instant,
 }
 
 impl<T: Send + 'static> Parked<T> {
@@ -54,10 +58,12 @@ impl<T: Send + 'static> Parked<T> {
         if state.proposals.len() >= self.capacity {
             return Err(proposal);
         }
+
         state.last_number += 1;
         let number = state.last_number;
-        state.proposals.insert(number, (proposal, deadline));
-        if !mem::replace(&mut state.is_swept, true) {
+        state.proposals.insert(number, Entry { proposal, deadline });
+        if !state.is_swept {
+            state.is_swept = true;
             detach(&Handle::current(), sweep(Arc::downgrade(&self.state)));
         }
         Ok(number.wrapping_add(self.offset))
@@ -66,7 +72,8 @@ impl<T: Send + 'static> Parked<T> {
     /// Removes and returns the proposal with this ticket.
     pub(super) fn take(&self, ticket: u64) -> Option<T> {
         let number = ticket.wrapping_sub(self.offset);
-        lock(&self.state).proposals.remove(&number).map(|it| it.0)
+        let entry = lock(&self.state).proposals.remove(&number)?;
+        Some(entry.proposal)
     }
 }
 
@@ -77,10 +84,11 @@ async fn sweep<T>(state: Weak<Mutex<State<T>>>) {
         let Some(state) = state.upgrade() else {
             return;
         };
-        let (mut state, now) = (lock(&state), Instant::now());
-        state.proposals.retain(|_, it| it.1 > now);
-        state.is_swept = !state.proposals.is_empty();
-        if !state.is_swept {
+        let mut state = lock(&state);
+        let now = Instant::now();
+        state.proposals.retain(|_, entry| entry.deadline > now);
+        if state.proposals.is_empty() {
+            state.is_swept = false;
             return;
         }
     }

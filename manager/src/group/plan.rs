@@ -52,7 +52,7 @@ pub(crate) struct Aim {
     pub(crate) role: Option<GroupRole>,
     /// Whether the group's membership already stores the node's current record, such as its
     /// addresses.
-    pub(crate) same: bool,
+    pub(crate) has_current_record: bool,
 }
 
 impl View {
@@ -68,27 +68,29 @@ impl View {
         self.configs.iter().flatten().copied().collect()
     }
 
-    /// Judges a group of `voters`, of which only those that have caught up count.
-    fn judge(&self, voters: &BTreeSet<u64>) -> GroupVerdict {
-        let voter = |&node: &u64| match self.close(node) {
-            Ok(_) => Voter::new(node, VoterState::Working),
-            Err(_) => Voter::new(node, VoterState::Down),
-        };
+    /// Returns the verdict on a group of `voters`, of which only those that have caught up count.
+    fn verdict(&self, voters: &BTreeSet<u64>) -> GroupVerdict {
+        let states = voters.iter().map(|&node| {
+            if self.has_caught_up(node) {
+                Voter::new(node, VoterState::Working)
+            } else {
+                Voter::new(node, VoterState::Down)
+            }
+        });
         GroupVerdict {
-            voters: voters.iter().map(voter).collect(),
+            voters: states.collect(),
             factor: voters.len(),
         }
     }
 
-    /// Checks whether `node` has caught up enough to vote or lead.
-    ///
-    /// Returns `Ok` with the node's lag in entries if it has. Otherwise returns `Err` with the lag,
-    /// or `Err(None)` if the lag is unknown.
-    pub(crate) fn close(&self, node: u64) -> Result<u64, Option<u64>> {
-        match self.lag.get(&node) {
-            Some(&lag) if lag <= self.lag_max => Ok(lag),
-            lag => Err(lag.copied()),
-        }
+    /// Returns the number of entries that `node` lacks, or `None` if that is unknown.
+    fn lag_of(&self, node: u64) -> Option<u64> {
+        self.lag.get(&node).copied()
+    }
+
+    /// Returns whether `node` has caught up enough to vote or lead.
+    fn has_caught_up(&self, node: u64) -> bool {
+        self.lag_of(node).is_some_and(|lag| lag <= self.lag_max)
     }
 
     /// Returns the best voter other than the leader. Returns an error if there is no other voter, or
@@ -102,14 +104,16 @@ impl View {
         voters: impl Iterator<Item = &'a u64> + Clone,
     ) -> Result<u64, GroupRefusal> {
         let others = voters.copied().filter(|&node| node != self.me);
-        let close = others
+        let candidates = others
             .clone()
-            .filter_map(|node| Some((node, self.rank(node), self.close(node).ok()?)));
-        // Name a lagging voter in the error rather than an unresponsive one.
-        let closest = || others.min_by_key(|it| self.lag.get(it).copied().unwrap_or(u64::MAX));
-        let node = successor(close, 0).or_else(closest);
-        let node = node.ok_or(GroupRefusal::LastVoter { node: self.me })?;
-        self.may_lead(node).map(|()| node)
+            .filter(|&node| self.has_caught_up(node))
+            .filter_map(|node| Some((node, self.rank(node), self.lag_of(node)?)));
+        let node = successor(candidates, 0)
+            // Name a lagging voter in the error rather than an unresponsive one.
+            .or_else(|| others.min_by_key(|&node| self.lag_of(node).unwrap_or(u64::MAX)))
+            .ok_or(GroupRefusal::LastVoter { node: self.me })?;
+        self.may_lead(node)?;
+        Ok(node)
     }
 
     /// Checks that leadership may be transferred to `node`.
@@ -117,8 +121,13 @@ impl View {
         if !self.votes(node) {
             return Err(GroupRefusal::NotVoter { node });
         }
-        let close = self.close(node).map(|_| ());
-        close.map_err(|entries| GroupRefusal::Lagging { node, entries })
+        if !self.has_caught_up(node) {
+            return Err(GroupRefusal::Lagging {
+                node,
+                entries: self.lag_of(node),
+            });
+        }
+        Ok(())
     }
 }
 
@@ -135,10 +144,10 @@ fn preparation(view: &View) -> Result<Option<GroupStep>, MemberError> {
         return Err(not_now("its leader has been removed and is stepping down"));
     }
     // A leader loses its vote if it completes a joint configuration that drops it.
-    let has_vote = view.votes(view.me);
-    (!has_vote)
-        .then(|| move_leader(view.successor()))
-        .transpose()
+    if !view.votes(view.me) {
+        return move_leader(view.successor()).map(Some);
+    }
+    Ok(None)
 }
 
 /// Returns the next step of a joint change. [`GroupStep::Promote`] stands for the change itself.
@@ -151,18 +160,21 @@ pub(crate) fn joint_step(view: &View, change: &JointChange) -> Result<GroupStep,
     if view.configs.first() != Some(from) {
         return Err(GroupRefusal::VotersChanged.into());
     }
-    if let Some(node) = to.difference(from).find(|&&node| view.close(node).is_err()) {
+    if let Some(node) = to.difference(from).find(|&&node| !view.has_caught_up(node)) {
         return Err(not_now(format!("node {node} has not caught up yet")));
     }
-    if to.iter().filter(|&&node| view.close(node).is_ok()).count() * 2 <= to.len() {
+    let caught_up = to.iter().filter(|&&node| view.has_caught_up(node)).count();
+    if caught_up * 2 <= to.len() {
         return Err(not_now(format!(
             "too many of the voters {to:?} are silent, unable to store entries or far behind"
         )));
     }
     check_remaining(view, to)?;
-    match to.contains(&view.me) {
-        true => Ok(GroupStep::Promote),
-        false => move_leader(view.successor_among(from.intersection(to))),
+
+    if to.contains(&view.me) {
+        Ok(GroupStep::Promote)
+    } else {
+        move_leader(view.successor_among(from.intersection(to)))
     }
 }
 
@@ -171,27 +183,35 @@ pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError>
     if let Some(step) = preparation(view)? {
         return Ok(step);
     }
-    let (here, votes) = (view.members.contains(&aim.node), view.votes(aim.node));
+
+    let is_member = view.members.contains(&aim.node);
+    let votes = view.votes(aim.node);
     let Some(role) = aim.role else {
-        return match (here, votes) {
-            (false, _) => Ok(GroupStep::Done),
-            (true, false) => check_learner(view, aim.node).map(|()| GroupStep::Remove),
-            (true, true) => without(view, aim.node, GroupStep::Remove),
-        };
+        if !is_member {
+            return Ok(GroupStep::Done);
+        }
+        if votes {
+            return take_vote(view, aim.node, GroupStep::Remove);
+        }
+        check_learner(view, aim.node)?;
+        return Ok(GroupStep::Remove);
     };
-    if !here {
-        return check_source(view).map(|()| GroupStep::AddLearner);
+
+    if !is_member {
+        check_source(view)?;
+        return Ok(GroupStep::AddLearner);
     }
-    if !aim.same {
+    if !aim.has_current_record {
         return Ok(GroupStep::SetNode);
     }
-    match (role, votes) {
-        (GroupRole::Voter, true) | (GroupRole::Learner, false) => Ok(GroupStep::Done),
-        (GroupRole::Voter, false) => Ok(match view.close(aim.node) {
-            Ok(_) => GroupStep::Promote,
-            Err(entries) => GroupStep::AwaitLag { entries },
+    match role {
+        GroupRole::Voter if votes => Ok(GroupStep::Done),
+        GroupRole::Voter if view.has_caught_up(aim.node) => Ok(GroupStep::Promote),
+        GroupRole::Voter => Ok(GroupStep::AwaitLag {
+            entries: view.lag_of(aim.node),
         }),
-        (GroupRole::Learner, true) => without(view, aim.node, GroupStep::Demote),
+        GroupRole::Learner if votes => take_vote(view, aim.node, GroupStep::Demote),
+        GroupRole::Learner => Ok(GroupStep::Done),
     }
 }
 
@@ -200,22 +220,27 @@ pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError>
 ///
 /// Returns an error if too many of the remaining voters are unresponsive or lagging. Those voters
 /// have to commit the change, so it would stall the group and could not be rolled back.
-fn without(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberError> {
-    let voters = view.configs.iter().flatten().copied();
-    let left: BTreeSet<_> = voters.filter(|&voter| voter != node).collect();
-    if left.is_empty() {
+fn take_vote(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberError> {
+    let mut remaining = view.voters();
+    remaining.remove(&node);
+    if remaining.is_empty() {
         return Err(GroupRefusal::LastVoter { node }.into());
     }
-    let absent = left.iter().filter(|&&voter| view.close(voter).is_err());
-    let absent: Vec<_> = absent.map(|voter| format!("node {voter}")).collect();
-    if absent.len() * 2 >= left.len() {
+
+    let absent: Vec<_> = remaining
+        .iter()
+        .filter(|&&voter| !view.has_caught_up(voter))
+        .map(|voter| format!("node {voter}"))
+        .collect();
+    if absent.len() * 2 >= remaining.len() {
         return Err(not_now(format!(
             "it needs the vote of node {node} while other voters are silent, unable to store entries \
              or far behind ({}): repair these and let them catch up, or remove them first",
             absent.join(", ")
         )));
     }
-    check_remaining(view, &left)?;
+    check_remaining(view, &remaining)?;
+
     if node != view.me {
         return Ok(step);
     }
@@ -231,8 +256,13 @@ fn check_remaining(view: &View, remaining: &BTreeSet<u64>) -> Result<(), MemberE
             return Err(best_replica(node, doubt));
         }
     }
+
     let is_drained = |node| view.rank(node).is_drained;
-    match newly_needed(&view.judge(&voters), &view.judge(remaining), &is_drained) {
+    match newly_needed(
+        &view.verdict(&voters),
+        &view.verdict(remaining),
+        &is_drained,
+    ) {
         Some(node) => Err(not_now(format!(
             "it would then need node {node}, which is drained: restart that node first, or end its \
              drain with `quicraft cancel`"
@@ -246,7 +276,7 @@ fn check_learner(view: &View, node: u64) -> Result<(), MemberError> {
     let voters = view.voters().into_iter().map(|voter| view.rank(voter));
     match view.rank(node).outranks(voters) {
         // A learner may be empty, or a copy of a disputed replica that has not been compared yet.
-        Some(doubt) if doubt > Doubt::Disputed && view.close(node).is_ok() => {
+        Some(doubt) if doubt > Doubt::Disputed && view.has_caught_up(node) => {
             Err(best_replica(node, doubt))
         }
         _ => Ok(()),
@@ -257,8 +287,11 @@ fn check_learner(view: &View, node: u64) -> Result<(), MemberError> {
 /// itself, as soon as the better voter can lead.
 fn check_source(view: &View) -> Result<(), MemberError> {
     let own = view.rank(view.me);
-    let mut voters = view.voters().into_iter();
-    match voters.find(|&voter| view.rank(voter).outranks([own]).is_some()) {
+    let better_voter = view
+        .voters()
+        .into_iter()
+        .find(|&voter| view.rank(voter).outranks([own]).is_some());
+    match better_voter {
         Some(node) => Err(not_now(format!(
             "its leader's replica {}, so a new replica waits until node {node} can lead",
             own.doubt
@@ -311,7 +344,7 @@ mod tests {
         Aim {
             node,
             role,
-            same: true,
+            has_current_record: true,
         }
     }
 
@@ -332,7 +365,7 @@ mod tests {
         assert_eq!(next(&three(), aim(2, LEARNER)), GroupStep::Demote);
         assert_eq!(next(&three(), aim(2, None)), GroupStep::Remove);
         let moved = |node| Aim {
-            same: false,
+            has_current_record: false,
             ..aim(node, VOTER)
         };
         assert_eq!(next(&three(), moved(2)), GroupStep::SetNode);

@@ -67,7 +67,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
 
     /// Limits the log until the Raft stops. This does not keep the Raft alive.
     pub(super) async fn run(self) {
-        let Some(mut snapshots) = self.raft.upgrade().map(|it| it.watch_snapshot_progress()) else {
+        let Some(mut snapshots) = self
+            .raft
+            .upgrade()
+            .map(|raft| raft.watch_snapshot_progress())
+        else {
             return;
         };
         let sizes = self.sizes.as_deref();
@@ -77,13 +81,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 let was_low = sizes.is_some_and(|sizes| sizes.disk().is_low());
                 // The Raft metrics are published later, and may not show the snapshot yet.
                 let snapshot_end = snapshots.get().next_index();
-                let (upto, is_held) = self.purgeable(&raft, snapshot_end, &mut share);
+                let Purgeable { upto, is_held } = self.purgeable(&raft, snapshot_end, &mut share);
                 if let Some(upto) = upto
                     && Box::pin(raft.trigger().purge_log(upto)).await.is_err()
                 {
                     return;
                 }
                 drop(raft);
+
                 let low = OptionFuture::from(sizes.map(|sizes| sizes.disk().wait_until_low()));
                 tokio::select! {
                     changed = snapshots.changed() => if changed.is_err() { return },
@@ -92,6 +97,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 }
             }
         };
+
         // Boxed, so that its memory is freed if the application triggers all snapshots itself.
         let snapshot = sizes.map(|sizes| Box::pin(self.snapshot_by_size(sizes)));
         let release = OptionFuture::from(sizes.map(|sizes| self.release_idle_cache(sizes)));
@@ -104,7 +110,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
 
     /// Releases the log's cache at the end of each busy period. An idle group sets no timer.
     async fn release_idle_cache(&self, sizes: &dyn LogSizes) {
-        let Some(mut applies) = self.raft.upgrade().map(|it| it.watch_apply_progress()) else {
+        let Some(mut applies) = self.raft.upgrade().map(|raft| raft.watch_apply_progress()) else {
             return;
         };
         while applies.changed().await.is_ok() {
@@ -119,14 +125,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
     /// Triggers a snapshot whenever the applied entries after the latest snapshot exceed
     /// `log_bytes_max`, unless the application triggers all snapshots itself.
     async fn snapshot_by_size(&self, sizes: &dyn LogSizes) {
-        let is_automatic =
-            |raft: &Arc<LocalRaft<C, SM>>| raft.config().snapshot_policy != SnapshotPolicy::Never;
-        let automatic = self.raft.upgrade().filter(is_automatic);
-        let Some(mut applies) = automatic.map(|raft| raft.watch_apply_progress()) else {
-            return;
+        let mut applies = match self.raft.upgrade() {
+            Some(raft) if raft.config().snapshot_policy != SnapshotPolicy::Never => {
+                raft.watch_apply_progress()
+            }
+            _ => return,
         };
         while let Some(raft) = self.raft.upgrade() {
-            let new = {
+            let since_snapshot = {
                 let metrics = raft.now.borrow_watched();
                 metrics.snapshot.next_index()..metrics.last_applied.next_index()
             };
@@ -135,11 +141,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 Some(copies) => copies.log_limit(config.log_bytes_max, config.catch_up_bytes_max),
                 None => config.log_bytes_max,
             };
-            let is_due = sizes.bytes(new) > limit;
+            let is_due = sizes.bytes(since_snapshot) > limit;
             if is_due && raft.trigger().snapshot().await.is_err() {
                 return;
             }
             drop(raft);
+
             // openraft ignores the trigger while it builds an earlier snapshot, so check again.
             if !is_due && applies.changed().await.is_err() {
                 return;
@@ -148,8 +155,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         }
     }
 
-    /// Returns the index of the last entry that can be purged now, if any, and whether a lagging
-    /// follower or a copy prevents purging more.
+    /// Returns the entries that can be purged now.
     ///
     /// The latest snapshot covers the entries before `snapshot_end`. Nothing can be purged without
     /// a snapshot.
@@ -158,62 +164,85 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         raft: &LocalRaft<C, SM>,
         snapshot_end: u64,
         share: &mut Share,
-    ) -> (Option<u64>, bool) {
+    ) -> Purgeable {
         let metrics = raft.metrics().borrow_watched().clone();
-        let followers = metrics.replication.iter().flatten();
-        let followers = followers
-            .filter(|(node, _)| **node != metrics.id && raft.is_responsive(&metrics, node));
-        let lagging = followers.map(|(_, matched)| matched.next_index()).min();
-        let (first, recent) = (
-            metrics.purged.next_index(),
-            snapshot_end.saturating_sub(self.entries_wanted),
-        );
+        let needed_by_followers = metrics
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(node, _)| **node != metrics.id && raft.is_responsive(&metrics, node))
+            .map(|(_, matched)| matched.next_index())
+            .min();
+        let first = metrics.purged.next_index();
+        let first_recent = snapshot_end.saturating_sub(self.entries_wanted);
         let Some(sizes) = &self.sizes else {
-            return purgeable(first, recent, lagging);
+            return purgeable(first, first_recent, needed_by_followers);
         };
-        let within = |from: u64, bytes_max| {
-            first_within(from.max(first)..snapshot_end, bytes_max, |it| {
-                sizes.bytes(it)
+
+        // Returns the first index to keep, if at most `bytes_max` of the entries `from..` stay.
+        let keep_within = |from: u64, bytes_max| {
+            first_within(from.max(first)..snapshot_end, bytes_max, |indexes| {
+                sizes.bytes(indexes)
             })
         };
-        let (config, copies) = (&raft.origin.config, raft.copies.as_ref());
+        let config = &raft.origin.config;
+        let copies = raft.copies.as_ref();
         let level = sizes.disk().level();
         if sizes.disk().is_low() {
             // A copy whose entries are purged would start again, and use even more space.
-            let kept = level.map_or(0, |it| it.free / KEPT_DIVISOR);
-            let needed = copies.and_then(Copies::needed_by_running);
-            return purgeable(first, snapshot_end, needed.map(|from| within(from, kept)));
+            let bytes_max = level.map_or(0, |level| level.free / KEPT_DIVISOR);
+            let needed = copies
+                .and_then(Copies::needed_by_running)
+                .map(|from| keep_within(from, bytes_max));
+            return purgeable(first, snapshot_end, needed);
         }
-        let room = level.map(|it| it.free.saturating_sub(it.needed(true)));
+
+        let room = level.map(|level| level.free.saturating_sub(level.needed(true)));
         let state_bytes = copies.map_or(0, Copies::state_bytes);
-        let cheaper = within(
-            first,
-            share.update(state_bytes, config.log_retention_bytes, room),
+        let retained_bytes = share.update(state_bytes, config.log_retention_bytes, room);
+        let wanted_for_replay = keep_within(first, retained_bytes);
+        let wanted_as_recent = keep_within(first_recent, config.log_bytes_max / KEPT_DIVISOR);
+        let wanted = wanted_for_replay.min(wanted_as_recent);
+
+        let needed_to_catch_up = earliest(
+            needed_by_followers,
+            copies.and_then(Copies::needed_by_interrupted),
+        )
+        .filter(|&from| from < wanted)
+        .map(|from| keep_within(from, config.catch_up_bytes_max));
+        let needed = earliest(
+            needed_to_catch_up,
+            copies.and_then(Copies::needed_by_running),
         );
-        let wanted = cheaper.min(within(recent, config.log_bytes_max / KEPT_DIVISOR));
-        let waiting = lagging
-            .into_iter()
-            .chain(copies.and_then(Copies::needed_by_interrupted));
-        let waiting = waiting.min().filter(|&it| it < wanted);
-        let waiting = waiting.map(|from| within(from, config.catch_up_bytes_max));
-        let needed = waiting
-            .into_iter()
-            .chain(copies.and_then(Copies::needed_by_running));
-        purgeable(first, wanted, needed.min())
+        purgeable(first, wanted, needed)
     }
 }
 
-/// Returns the index of the last entry to purge, if any, and whether more could be purged once a
-/// follower catches up.
+/// Returns the lower of two indexes, either of which may be missing.
+fn earliest(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    one.into_iter().chain(other).min()
+}
+
+/// The part of a log that can be purged.
+struct Purgeable {
+    /// The index of the last entry to purge, if any.
+    upto: Option<u64>,
+    /// Whether a lagging follower or a copy prevents purging more.
+    is_held: bool,
+}
+
+/// Returns the entries that are neither wanted nor needed.
 ///
 /// `first` is the first index in the log, and `wanted` is the first index that the application
 /// wants to keep. On the leader, `needed` is the first index that a responsive follower lacks. If
 /// that entry is already purged, the follower is sent a snapshot, and then needs everything written
 /// since that snapshot was built.
-fn purgeable(first: u64, wanted: u64, needed: Option<u64>) -> (Option<u64>, bool) {
+fn purgeable(first: u64, wanted: u64, needed: Option<u64>) -> Purgeable {
     let end = needed.map_or(wanted, |needed| needed.min(wanted));
-    let upto = end.checked_sub(1).filter(|_| end > first);
-    (upto, wanted > first && end < wanted)
+    Purgeable {
+        upto: if end > first { Some(end - 1) } else { None },
+        is_held: wanted > first && end < wanted,
+    }
 }
 
 #[cfg(test)]
@@ -222,6 +251,10 @@ mod tests {
 
     #[test]
     fn purges_to_configured_limit_unless_a_follower_needs_the_entries() {
+        let purgeable = |first, wanted, needed| {
+            let Purgeable { upto, is_held } = purgeable(first, wanted, needed);
+            (upto, is_held)
+        };
         assert_eq!(purgeable(10, 50, None), (Some(49), false));
         assert_eq!(purgeable(10, 50, Some(60)), (Some(49), false));
         assert_eq!(purgeable(10, 50, Some(50)), (Some(49), false));

@@ -20,8 +20,10 @@ pub(super) struct Reader<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
     pub(super) fn new(raft: Arc<LocalRaft<C, SM>>) -> Self {
-        let leases = Leases::default();
-        Self { raft, leases }
+        Self {
+            raft,
+            leases: Leases::default(),
+        }
     }
 
     /// Returns the log entry that a state machine must have applied before it serves a linearizable

@@ -13,7 +13,9 @@ const ROOM_DIVISOR: u64 = 4;
 
 /// The total size in bytes of the states on one node.
 #[derive(Debug, Default)]
-pub(crate) struct Retention(AtomicU64);
+pub(crate) struct Retention {
+    state_bytes: AtomicU64,
+}
 
 /// One group's part of the total.
 pub(super) struct Share {
@@ -32,22 +34,23 @@ impl Share {
     /// Records the size of the group's state, and returns the bytes of old entries that the group may
     /// keep. All groups together keep at most `bytes_max`, and part of the disk's `room`.
     pub(super) fn update(&mut self, state_bytes: u64, bytes_max: u64, room: Option<u64>) -> u64 {
+        // If the state has shrunk, adding the wrapped difference subtracts from the total.
         let growth = state_bytes.wrapping_sub(self.state_bytes);
-        let total = self
-            .node
-            .0
-            .fetch_add(growth, Ordering::Relaxed)
-            .wrapping_add(growth);
+        let previous_total = self.node.state_bytes.fetch_add(growth, Ordering::Relaxed);
+        let total = previous_total.wrapping_add(growth);
         self.state_bytes = state_bytes;
+
         let limit = room.map_or(bytes_max, |room| bytes_max.min(room / ROOM_DIVISOR));
         let share = u128::from(state_bytes) * u128::from(limit) / u128::from(total.max(1));
-        u64::try_from(share).map_or(state_bytes, |it| it.min(state_bytes))
+        u64::try_from(share).unwrap_or(u64::MAX).min(state_bytes)
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.node.0.fetch_sub(self.state_bytes, Ordering::Relaxed);
+        self.node
+            .state_bytes
+            .fetch_sub(self.state_bytes, Ordering::Relaxed);
     }
 }
 
@@ -59,14 +62,17 @@ pub(super) fn first_within(
     bytes: impl Fn(Range<u64>) -> u64,
 ) -> u64 {
     let mut excess = bytes(indexes.clone()).saturating_sub(bytes_max);
-    let (mut first, mut step) = (indexes.start, 1_024);
+    let mut first = indexes.start;
+    let mut step = 1_024;
     while excess > 0 && first < indexes.end {
         let next = indexes.end.min(first.saturating_add(step));
         let size = bytes(first..next);
         if size >= excess && step > 1 {
+            // The result is among these entries, so search them in smaller steps.
             step /= 32;
         } else {
-            (first, excess) = (next, excess.saturating_sub(size));
+            first = next;
+            excess = excess.saturating_sub(size);
         }
     }
     first

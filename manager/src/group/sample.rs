@@ -78,7 +78,7 @@ impl GroupSample {
         let mut followers = self.followers.iter().flatten();
         self.asleep
             && self.has_leader == Some(true)
-            && followers.all(|it| it.matched == self.status.last_log_index)
+            && followers.all(|follower| follower.matched == self.status.last_log_index)
     }
 
     /// Returns whether `me`, which took the sample, is a member that has a working leader and has

@@ -49,11 +49,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupService<C, SM> {
         SM: RaftStateMachine<C, SnapshotData = S::Data>,
         S: SnapshotIo,
     {
-        let (origin, ids) = (&raft.origin, raft.ids.clone());
-        let openraft = Raft::clone(raft);
-        let protocol = RaftService::with_ids(&origin.handle, origin.id, openraft, snapshots, ids)
-            .guarded(Arc::clone(raft) as _)
-            .with_batched_writes();
+        let origin = &raft.origin;
+        let ids = raft.ids.clone();
+        let protocol =
+            RaftService::with_ids(&origin.handle, origin.id, Raft::clone(raft), snapshots, ids)
+                .guarded(Arc::clone(raft) as _)
+                .with_batched_writes();
         Self {
             protocol: Box::new(protocol.clone()),
             expedite_commits: Box::new(move |within| protocol.expedite_commits(within)),
@@ -80,6 +81,7 @@ where
         if context.method == method::READ_POINT {
             (self.expedite_commits)(commit_delay_for_read(&body));
         }
+
         let requests = match context.method {
             method::PROPOSE_MANY => Commands::count(&body),
             _ => 1,
@@ -87,8 +89,10 @@ where
         let admitted = Arc::clone(&self.requests).try_acquire_many_owned(requests);
         let handler = Arc::clone(&self.handler);
         async move {
-            let text = "too many forwarded requests for the group";
-            let _permit = admitted.map_err(|_| Refusal::new(RefusalCode::Busy, text))?;
+            let Ok(_permit) = admitted else {
+                let text = "too many forwarded requests for the group";
+                return Err(Refusal::new(RefusalCode::Busy, text));
+            };
             let from = context.from.node().get();
             handler
                 .handle(

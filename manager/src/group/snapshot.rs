@@ -44,7 +44,8 @@ where
     S: SnapshotIo<Data = SM::SnapshotData> + Clone,
 {
     Box::new(move |group, covers, deadline| {
-        let (snapshots, started) = (snapshots.clone(), Instant::now());
+        let snapshots = snapshots.clone();
+        let started = Instant::now();
         async move {
             match timeout_at(deadline, open(&group, &snapshots, covers)).await {
                 Ok(opened) => opened.map_err(|error| group.inner.client.origin.failed(error)),
@@ -89,29 +90,34 @@ where
     // A read would wait for a leader first, although this replica can never catch up with it.
     let running = raft.now.borrow_watched().running_state.clone();
     running.map_err(|error| error.to_string())?;
+
     let needed = match covers {
-        Covers::Acknowledged => Some(
-            group
-                .read(ReadPolicy::ReadIndex, Instant::now() + LEADER_WAIT)
-                .await?,
-        ),
+        Covers::Acknowledged => {
+            let deadline = Instant::now() + LEADER_WAIT;
+            Some(group.read(ReadPolicy::ReadIndex, deadline).await?)
+        }
         Covers::Applied => {
             group.check_serving()?;
             let metrics = raft.now.borrow_watched();
             // A caller that asks again gets the snapshot that its first request has caused.
-            match raft.copies.as_ref().is_some_and(Copies::is_preparing) {
-                true => metrics.snapshot.index(),
-                false => metrics.last_applied.index(),
+            if raft.copies.as_ref().is_some_and(Copies::is_preparing) {
+                metrics.snapshot.index()
+            } else {
+                metrics.last_applied.index()
             }
         }
     };
     build(raft, needed).await?;
+
     let open_current = || async {
-        let snapshot = raft.get_snapshot().await;
-        let snapshot = snapshot.map_err(|error| io::Error::other(error.to_string()))?;
-        let snapshot = snapshot.filter(|it| it.meta.last_log_id.index() >= needed);
-        let lost = "the state machine did not keep the snapshot that it built";
-        let snapshot = snapshot.ok_or_else(|| io::Error::other(lost))?;
+        let snapshot = raft
+            .get_snapshot()
+            .await
+            .map_err(|error| io::Error::other(error.to_string()))?
+            .filter(|snapshot| snapshot.meta.last_log_id.index() >= needed)
+            .ok_or_else(|| {
+                io::Error::other("the state machine did not keep the snapshot that it built")
+            })?;
         let term = raft.now.borrow_watched().current_term;
         let head = RaftHead::<C>::new(term, snapshot.meta);
         let opened = GroupSnapshot::of(group.name().clone(), group.id(), &head)?;

@@ -81,6 +81,13 @@ pub(crate) trait Repairable: Send + Sync {
     fn lead(&self) -> BoxFuture<'_, Outcome>;
 }
 
+/// A backup of a group, whose head has been decoded.
+struct Backup<'a, C: RaftTypeConfig> {
+    state: RaftHead<C>,
+    head: &'a GroupHead,
+    reader: &'a mut FileReader,
+}
+
 struct LocalReplica<C: RaftTypeConfig, SM: RaftStateMachine<C>, S> {
     raft: Arc<LocalRaft<C, SM>>,
     snapshots: S,
@@ -101,8 +108,12 @@ where
     Arc::new(LocalReplica { raft, snapshots })
 }
 
-fn last_in<C: RaftTypeConfig>(position: &[u8]) -> Outcome<Option<LogIdOf<C>>> {
-    Ok(decode::<RaftHead<C>>(position)?.last)
+/// Returns the last entry of the log at an encoded `position`, if there is such a log.
+fn last_in<C: RaftTypeConfig>(position: Option<&[u8]>) -> Outcome<Option<LogIdOf<C>>> {
+    match position {
+        Some(position) => Ok(decode::<RaftHead<C>>(position)?.last),
+        None => Ok(None),
+    }
 }
 
 impl<C, SM, S> LocalReplica<C, SM, S>
@@ -125,13 +136,13 @@ where
         after: Option<&LogIdOf<C>>,
     ) -> Outcome<LeaderIdOf<C>> {
         let lost = self.raft.id_of(lost)?;
-        let terms = self.raft.fork_terms(term);
-        let mut leaders = terms.map(|term| LeaderIdOf::<C>::new(term, lost.clone()));
-        let is_later = |leader: &LeaderIdOf<C>| {
-            after.is_none_or(|it| LogIdOf::<C>::new(leader.to_committed(), 0) > *it)
-        };
-        let too_far = "an outvoted replica is too many terms ahead; name its node as lost too";
-        Ok(leaders.find(is_later).ok_or(too_far)?)
+        for term in self.raft.fork_terms(term) {
+            let leader = LeaderIdOf::<C>::new(term, lost.clone());
+            if after.is_none_or(|after| LogIdOf::<C>::new(leader.to_committed(), 0) > *after) {
+                return Ok(leader);
+            }
+        }
+        Err("an outvoted replica is too many terms ahead; name its node as lost too".into())
     }
 
     /// Stores the snapshot that `reader` is about to return.
@@ -154,23 +165,30 @@ where
         last: Option<LogIdOf<C>>,
         entries: Vec<C::Entry>,
     ) -> Outcome {
-        let end = entries
-            .last()
-            .map(|it| it.log_id())
-            .or_else(|| last.clone());
-        let response = self.raft.append_entries(AppendEntriesRequest {
+        let end = match entries.last() {
+            Some(entry) => Some(entry.log_id()),
+            None => last.clone(),
+        };
+        let request = AppendEntriesRequest {
             vote: VoteOf::<C>::from_leader_id(leader.clone(), true),
             prev_log_id: last.clone(),
             entries,
             leader_commit: end.clone(),
-        });
-        let response = response.await.map_err(|error| error.to_string())?;
+        };
+        let response = self
+            .raft
+            .append_entries(request)
+            .await
+            .map_err(|error| error.to_string())?;
         if outcome_of::<C>(response, last, end.clone()).is_err() {
             return Err("its vote has changed in the meantime".into());
         }
+
         // The next takeover must find the new position.
-        let mut metrics = self.raft.data_metrics();
-        metrics.wait_until(|it| it.last_log >= end).await?;
+        let mut changes = self.raft.data_metrics();
+        changes
+            .wait_until(|metrics| metrics.last_log >= end)
+            .await?;
         Ok(())
     }
 
@@ -183,8 +201,11 @@ where
         let index = last.index();
         self.commit(leader, last, Vec::new()).await?;
         snapshot::build(&self.raft, index).await?;
-        let built = self.raft.get_snapshot().await;
-        let built = built.map_err(|error| error.to_string())?;
+        let built = self
+            .raft
+            .get_snapshot()
+            .await
+            .map_err(|error| error.to_string())?;
         Ok(built.ok_or("it has neither a log nor a backup")?)
     }
 
@@ -194,33 +215,51 @@ where
         &self,
         takeover: Takeover<'_>,
     ) -> Outcome<(LeaderIdOf<C>, Option<LogIdOf<C>>)> {
-        let (raft, last) = (&*self.raft, self.last_log_id());
+        let raft = &*self.raft;
+        let last = self.last_log_id();
         let inspected = decode::<RaftHead<C>>(takeover.position)?;
         if last != inspected.last {
             return Err("its log has changed in the meantime".into());
         }
+
         let NewestLogs { usable, outvoted } = &takeover.newest;
-        let usable = usable.as_deref().map_or(Ok(None), last_in::<C>)?;
-        let outvoted = outvoted.as_deref().map_or(Ok(None), last_in::<C>)?;
-        let is_wrong = outvoted.is_some() && raft.participant.is_wrong();
-        let backup = match takeover.backup {
-            Some((head, reader)) => Some((decode::<RaftHead<C>>(&head.raft)?, head, reader)),
-            None => None,
+        let last_usable = last_in::<C>(usable.as_deref())?;
+        let last_outvoted = last_in::<C>(outvoted.as_deref())?;
+        let is_wrong = last_outvoted.is_some() && raft.participant.is_wrong();
+
+        let mut backup = None;
+        if let Some((head, reader)) = takeover.backup {
+            let state = decode::<RaftHead<C>>(&head.raft)?;
+            if is_wrong || state.history().compare(&inspected.history()) == Recency::Newer {
+                backup = Some(Backup {
+                    state,
+                    head,
+                    reader,
+                });
+            }
+        }
+        let replaces_wrong_state = is_wrong && backup.is_some();
+
+        let (last_kept, term) = match &backup {
+            Some(backup) => (backup.state.snapshot.clone(), backup.state.term),
+            None => (last.clone(), C::Term::default()),
         };
-        let backup = backup.filter(|(state, ..)| {
-            is_wrong || state.history().compare(&inspected.history()) == Recency::Newer
-        });
-        let kept = backup.as_ref().map_or(&last, |it| &it.0.snapshot).clone();
-        if kept < usable {
+        if last_kept < last_usable {
             return Err(BackupChanged.into());
         }
-        let given_up =
-            outvoted.filter(|it| is_wrong && backup.is_some() || Some(it) > kept.as_ref());
-        let term = backup.as_ref().map(|it| it.0.term).unwrap_or_default();
+        let given_up = if replaces_wrong_state || last_outvoted > last_kept {
+            last_outvoted
+        } else {
+            None
+        };
         let leader = self.next_leader(takeover.lost, term, given_up.as_ref())?;
-        let is_replaced = backup.is_some();
+
         let mut snapshot = match backup {
-            Some((state, head, reader)) => Snapshot {
+            Some(Backup {
+                state,
+                head,
+                reader,
+            }) => Snapshot {
                 meta: SnapshotMetaOf::<C> {
                     last_log_id: state.snapshot,
                     last_membership: state.membership,
@@ -231,28 +270,34 @@ where
             None => return Ok((leader, last)),
         };
         if given_up.is_some() {
-            let indexes = [given_up, kept, last].map(|it| it.next_index());
-            let index = indexes.into_iter().max().unwrap_or_default();
+            let index = given_up
+                .next_index()
+                .max(last_kept.next_index())
+                .max(last.next_index());
             snapshot.meta.last_log_id = Some(LogIdOf::<C>::new(leader.to_committed(), index));
         }
+
         let end = snapshot.meta.last_log_id.clone();
         let vote = VoteOf::<C>::from_leader_id(leader.clone(), true);
         raft.install_full_snapshot(vote, snapshot).await?;
-        if is_wrong && is_replaced {
+
+        if replaces_wrong_state {
             // This fails if openraft has ignored the snapshot because of a higher vote.
             self.commit(&leader, end.clone(), Vec::new()).await?;
-            let (me, timeout) = (raft.origin.me(), raft.origin.config.ask_timeout);
+            let me = raft.origin.me();
             let members = [me].into();
-            let trusted = raft
-                .participant
-                .trust(&members, me, Instant::now() + timeout);
-            trusted.await.map_err(|error| format!("{error:?}"))?;
+            let deadline = Instant::now() + raft.origin.config.ask_timeout;
+            raft.participant
+                .trust(&members, me, deadline)
+                .await
+                .map_err(|error| format!("{error:?}"))?;
         }
         Ok((leader, end))
     }
 
     async fn force(&self, takeover: Takeover<'_>) -> Outcome {
-        let (raft, me) = (&*self.raft, takeover.me);
+        let raft = &*self.raft;
+        let me = takeover.me;
         let (leader, last) = self.prepare(takeover).await?;
         let id = LogIdOf::<C>::new(leader.to_committed(), last.next_index());
         let alone = BTreeMap::from([(raft.node_id().clone(), C::Node::of(me))]);
@@ -276,9 +321,10 @@ where
     fn inspect(&self) -> BoxFuture<'_, Outcome<ReplicaState>> {
         async {
             let raft = &*self.raft;
-            let committed = raft.with_raft_state(|state| state.local_committed().cloned());
             let mut head = RaftHead::<C>::new(C::Term::default(), Default::default());
-            head.committed = committed.await?;
+            head.committed = raft
+                .with_raft_state(|state| state.local_committed().cloned())
+                .await?;
             head.last = self.last_log_id();
             Ok(ReplicaState {
                 position: encode(&head)?,

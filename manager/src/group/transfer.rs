@@ -29,8 +29,11 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> Transfer<'a, C, SM> {
         let from = self.raft.origin.me();
         if from == to {
             LeaderState::of(self.raft)?;
-            let took = Duration::ZERO;
-            return Ok(Transferred { from, to, took });
+            return Ok(Transferred {
+                from,
+                to,
+                took: Duration::ZERO,
+            });
         }
         self.wait_for_target(|view| view.may_lead(to)).await?;
         Ok(self.execute(to).await?)
@@ -59,21 +62,26 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> Transfer<'a, C, SM> {
                 Ok(chosen) => return Ok(chosen),
                 Err(refusal) => refusal,
             };
+
             let may_catch_up = match refusal {
                 GroupRefusal::Lagging { node, .. } => reaches(&self.raft.origin.handle, node),
                 _ => false,
             };
-            if !may_catch_up || !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(()))) {
+            if !may_catch_up {
                 return Err(refusal.into());
             }
+            let Ok(Ok(())) = timeout_at(until, changes.changed()).await else {
+                return Err(refusal.into());
+            };
         }
     }
 
     /// Starts a leadership transfer and waits until this node learns of another leader.
     pub(super) async fn execute(&self, to: u64) -> Result<Transferred, GroupRefusal> {
-        let (from, started) = (self.raft.origin.me(), Instant::now());
+        let from = self.raft.origin.me();
+        let started = Instant::now();
         let until = respond_by(self.deadline);
-        let not = |leader| GroupRefusal::NotTransferred {
+        let not_transferred = |leader| GroupRefusal::NotTransferred {
             to,
             leader,
             waited: started.elapsed(),
@@ -81,31 +89,36 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> Transfer<'a, C, SM> {
         let Ok(target) = self.raft.id_of(to) else {
             return Err(GroupRefusal::NotVoter { node: to });
         };
+
         let vote = self.raft.server_now.borrow_watched().vote.clone();
         if self.raft.trigger().transfer_leader(target).await.is_err() {
-            return Err(not(None));
+            return Err(not_transferred(None));
         }
         self.raft.timers.record_transfer();
-        let mut metrics = self.raft.server_metrics();
-        let outcome = async {
+
+        let mut changes = self.raft.server_metrics();
+        let new_leader = async {
             loop {
                 // If the target does not take over, this node may be elected again.
                 let has_new_vote = self.raft.server_now.borrow_watched().vote != vote;
-                let leader = self.raft.named_leader();
-                let leader = leader.filter(|&leader| leader != from || has_new_vote);
-                if leader.is_some() || metrics.changed().await.is_err() {
-                    return leader;
+                if let Some(leader) = self.raft.named_leader()
+                    && (leader != from || has_new_vote)
+                {
+                    return Some(leader);
+                }
+                if changes.changed().await.is_err() {
+                    return None;
                 }
             }
         };
-        match timeout_at(until, outcome).await {
+        match timeout_at(until, new_leader).await {
             Ok(Some(leader)) if leader == to => Ok(Transferred {
                 from,
                 to,
                 took: started.elapsed(),
             }),
-            Ok(leader) => Err(not(leader)),
-            Err(_) => Err(not(self.raft.named_leader())),
+            Ok(leader) => Err(not_transferred(leader)),
+            Err(_) => Err(not_transferred(self.raft.named_leader())),
         }
     }
 }

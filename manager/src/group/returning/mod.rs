@@ -63,7 +63,7 @@ pub(crate) struct Restrictions<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Restrictions<C> {
     /// Returns whether the node may start an election.
     pub(crate) fn campaigns(&self) -> bool {
-        self.each().all(Returned::campaigns)
+        self.in_effect().all(Returned::campaigns)
     }
 
     /// Makes the node an ordinary member, because a repair has declared its log to be the group's.
@@ -77,13 +77,18 @@ impl<C: RaftTypeConfig> Restrictions<C> {
 
     /// Returns the restrictions that apply now. An operator's permission covers all entries that the
     /// node has lost, including those that it deleted when it left the group.
-    fn each(&self) -> impl Iterator<Item = &Returned<C>> {
-        let is_permitted = || {
-            let standing = self.restore.as_ref().map(Returned::standing);
-            matches!(standing, Some(Standing::Permitted(_)))
+    fn in_effect(&self) -> impl Iterator<Item = &Returned<C>> {
+        let rejoin = match &self.rejoin {
+            Some(rejoin) if !self.is_permitted() => Some(rejoin),
+            _ => None,
         };
-        let rejoin = self.rejoin.as_ref().filter(|_| !is_permitted());
         rejoin.into_iter().chain(&self.restore)
+    }
+
+    /// Returns whether an operator has let the restored replica take part in an election.
+    fn is_permitted(&self) -> bool {
+        let standing = self.restore.as_ref().map(Returned::standing);
+        matches!(standing, Some(Standing::Permitted(_)))
     }
 }
 
@@ -117,8 +122,9 @@ impl<C: RaftTypeConfig> Returned<C> {
         if left == Left::Never {
             return Ok(None);
         }
+
         let last = log.get_log_state().await?.last_log_id;
-        let (kept, may_be_new) = match left {
+        let (stored, may_be_new) = match left {
             Left::Noted(floor) => (floor, false),
             Left::Never | Left::Perhaps => {
                 let vote = log.get_log_reader().await.read_vote().await?;
@@ -128,15 +134,16 @@ impl<C: RaftTypeConfig> Returned<C> {
                 (String::new(), !taken_over)
             }
         };
-        let floor = if kept.is_empty() {
+
+        let floor = if stored.is_empty() {
             None
         } else {
-            let point = parsed::<C>(&kept).ok_or_else(|| {
+            let point = parse_point::<C>(&stored).ok_or_else(|| {
                 io::Error::other(format!(
-                    "the stored rejoin point of the group is corrupt: {kept}"
+                    "the stored rejoin point of the group is corrupt: {stored}"
                 ))
             })?;
-            Some(floor(&point))
+            Some(floor_at(&point))
         };
         Ok(Some(Self {
             standing: Mutex::new(Standing::at_start(Some(floor), last.as_ref())),
@@ -204,15 +211,14 @@ impl<C: RaftTypeConfig> Returned<C> {
     /// Sets the log position that this node must catch up to before it may start elections. The
     /// group's leader provides `point`. Store it on disk before you call this.
     pub(crate) fn told(&self, point: &ReadLogId<C>) {
-        *lock(&self.standing) = Standing::Below(floor(point));
+        *lock(&self.standing) = Standing::Below(floor_at(point));
     }
 
     /// Records that the log is durable up to `last`, and returns whether the node is now an
     /// unrestricted member.
     pub(crate) fn has(&self, last: Option<&LogIdOf<C>>) -> bool {
         let mut standing = lock(&self.standing);
-        let now = standing.clone().at(last);
-        *standing = now;
+        *standing = standing.clone().at(last);
         *standing == Standing::Whole
     }
 
@@ -234,6 +240,7 @@ impl<C: RaftTypeConfig> Returned<C> {
         if phase == RestorePhase::Normal {
             return Standing::Whole;
         }
+
         let standing = lock(&self.standing);
         let is_suspended = matches!(*standing, Standing::Permitted(_))
             && (phase != RestorePhase::Forced
@@ -246,46 +253,57 @@ impl<C: RaftTypeConfig> Returned<C> {
     }
 }
 
-fn floor<C: RaftTypeConfig>(point: &ReadLogId<C>) -> Floor<CommittedLeaderIdOf<C>, LogIdOf<C>> {
+fn floor_at<C: RaftTypeConfig>(point: &ReadLogId<C>) -> Floor<CommittedLeaderIdOf<C>, LogIdOf<C>> {
     Floor {
         leader: point.committed_leader_id().clone(),
         entry: point.log_id().clone(),
     }
 }
 
-fn parsed<C: RaftTypeConfig>(text: &str) -> Option<ReadLogId<C>> {
-    let digits = text.as_bytes().chunks(2);
-    let bytes = digits.map(|two| u8::from_str_radix(std::str::from_utf8(two).ok()?, 16).ok());
-    RaftCodec::decode(&bytes.collect::<Option<Vec<_>>>()?).ok()
+/// Decodes the result of [`Returned::note`].
+fn parse_point<C: RaftTypeConfig>(text: &str) -> Option<ReadLogId<C>> {
+    let mut bytes = Vec::new();
+    for digits in text.as_bytes().chunks(2) {
+        let digits = std::str::from_utf8(digits).ok()?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+    }
+    RaftCodec::decode(&bytes).ok()
 }
 
-/// Returns an `UnknownGroup` refusal with the message `text` if `allowed` is `false`.
+/// Returns an `UnknownGroup` refusal with the message `text`.
 ///
 /// A peer with an outdated membership then treats this node as having left the group. That is
 /// accurate, because the member that the peer knew did leave.
-fn refused(allowed: bool, text: &str) -> Result<(), Refusal> {
-    let refusal = || Refusal::new(RefusalCode::UnknownGroup, text);
-    allowed.then_some(()).ok_or_else(refusal)
+fn refusal(text: &str) -> Refusal {
+    Refusal::new(RefusalCode::UnknownGroup, text)
 }
 
 impl<C: RaftTypeConfig> RaftGuard<C> for Restrictions<C> {
     fn leader(&self, vote: &VoteOf<C>) -> Result<(), Refusal> {
         let leader = vote.leader_id().to_committed();
-        let follows = self.each().all(|it| it.standing().follows(&leader));
-        refused(
-            follows,
-            "the node left the group or lost data, and that leader may be outdated",
-        )
+        let follows = self
+            .in_effect()
+            .all(|returned| returned.standing().follows(&leader));
+        if !follows {
+            return Err(refusal(
+                "the node left the group or lost data, and that leader may be outdated",
+            ));
+        }
+        Ok(())
     }
 
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal> {
         if let Some(rejoin) = &self.rejoin {
             rejoin.meet_candidate(last_log_id);
         }
-        let votes = self.each().all(|it| it.standing().votes_for(last_log_id));
-        refused(
-            votes,
-            "the node left the group or lost data, and the candidate's log may be outdated",
-        )
+        let votes = self
+            .in_effect()
+            .all(|returned| returned.standing().votes_for(last_log_id));
+        if !votes {
+            return Err(refusal(
+                "the node left the group or lost data, and the candidate's log may be outdated",
+            ));
+        }
+        Ok(())
     }
 }

@@ -52,7 +52,8 @@ impl Restore {
         unfinished: Option<BTreeSet<u64>>,
     ) -> Self {
         // A node that is still behind may have been restored again, so it starts over.
-        let resumed = unfinished.filter(|_| *state.borrow() == RestoreState::Undetected);
+        let is_undetected = *state.borrow() == RestoreState::Undetected;
+        let resumed = if is_undetected { unfinished } else { None };
         Self {
             state,
             caught_up: Mutex::default(),

@@ -3,12 +3,11 @@
 
 mod task;
 
-use std::mem::replace;
+use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
@@ -32,10 +31,11 @@ impl Timers {
     /// Creates the timing state. With `probes`, the timing is adaptive, and openraft's own timers
     /// are switched off in `settings`.
     pub(super) fn new(group: GroupId, probes: Option<Arc<Probes>>, settings: &mut Config) -> Self {
-        Self(probes.map(|probes| {
-            let fixed = replace(settings, without_timers(settings));
-            Arc::new(AdaptiveTimers::new(group, probes, fixed))
-        }))
+        let Some(probes) = probes else {
+            return Self(None);
+        };
+        let fixed = mem::replace(settings, without_timers(settings));
+        Self(Some(Arc::new(AdaptiveTimers::new(group, probes, fixed))))
     }
 
     /// Returns the state of adaptive timing, or `None` with fixed timing.
@@ -65,8 +65,8 @@ impl Timers {
 
     /// Returns whether this node leads the group and has stopped its heartbeats.
     pub(super) fn is_asleep(&self) -> bool {
-        let timers = self.adaptive();
-        timers.is_some_and(|timers| lock(&timers.awake_since).is_none())
+        self.adaptive()
+            .is_some_and(|timers| lock(&timers.awake_since).is_none())
     }
 
     /// Implements [`GroupOperations::until_disturbed`](crate::GroupOperations::until_disturbed).
@@ -78,25 +78,29 @@ impl Timers {
     ) -> Option<BoxFuture<'static, ()>> {
         let timers = self.adaptive()?;
         // Subscribe first, so that a change during the checks is not missed.
-        let (mut metrics, disturbed) = (raft.metrics(), timers.signals.disturbed());
+        let mut metrics = raft.metrics();
+        let disturbed = timers.signals.disturbed();
         drop(metrics.borrow_and_update());
+
         // A follower cannot see that it is behind, but its leader would still send heartbeats.
         let is_quiet = timers.signals.last_heard().elapsed() > timers.silence();
         let is_confirmed = timers.confirmed.load(Ordering::SeqCst);
-        let rests = is_quiet && is_confirmed && is_at_rest();
-        let disturbed = async move {
+        if !(is_quiet && is_confirmed && is_at_rest()) {
+            return None;
+        }
+
+        Some(Box::pin(async move {
             tokio::select! {
                 _ = metrics.changed() => {}
                 () = disturbed => {}
             }
-        };
-        rests.then(|| disturbed.boxed())
+        }))
     }
 
     /// Returns whether the group uses adaptive timing and has had no proposal or read on this node.
     pub(super) fn is_unused(&self) -> bool {
-        let timers = self.adaptive();
-        timers.is_some_and(|timers| timers.signals.last_request().is_none())
+        self.adaptive()
+            .is_some_and(|timers| timers.signals.last_request().is_none())
     }
 
     /// Records a proposal or a read, which wakes the group.
@@ -124,8 +128,9 @@ impl Timers {
     /// Refuses a write that this leader could not commit. With fixed timing, openraft does so when
     /// its lease has expired.
     pub(super) fn check_quorum(&self) -> Result<(), MemberError> {
-        let Some(timers) = self.adaptive().filter(|timers| timers.is_resigned()) else {
-            return Ok(());
+        let timers = match self.adaptive() {
+            Some(timers) if timers.is_resigned() => timers,
+            _ => return Ok(()),
         };
         let text = match *lock(&timers.transferring_since) {
             Some(_) => "it has begun to transfer leadership, but no other node has taken over yet",

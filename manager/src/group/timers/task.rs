@@ -26,9 +26,23 @@ use crate::observation::timing::{
 };
 use crate::shard_hash;
 
-/// The last log index, the last applied index, the time of the last request, and the number of
-/// changes in peers.
-type Activity = (Option<u64>, Option<u64>, Option<Instant>, u64);
+/// The values that change whenever a group is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Activity {
+    last_log_index: Option<u64>,
+    applied_index: Option<u64>,
+    last_request: Option<Instant>,
+    /// The number of changes in peers.
+    peer_changes: u64,
+}
+
+/// This node's vote and state. The task starts afresh whenever they change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Seen {
+    /// The hash of the vote.
+    vote: u64,
+    state: ServerState,
+}
 
 /// Runs a group's timers until its Raft stops. This does not keep the Raft alive.
 pub(in crate::group) async fn run<C, SM>(raft: Weak<LocalRaft<C, SM>>, timers: Arc<AdaptiveTimers>)
@@ -36,13 +50,12 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    let receivers = raft
-        .upgrade()
-        .map(|it| (it.role_changes.clone(), it.metrics()));
-    let Some((mut role_changes, mut all_changes)) = receivers else {
-        return;
+    let (mut role_changes, mut all_changes) = match raft.upgrade() {
+        Some(raft) => (raft.role_changes.clone(), raft.metrics()),
+        None => return,
     };
-    let (signals, mut task) = (&timers.signals, Task::new(Arc::clone(&timers)));
+    let signals = &timers.signals;
+    let mut task = Task::new(Arc::clone(&timers));
     while let Some(raft) = raft.upgrade() {
         let requested = signals.last_request();
         let next = task.step(&raft);
@@ -51,10 +64,12 @@ where
             drop(timeout(HEARTBEAT_INTERVAL, Box::pin(trigger(&raft, action))).await);
         }
         drop(raft);
+
         signals.wake_on_request(next.wakes_on_use);
         if next.wakes_on_use && signals.last_request() != requested {
             continue;
         }
+
         let due = async {
             match next.at {
                 Some(at) => sleep_until(at).await,
@@ -95,8 +110,8 @@ struct Task {
     /// Keeps the group's other members probed.
     probes: BTreeMap<u64, Arc<PeerProbe>>,
     announced: Role,
-    /// The hash of this node's vote, and its state, at the previous step.
-    seen: Option<(u64, ServerState)>,
+    /// The vote and the state at the previous step.
+    seen: Option<Seen>,
     leading: Option<Leading<Activity>>,
     /// The number of changes in peers when this leader fell asleep, for as long as it sleeps.
     asleep_after: Option<u64>,
@@ -126,39 +141,55 @@ impl Task {
         SM: RaftStateMachine<C>,
     {
         let server = raft.server_now.borrow_watched().clone();
-        let (now, vote) = (Instant::now(), hash::<C>(&server.vote));
+        let now = Instant::now();
+        let vote = hash::<C>(&server.vote);
         let leader = raft.leader_in(server.current_leader.as_ref(), server.state);
         let membership = raft.standard.get(server.membership_config.membership());
         let members = membership.nodes().map(|(id, _)| raft.ids.number(id));
-        self.probe(members.chain(leader).filter(|&it| it != raft.origin.me()));
+        self.probe(
+            members
+                .chain(leader)
+                .filter(|&node| node != raft.origin.me()),
+        );
         let voters = raft.voter_sets(server.membership_config.membership());
-        let seen = self.seen.replace((vote, server.state));
-        let is_new = seen != Some((vote, server.state));
+
+        let current = Seen {
+            vote,
+            state: server.state,
+        };
+        let previous = self.seen.replace(current);
+        let is_new = previous != Some(current);
         if is_new {
-            (self.leading, self.asleep_after) = (None, None);
+            self.leading = None;
+            self.asleep_after = None;
             *lock(&self.timers.transferring_since) = None;
         }
+
         let (next, role) = if server.state == ServerState::Leader {
             self.end_election(now);
-            let (next, serves) = self.lead(raft, now, voters);
-            match serves {
-                true => (next, Role::Leader { vote }),
-                false => (next, Role::Resigned { vote }),
-            }
+            let (next, can_commit) = self.lead(raft, now, voters);
+            let role = if can_commit {
+                Role::Leader { vote }
+            } else {
+                Role::Resigned { vote }
+            };
+            (next, role)
         } else {
-            let tenure = leader.map_or(Tenure::Over, |it| self.timers.tenure(it, vote));
+            let tenure = leader.map_or(Tenure::Over, |leader| self.timers.tenure(leader, vote));
             let is_confirmed = tenure == Tenure::Confirmed;
             self.timers.confirmed.store(is_confirmed, Ordering::SeqCst);
             if tenure.holds_at(now) {
                 self.end_election(now);
             }
+
             // A slow leader is replaced only if a majority agrees, because a pre-vote comes first.
-            let is_slow = leader.is_some_and(|it| self.timers.is_slow(it));
+            let is_slow = leader.is_some_and(|leader| self.timers.is_slow(leader));
             let tenure = if is_slow { Tenure::Over } else { tenure };
             let facts = self.surroundings(raft, &voters, leader, tenure);
+
             // Give a running election time to finish. Without other voters, only this node runs any.
             if is_new && leader.is_none() && is_contested(&server, &voters) {
-                let is_new_vote = seen.is_some_and(|(seen, _)| seen != vote);
+                let is_new_vote = previous.is_some_and(|previous| previous.vote != vote);
                 let has_voted = is_new_vote && !server.vote.is_committed();
                 self.following.defer(now, has_voted);
                 if has_voted {
@@ -186,8 +217,9 @@ impl Task {
         let nodes: BTreeSet<_> = nodes.collect();
         self.probes.retain(|node, _| nodes.contains(node));
         for node in nodes.into_iter().flat_map(NodeId::new) {
-            let probe = self.probes.entry(node.get());
-            probe.or_insert_with(|| self.timers.probes.watch(node));
+            self.probes
+                .entry(node.get())
+                .or_insert_with(|| self.timers.probes.watch(node));
         }
     }
 
@@ -195,15 +227,20 @@ impl Task {
     fn announce(&mut self, role: Role, is_idle: bool, now: Instant) {
         let timers = &self.timers;
         let is_resigned = matches!(role, Role::Resigned { .. });
-        if timers.resigned.swap(is_resigned, Ordering::Relaxed) != is_resigned {
+        let was_resigned = timers.resigned.swap(is_resigned, Ordering::Relaxed);
+        if is_resigned != was_resigned {
             timers.resignation.notify_waiters();
         }
+
         let mut awake_since = lock(&timers.awake_since);
-        *awake_since = match role {
-            Role::Leader { .. } if is_idle => None,
-            _ => awake_since.or(Some(now)),
-        };
-        if std::mem::replace(&mut self.announced, role) != role {
+        if is_idle && matches!(role, Role::Leader { .. }) {
+            *awake_since = None;
+        } else if awake_since.is_none() {
+            *awake_since = Some(now);
+        }
+
+        if self.announced != role {
+            self.announced = role;
             timers.probes.announce(timers.group, &timers.signals, role);
         }
         timers.signals.disturb();
@@ -220,8 +257,10 @@ impl Task {
         C: RaftTypeConfig,
         SM: RaftStateMachine<C>,
     {
-        let (timers, metrics) = (&self.timers, raft.now.borrow_watched());
-        let (last, applied) = (metrics.last_log_index, metrics.last_applied.index());
+        let timers = &self.timers;
+        let metrics = raft.now.borrow_watched();
+        let last_log_index = metrics.last_log_index;
+        let applied_index = metrics.last_applied.index();
         let members = raft.standard.get(metrics.membership_config.membership());
         let others = members.nodes().filter(|(id, _)| **id != metrics.id);
         let followers = others.map(|(id, _)| {
@@ -230,13 +269,18 @@ impl Task {
                 node,
                 view: timers.probes.view(node, timers.group),
                 since_acked: since_acked(&metrics, id),
-                caught_up: matched(&metrics, id) == last,
+                caught_up: matched(&metrics, id) == last_log_index,
             }
         });
-        let (signals, peer_changes) = (&timers.signals, timers.signals.peer_changes());
+        let peer_changes = timers.signals.peer_changes();
         let group = Replication {
-            activity: (last, applied, signals.last_request(), peer_changes),
-            all_applied: applied == last,
+            activity: Activity {
+                last_log_index,
+                applied_index,
+                last_request: timers.signals.last_request(),
+                peer_changes,
+            },
+            all_applied: applied_index == last_log_index,
             transferring_for: lock(&timers.transferring_since).map(|since| since.elapsed()),
             last_election: self.elections.last(),
             me: raft.origin.me(),
@@ -244,21 +288,29 @@ impl Task {
             followers: followers.collect(),
         };
         drop(metrics);
-        let is_confirmed = group.followers.iter().all(|it| it.view.is_present());
+
+        let is_confirmed = group
+            .followers
+            .iter()
+            .all(|follower| follower.view.is_present());
         timers.confirmed.store(is_confirmed, Ordering::SeqCst);
+
         let fixed_interval = Duration::from_millis(timers.fixed.heartbeat_interval);
-        let start = || Leading::new(now, fixed_interval);
-        let leading = self.leading.get_or_insert_with(start);
+        let leading = self
+            .leading
+            .get_or_insert_with(|| Leading::new(now, fixed_interval));
         if self.asleep_after == Some(peer_changes) {
             leading.wake_for_request(now, timers.probes.started());
         }
         let plan = leading.step(now, &group);
-        self.asleep_after = plan.next.is_none().then_some(peer_changes);
+        let is_asleep = plan.next.is_none();
+        self.asleep_after = is_asleep.then_some(peer_changes);
         self.following = Following::default();
+
         let next = Next {
             action: plan.heartbeat.then_some(Action::Heartbeat),
             at: plan.next,
-            wakes_on_use: plan.next.is_none(),
+            wakes_on_use: is_asleep,
         };
         (next, plan.serves)
     }
@@ -274,54 +326,73 @@ impl Task {
         C: RaftTypeConfig,
         SM: RaftStateMachine<C>,
     {
-        let (timers, me) = (&self.timers, raft.origin.me());
-        let all: BTreeSet<_> = voters.iter().flatten().copied().collect();
-        let views = all.iter().filter(|&&node| node != me);
-        let views = views.map(|&node| (node, timers.probes.view(node, timers.group)));
-        let present: BTreeMap<_, _> = views.filter(|(_, view)| view.is_present()).collect();
+        let timers = &self.timers;
+        let me = raft.origin.me();
+        let all_voters: BTreeSet<_> = voters.iter().flatten().copied().collect();
+        let present: BTreeMap<_, _> = all_voters
+            .iter()
+            .filter(|&&node| node != me)
+            .map(|&node| (node, timers.probes.view(node, timers.group)))
+            .filter(|(_, view)| view.is_present())
+            .collect();
+
         // The order differs between groups, so that a failed node's groups go to different nodes.
-        let order =
-            |node: u64| shard_hash(&[timers.group.get(), node].map(u64::to_le_bytes).concat());
-        let rivals = present
-            .keys()
-            .filter(|&&node| Some(node) != leader && !timers.is_slow(node));
+        let order = |node: u64| {
+            let bytes = [timers.group.get().to_le_bytes(), node.to_le_bytes()];
+            shard_hash(bytes.as_flattened())
+        };
         // An outvoted replica could only pass on its log and step down again, so it comes last.
         let is_outvoted = raft.origin.is_outvoted();
-        let rank = rivals
+        let rivals_ahead = present
+            .keys()
+            .filter(|&&node| Some(node) != leader && !timers.is_slow(node))
             .filter(|&&node| is_outvoted || order(node) < order(me))
             .count();
-        let used = timers
+        let last_used = timers
             .signals
             .last_request()
             .max(timers.signals.last_message());
+
         // A voter that is being removed may be needed until its removal is committed.
-        let committed = &raft.server_now.borrow_watched().committed_membership_config;
-        let is_voter = all.contains(&me) || committed.voter_ids().any(|id| id == *raft.node_id());
+        let server = raft.server_now.borrow_watched();
+        let committed = &server.committed_membership_config;
+        let is_voter =
+            all_voters.contains(&me) || committed.voter_ids().any(|id| id == *raft.node_id());
         let may_campaign = is_voter && timers.fixed.enable_elect && raft.restrictions.campaigns();
+
         let slowest = slowest_of_quorum(voters, me, &present);
         Surroundings {
             tenure,
-            can_win: may_campaign && is_quorum(voters, |it| it == me || present.contains_key(&it)),
-            rank: u32::try_from(rank).unwrap_or(u32::MAX),
-            round_trip: slowest.map_or(Duration::ZERO, |it| it.round_trip),
-            timeout: slowest.map_or_else(|| timers.probes.timeout_min(), |it| it.timeout),
+            can_win: may_campaign
+                && is_quorum(voters, |node| node == me || present.contains_key(&node)),
+            rank: u32::try_from(rivals_ahead).unwrap_or(u32::MAX),
+            round_trip: slowest.map_or(Duration::ZERO, |view| view.round_trip),
+            timeout: slowest.map_or_else(|| timers.probes.timeout_min(), |view| view.timeout),
             last_election: self.elections.last().max(timers.probes.last_election()),
-            urgent: used.is_some_and(|at| at.elapsed() < URGENT_FOR),
+            urgent: last_used.is_some_and(|at| at.elapsed() < URGENT_FOR),
             random: chance::random(),
         }
     }
 
     fn follow(&mut self, now: Instant, facts: Surroundings) -> Next {
         let reserve = || self.timers.probes.reserve_election(now);
-        let (action, at, wakes_on_use) = match self.following.step(now, facts, reserve) {
-            Campaign::Wait(at) => (None, at, false),
-            Campaign::Queue(at) => (None, Some(at), true),
-            Campaign::Start(at) => (Some(Action::Election), Some(at), false),
-        };
-        Next {
-            action,
-            at: at.map(|at| at.min(now + FOLLOWER_TIMER_MAX)),
-            wakes_on_use,
+        let latest = now + FOLLOWER_TIMER_MAX;
+        match self.following.step(now, facts, reserve) {
+            Campaign::Wait(at) => Next {
+                action: None,
+                at: at.map(|at| at.min(latest)),
+                wakes_on_use: false,
+            },
+            Campaign::Queue(at) => Next {
+                action: None,
+                at: Some(at.min(latest)),
+                wakes_on_use: true,
+            },
+            Campaign::Start(at) => Next {
+                action: Some(Action::Election),
+                at: Some(at.min(latest)),
+                wakes_on_use: false,
+            },
         }
     }
 }
@@ -348,13 +419,17 @@ where
     if let Action::Heartbeat = action {
         return raft.trigger().heartbeat().await;
     }
+
     // While the Raft stores a vote, its metrics are outdated and its commands queue up. An election
     // that ran afterwards would interrupt the one that has just begun.
     let vote = raft.server_now.borrow_watched().vote.clone();
-    let current = raft.with_raft_state(|it| it.vote_ref().clone()).await?;
+    let current = raft
+        .with_raft_state(|state| state.vote_ref().clone())
+        .await?;
     if current.leader_id() != vote.leader_id() {
         return Ok(());
     }
+
     let Some(other) = raft.voter_ids().find(|id| id != raft.node_id()) else {
         return raft.trigger().elect(false).await;
     };

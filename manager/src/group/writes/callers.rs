@@ -53,7 +53,8 @@ impl<R> FromIterator<Caller<R>> for Callers<R> {
 impl<R: Send + 'static> Callers<R> {
     /// Returns the number of commands that have no result yet.
     pub(super) fn len(&self) -> u64 {
-        (self.parked.len() + self.waiting.iter().map(|it| it.missing).sum::<usize>()) as u64
+        let waiting: usize = self.waiting.iter().map(|caller| caller.missing).sum();
+        (self.parked.len() + waiting) as u64
     }
 
     /// Records the result of the next command.
@@ -67,14 +68,16 @@ impl<R: Send + 'static> Callers<R> {
 
     /// Fails every remaining command with `error`.
     pub(super) fn fail(mut self, error: &MemberError) {
-        (0..self.len()).for_each(|_| self.respond(Err(error.clone())));
+        for _ in 0..self.len() {
+            self.respond(Err(error.clone()));
+        }
     }
 
     /// Responds to every caller now. Each remaining command gets a channel of its own for its result.
     pub(super) fn park(&mut self, awaited: Awaited) {
         while !self.waiting.is_empty() {
-            let (response, result) = oneshot::channel();
-            let result = result.map(|it| it.unwrap_or_else(|_| Err(abandoned())));
+            let (response, receiver) = oneshot::channel();
+            let result = receiver.map(|received| received.unwrap_or_else(|_| Err(abandoned())));
             self.push(Outcome::Parked(awaited, result.boxed()));
             self.parked.push_back(response);
         }
@@ -86,9 +89,11 @@ impl<R: Send + 'static> Callers<R> {
         };
         caller.outcomes.push(outcome);
         caller.missing -= 1;
-        match caller.missing {
-            0 => drop(caller.response.send(caller.outcomes)),
-            _ => self.waiting.push_front(caller),
+        if caller.missing == 0 {
+            // The caller may have stopped waiting.
+            drop(caller.response.send(caller.outcomes));
+        } else {
+            self.waiting.push_front(caller);
         }
     }
 }

@@ -56,17 +56,22 @@ impl Cycle {
         if self.proposals.is_some_and(|count| count < BUSY_PROPOSALS) {
             return self.started;
         }
+
         let limit = self.started + patience;
-        let Some(ended) = self.ended.map(|ended| ended.min(limit)) else {
+        let Some(ended) = self.ended else {
             return limit;
         };
+        let ended = ended.min(limit);
+
         // The callers that have just been answered are about to propose again. Without a pause,
         // they would miss the next cycle, and each group's batch would be split in two for good.
         let pause = (ended - self.started) / 2;
-        let has_batches = self.groups > 1 && self.proposals > Some(self.groups);
-        match has_batches && pause >= PAUSE_MIN {
-            true => ended + pause,
-            false => ended,
+        let has_batches =
+            self.groups > 1 && self.proposals.is_some_and(|count| count > self.groups);
+        if has_batches && pause >= PAUSE_MIN {
+            ended + pause
+        } else {
+            ended
         }
     }
 }
@@ -124,24 +129,31 @@ impl Cycles {
             batch::collect().await;
             let mut batches = Batches::new();
             member.submit(&mut batches);
-            batches.count().await;
+            run_to_completion(batches).await;
         }));
     }
 
     /// Starts the next cycle when it is due, and runs its batches to completion.
     async fn run_next(self: Arc<Self>) {
-        while let Some(start) = self.next_start().filter(|&at| at > Instant::now()) {
+        while let Some(start) = self.next_start()
+            && start > Instant::now()
+        {
             drop(timeout_at(start, self.changed.notified()).await);
         }
         batch::collect().await;
+
         let (number, members) = self.begin();
         let mut batches = Batches::new();
-        let members = members.iter().filter_map(Weak::upgrade);
-        let proposals = members.map(|member| member.submit(&mut batches)).sum();
+        let mut proposals = 0;
+        for member in members.iter().filter_map(Weak::upgrade) {
+            proposals += member.submit(&mut batches);
+        }
         self.update(number, |cycle| cycle.proposals = Some(proposals));
+
+        // The cycle ends with its first batch.
         batches.next().await;
         self.update(number, |cycle| cycle.ended = Some(Instant::now()));
-        batches.count().await;
+        run_to_completion(batches).await;
     }
 
     fn next_start(&self) -> Option<Instant> {
@@ -166,13 +178,19 @@ impl Cycles {
     /// Changes the cycle `number`, unless a later one has begun.
     fn update(&self, number: u64, change: impl FnOnce(&mut Cycle)) {
         let mut state = lock(&self.state);
-        if let Some(cycle) = state.last.as_mut().filter(|last| last.number == number) {
+        if let Some(cycle) = &mut state.last
+            && cycle.number == number
+        {
             change(cycle);
             if !state.waiting.is_empty() {
                 self.changed.notify_one();
             }
         }
     }
+}
+
+async fn run_to_completion(mut batches: Batches) {
+    while batches.next().await.is_some() {}
 }
 
 #[cfg(test)]

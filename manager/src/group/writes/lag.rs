@@ -54,8 +54,11 @@ where
             uncommitted_at = Instant::now();
         }
         sleep(CHECK_INTERVAL).await;
-        if is_committed || !can_commit {
-            return is_committed.then_some(uncommitted_at);
+        if is_committed {
+            return Some(uncommitted_at);
+        }
+        if !can_commit {
+            return None;
         }
     }
 }
@@ -76,8 +79,9 @@ impl Applied {
         C: RaftTypeConfig,
         SM: RaftStateMachine<C>,
     {
-        let (metrics, seen) = (raft.now.borrow_watched(), self.0.load(Ordering::Relaxed));
-        let end = metrics.last_log_index.map_or(0, |it| it + 1);
+        let metrics = raft.now.borrow_watched();
+        let seen = self.0.load(Ordering::Relaxed);
+        let end = metrics.last_log_index.map_or(0, |index| index + 1);
         end.saturating_sub(metrics.last_applied.next_index().max(seen))
     }
 }
@@ -87,8 +91,15 @@ impl Applied {
 pub(super) struct EntryTime {
     /// The time in microseconds that each entry takes, or 0 for a fast state machine.
     micros: AtomicU64,
-    /// The shortest time left of the proposals that were recently refused, and when that expires.
-    refused: Mutex<Option<(Duration, Instant)>>,
+    refused: Mutex<Option<Refused>>,
+}
+
+/// The memory of the proposals that were recently refused.
+#[derive(Clone, Copy, Debug)]
+struct Refused {
+    /// The shortest time that any of them had left.
+    shortest_left: Duration,
+    expires_at: Instant,
 }
 
 impl EntryTime {
@@ -125,20 +136,26 @@ impl EntryTime {
         if micros == 0 {
             return false;
         }
+
         let entries = entries();
         let needed = Duration::from_micros(micros.saturating_mul(entries)).saturating_mul(2);
         let mut refused = lock(&self.refused);
-        refused.take_if(|it| it.1 <= now);
-        let is_held_back =
-            entries > SHORT_BACKLOG && refused.is_some_and(|(shortest, _)| needed > shortest);
+        if refused.is_some_and(|refused| refused.expires_at <= now) {
+            *refused = None;
+        }
+        let is_held_back = entries > SHORT_BACKLOG
+            && refused.is_some_and(|refused| needed > refused.shortest_left);
         let is_too_long = needed > left || is_held_back;
         if is_too_long {
             let left = left.max(BEHIND_RESERVE);
-            let shortest = refused.map_or(left, |(shortest, _)| shortest.min(left));
+            let shortest_left = refused.map_or(left, |refused| refused.shortest_left.min(left));
             // The oldest proposal of a queue has about the same time left at each attempt, which must keep
             // the memory alive.
-            if left <= shortest * 5 / 4 {
-                *refused = Some((shortest, now + REFUSAL_MEMORY));
+            if left <= shortest_left * 5 / 4 {
+                *refused = Some(Refused {
+                    shortest_left,
+                    expires_at: now + REFUSAL_MEMORY,
+                });
             }
         }
         is_too_long

@@ -22,8 +22,14 @@ pub(super) struct Patience {
     in_flight: usize,
     /// The time that the most recently completed batch took.
     latency: Duration,
-    /// Whether the voters are near, and the time until which that result is used.
-    nearness: Option<(bool, Instant)>,
+    nearness: Option<Nearness>,
+}
+
+/// The result of a check of the voters' round-trip times.
+#[derive(Clone, Copy, Debug)]
+struct Nearness {
+    is_near: bool,
+    expires_at: Instant,
 }
 
 impl Patience {
@@ -37,10 +43,19 @@ impl Patience {
         now: Instant,
         are_voters_near: impl FnOnce() -> bool,
     ) -> Option<Duration> {
-        self.nearness.take_if(|(_, until)| *until <= now);
-        let check = || (are_voters_near(), now + CHECK_INTERVAL);
-        let (is_near, _) = self.nearness.get_or_insert_with(check);
-        is_near.then(|| PATIENCE_MAX.min(2 * self.latency))
+        let nearness = match self.nearness {
+            Some(nearness) if now < nearness.expires_at => nearness,
+            _ => Nearness {
+                is_near: are_voters_near(),
+                expires_at: now + CHECK_INTERVAL,
+            },
+        };
+        self.nearness = Some(nearness);
+
+        if !nearness.is_near {
+            return None;
+        }
+        Some(PATIENCE_MAX.min(2 * self.latency))
     }
 
     /// Records the start of a batch, and returns whether it is expected to complete promptly. It is
@@ -61,7 +76,7 @@ impl Patience {
 /// The current time is checked too, because the minimum does not grow when the network route
 /// becomes longer.
 pub(super) fn is_near(min_rtt: Option<Duration>, rtt: Option<Duration>) -> bool {
-    min_rtt.is_none_or(|min| min <= NEAR) && rtt.is_none_or(|now| now <= PATIENCE_MAX)
+    min_rtt.is_none_or(|min_rtt| min_rtt <= NEAR) && rtt.is_none_or(|rtt| rtt <= PATIENCE_MAX)
 }
 
 #[cfg(test)]

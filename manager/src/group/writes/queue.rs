@@ -1,7 +1,5 @@
 //! The queue of one group's proposals that wait to be submitted.
 
-use std::mem;
-
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -75,9 +73,12 @@ impl<D, R> WriteQueue<D, R> {
             deadline,
             caller,
         });
+
+        let is_first = !self.is_served;
+        self.is_served = true;
         Queued {
             outcomes,
-            is_first: !mem::replace(&mut self.is_served, true),
+            is_first,
             is_full: self.bytes >= BATCH_BYTES,
         }
     }
@@ -85,11 +86,16 @@ impl<D, R> WriteQueue<D, R> {
     /// Removes and returns the next batch. After this returns `None`, the next caller is
     /// [the first](Queued::is_first) again.
     pub(super) fn take(&mut self) -> Option<Batch<D, R>> {
-        let count = that_fit(self.waiting.iter().map(|it| it.bytes), BATCH_BYTES);
+        let count = count_that_fit(
+            self.waiting.iter().map(|waiting| waiting.bytes),
+            BATCH_BYTES,
+        );
         self.is_served = count > 0;
         let taken = &self.waiting[..count];
-        let deadline = taken.iter().map(|it| it.deadline).max()?;
-        let mut commands = Vec::with_capacity(taken.iter().map(|it| it.commands.len()).sum());
+        let deadline = taken.iter().map(|waiting| waiting.deadline).max()?;
+
+        let mut commands =
+            Vec::with_capacity(taken.iter().map(|waiting| waiting.commands.len()).sum());
         let callers = self.waiting.drain(..count).map(|taken| {
             self.bytes -= taken.bytes;
             commands.extend(taken.commands);
@@ -107,14 +113,17 @@ impl<D, R> WriteQueue<D, R> {
 
 /// Returns how many items, counted from the first, fit in `limit` bytes together. Unless `sizes` is
 /// empty, the result is at least one, even if the first item is too large.
-fn that_fit(sizes: impl ExactSizeIterator<Item = usize>, limit: usize) -> usize {
-    let most = sizes.len();
-    let ends = sizes.scan(0_usize, |end, size| {
-        *end = end.saturating_add(size);
-        Some(*end)
-    });
-    let fit = ends.take_while(|&end| end <= limit).count();
-    fit.max(1).min(most)
+fn count_that_fit(sizes: impl Iterator<Item = usize>, limit: usize) -> usize {
+    let mut count = 0;
+    let mut total = 0_usize;
+    for size in sizes {
+        total = total.saturating_add(size);
+        if total > limit && count > 0 {
+            break;
+        }
+        count += 1;
+    }
+    count
 }
 
 #[cfg(test)]
@@ -139,7 +148,7 @@ mod tests {
 
     #[test]
     fn batch_fills_up_to_the_limit_with_at_least_one_item() {
-        let count = |sizes: &[usize]| that_fit(sizes.iter().copied(), 10);
+        let count = |sizes: &[usize]| count_that_fit(sizes.iter().copied(), 10);
         assert_eq!((count(&[5, 5, 1]), count(&[5, 6])), (2, 1));
         assert_eq!((count(&[11, 1]), count(&[])), (1, 0));
     }
