@@ -39,10 +39,10 @@ impl HalfOpen {
     ///
     /// If no TLS configuration can be built from the credentials.
     pub fn new(credentials: &Arc<CredentialStore>) -> Self {
-        let tls = quicraft_certs::client_config(credentials);
-        let tls = tls.unwrap_or_else(|error| panic!("cannot configure TLS: {error}"));
-        let quic = QuicClientConfig::try_from(tls);
-        let quic = quic.unwrap_or_else(|error| panic!("cannot configure QUIC: {error}"));
+        let tls = quicraft_certs::client_config(credentials)
+            .unwrap_or_else(|error| panic!("cannot configure TLS: {error}"));
+        let quic = QuicClientConfig::try_from(tls)
+            .unwrap_or_else(|error| panic!("cannot configure QUIC: {error}"));
         Self {
             endpoint: Endpoint::new(Arc::default(), None, false, None),
             config: quinn::ClientConfig::new(Arc::new(quic)),
@@ -69,10 +69,15 @@ impl HalfOpen {
     /// for a Retry, and `None` for anything else.
     pub fn answer(&mut self, from: SocketAddr, datagram: &[u8]) -> Option<Vec<u8>> {
         if !is_retry(datagram) {
-            self.accepted.extend(accepted_client(datagram));
+            if let Some(client) = accepted_client(datagram) {
+                self.accepted.insert(client);
+            }
             return None;
         }
-        let (now, data, mut unused) = (Instant::now(), BytesMut::from(datagram), Vec::new());
+
+        let now = Instant::now();
+        let data = BytesMut::from(datagram);
+        let mut unused = Vec::new();
         let event = self
             .endpoint
             .handle(now, from, None, None, data, &mut unused)?;
@@ -99,10 +104,10 @@ impl HalfOpen {
 
     fn begin(&mut self, to: SocketAddr) -> (ConnectionHandle, Connection, Vec<u8>) {
         let config = self.config.clone();
-        let begun = self
+        let (handle, mut connection) = self
             .endpoint
-            .connect(Instant::now(), config, to, "half-open.example");
-        let (handle, mut connection) = begun.unwrap_or_else(|error| panic!("cannot dial: {error}"));
+            .connect(Instant::now(), config, to, "half-open.example")
+            .unwrap_or_else(|error| panic!("cannot dial: {error}"));
         let Some(initial) = first_packet(&mut connection) else {
             panic!("the client produced no first packet");
         };
@@ -116,15 +121,20 @@ impl HalfOpen {
 
 fn first_packet(connection: &mut Connection) -> Option<Vec<u8>> {
     let mut packet = Vec::new();
-    let sent = connection.poll_transmit(Instant::now(), 1, &mut packet);
-    sent.map(|_| packet)
+    let transmit = connection.poll_transmit(Instant::now(), 1, &mut packet);
+    transmit.is_some().then_some(packet)
 }
 
 /// Returns the destination connection ID if the datagram begins a server's handshake. Unlike a
 /// refusal, such an Initial packet is padded to 1,200 bytes (RFC 9000, section 14.1).
 fn accepted_client(datagram: &[u8]) -> Option<Vec<u8>> {
     let is_padded_initial = datagram.len() >= 1_200 && datagram[0] & 0xb0 == 0x80;
-    is_padded_initial.then(|| datagram[6..][..usize::from(datagram[5])].to_vec())
+    if !is_padded_initial {
+        return None;
+    }
+    // The ID follows the flags, the version and its own length.
+    let length = usize::from(datagram[5]);
+    Some(datagram[6..6 + length].to_vec())
 }
 
 /// Returns whether the datagram has a long header of type 3 (RFC 9000, section 17.2.5).

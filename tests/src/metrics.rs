@@ -84,7 +84,8 @@ impl Recorded {
     /// Returns all values of a series, given as `name{label=value,...}`.
     pub fn values(&self, series: &str) -> Vec<f64> {
         let all = lock(&self.series);
-        all.get(series).map_or_else(Vec::new, |it| it.values())
+        all.get(series)
+            .map_or_else(Vec::new, |series| series.values())
     }
 
     /// Returns the last value of a series, or 0 if it has none.
@@ -95,8 +96,10 @@ impl Recorded {
     /// Returns the series that have the label, given as `label=value`.
     pub fn with_label(&self, label: &str) -> Vec<String> {
         let all = lock(&self.series);
-        let has_label = |series: &&String| series.split(['{', ',', '}']).any(|it| it == label);
-        all.keys().filter(has_label).cloned().collect()
+        all.keys()
+            .filter(|series| series.split(['{', ',', '}']).any(|part| part == label))
+            .cloned()
+            .collect()
     }
 
     /// Returns the metric name and label names of every recorded series.
@@ -105,12 +108,14 @@ impl Recorded {
     }
 
     fn of(&self, key: &Key) -> Arc<Series> {
-        let labels = || key.labels().map(|label| label.key().to_owned()).collect();
-        let named = (key.name().to_owned(), labels());
-        lock(&self.labels).insert(named);
-        let labels = key.labels();
-        let labels = labels.map(|label| format!("{}={}", label.key(), label.value()));
-        let labels = labels.collect::<Vec<_>>().join(",");
+        let label_names = key.labels().map(|label| label.key().to_owned()).collect();
+        lock(&self.labels).insert((key.name().to_owned(), label_names));
+
+        let labels = key
+            .labels()
+            .map(|label| format!("{}={}", label.key(), label.value()))
+            .collect::<Vec<_>>()
+            .join(",");
         let name = if labels.is_empty() {
             key.name().to_owned()
         } else {

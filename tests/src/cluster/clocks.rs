@@ -40,8 +40,10 @@ impl Clocks {
     /// Returns the clock of `node`.
     pub(super) fn of(&mut self, node: u64) -> WallClock {
         let now = self.reference.now();
-        let clock = self.nodes.entry(node);
-        let (clock, _) = clock.or_insert_with(|| (WallClock::manual(now), 0));
+        let (clock, _) = self
+            .nodes
+            .entry(node)
+            .or_insert_with(|| (WallClock::manual(now), 0));
         clock.clone()
     }
 

@@ -56,9 +56,10 @@ pub(super) struct Issuer {
 
 impl Issuer {
     pub(super) fn new(clock: &WallClock) -> Self {
-        let authority = Authority::from_pem(CERTIFICATE, KEY);
+        let authority = Authority::from_pem(CERTIFICATE, KEY)
+            .unwrap_or_else(|error| panic!("cannot load the CA: {error}"));
         Self {
-            authority: authority.unwrap_or_else(|error| panic!("cannot load the CA: {error}")),
+            authority,
             clock: clock.clone(),
             keys: 0,
             revoked: Vec::new(),
@@ -74,19 +75,19 @@ impl Issuer {
             "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA{:042}\n-----END PRIVATE KEY-----\n",
             self.keys
         );
+
         let now = self.clock.now().as_secs();
         let at = |seconds| Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
         let mut options = IssueOptions::default();
         options.not_before = at(now - BEFORE.as_secs());
         options.not_after = at(now + valid.unwrap_or(LIFE).as_secs());
+
         let identity = NodeIdentity::new(self.authority.cluster().clone(), node_id(node));
         let certificate = NodeRequest::with_key(&identity, &key)
             .and_then(|request| CertificateRequest::from_pem(request.request_pem().as_bytes()))
-            .and_then(|request| self.authority.sign(node_id(node), &request, &options));
-        Issued {
-            certificate: certificate.unwrap_or_else(|error| panic!("node {node}: {error}")),
-            key,
-        }
+            .and_then(|request| self.authority.sign(node_id(node), &request, &options))
+            .unwrap_or_else(|error| panic!("node {node}: {error}"));
+        Issued { certificate, key }
     }
 
     /// Builds a node's credentials from its certificate, the CA and the CRL. Returns `None` if any
@@ -109,8 +110,9 @@ impl Issuer {
         }
         let now = self.clock.now();
         let next = UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()) + LIFE);
-        let crl = self.authority.crl_with(&self.revoked, now, next);
-        crl.unwrap_or_else(|error| panic!("cannot issue a CRL: {error}"))
+        self.authority
+            .crl_with(&self.revoked, now, next)
+            .unwrap_or_else(|error| panic!("cannot issue a CRL: {error}"))
     }
 }
 

@@ -42,7 +42,9 @@ pub struct Backup<A: Application> {
 impl<A: Application> Host<A> {
     /// Returns the addresses that the node binds to.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        [self.bound].into_iter().chain(self.second).collect()
+        let mut addresses = vec![self.bound];
+        addresses.extend(self.second);
+        addresses
     }
 
     /// Copies the data of a stopped node.
@@ -56,12 +58,14 @@ impl<A: Application> Host<A> {
 
     /// Replaces the data of a stopped node with a backup.
     pub fn restore(&mut self, backup: &Backup<A>) {
-        (self.directory, self.disk) = (copied(&backup.directory), A::copy(&backup.disk));
+        self.directory = copied(&backup.directory);
+        self.disk = A::copy(&backup.disk);
     }
 
     /// Erases the data of a stopped node. The node keeps its credentials.
     pub fn wipe(&mut self) {
-        (self.directory, self.disk) = (new_directory(), A::Disk::default());
+        self.directory = new_directory();
+        self.disk = A::Disk::default();
     }
 }
 

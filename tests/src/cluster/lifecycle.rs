@@ -69,7 +69,8 @@ pub struct Cluster<A: Application> {
 impl<A: Application> Cluster<A> {
     /// Creates a cluster with no nodes, on a network that has these conditions on every path.
     pub fn new(seed: u64, conditions: Conditions) -> Self {
-        let (switch, clocks) = (Switch::new(seed), Clocks::new());
+        let switch = Switch::new(seed);
+        let clocks = Clocks::new();
         switch.set_default(conditions);
         Self {
             switch,
@@ -95,8 +96,8 @@ impl<A: Application> Cluster<A> {
     ///
     /// If the node is not running. This also applies to the methods that stop or pause a node.
     pub fn node(&self, id: u64) -> &Node<A> {
-        let node = self.running(id);
-        node.unwrap_or_else(|| panic!("node {id} is not running"))
+        self.running(id)
+            .unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
     /// Returns the running nodes, ordered by ID.
@@ -108,7 +109,11 @@ impl<A: Application> Cluster<A> {
     pub fn agreed(&self, named_by: impl FnMut(&Node<A>) -> Option<u64>) -> Option<u64> {
         let mut named = self.nodes().map(named_by);
         let first = named.next()??;
-        (named.all(|other| other == Some(first)) && self.running(first).is_some()).then_some(first)
+        let is_agreed = named.all(|other| other == Some(first));
+        if !is_agreed || self.running(first).is_none() {
+            return None;
+        }
+        Some(first)
     }
 
     /// Begins a new incarnation of a node. Open the application's storage next, and then call
@@ -119,8 +124,10 @@ impl<A: Application> Cluster<A> {
     /// If the node is already running.
     pub fn new_process(&mut self, id: u64) -> Process {
         assert!(self.running(id).is_none(), "node {id} is already running");
-        let (switch, names) = (self.switch.clone(), self.names.clone());
+        let switch = self.switch.clone();
+        let names = self.names.clone();
         let uses_names = self.uses_names;
+
         let host = self.host(id);
         host.starts += 1;
         *lock(&host.seen) = host.bound;
@@ -146,8 +153,8 @@ impl<A: Application> Cluster<A> {
         A: Application<Manager = RaftManager>,
     {
         let transport = self.transport_of(&process, config);
-        let manager = RaftManager::new(transport.handle(), config.manager.clone());
-        let manager = manager.unwrap_or_else(|error| panic!("node {}: {error}", process.id));
+        let manager = RaftManager::new(transport.handle(), config.manager.clone())
+            .unwrap_or_else(|error| panic!("node {}: {error}", process.id));
         self.attach(process, transport, manager, app)
     }
 
@@ -197,16 +204,19 @@ impl<A: Application> Cluster<A> {
         config: &NodeConfig,
     ) -> Transport {
         let start = || -> Result<_, Box<dyn std::error::Error>> {
-            let incarnation = match config.persisted {
-                true => Incarnation::persisted(directory.path())?,
-                false => Incarnation::unordered(),
+            let incarnation = if config.persisted {
+                Incarnation::persisted(directory.path())?
+            } else {
+                Incarnation::unordered()
             };
+
             let roster = Roster::closed();
             for member in &config.members {
                 let mut entry = RosterEntry::new(node_id(member.node), member.peer_addresses());
                 entry.dial = config.dial;
                 roster.insert(entry)?;
             }
+
             let socket: Arc<dyn quinn::AsyncUdpSocket> = match self.hosts[&id].second {
                 Some(v4) => self.switch.dual_socket(address, v4),
                 None => self.switch.bind(address, config.socket)?,
@@ -227,8 +237,9 @@ impl<A: Application> Cluster<A> {
     /// Removes a running node from the cluster, so that the caller can stop it in its own way.
     pub fn take(&mut self, id: u64) -> Node<A> {
         self.serving.close(id);
-        let node = self.nodes.remove(&id);
-        node.unwrap_or_else(|| panic!("node {id} is not running"))
+        self.nodes
+            .remove(&id)
+            .unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
     /// Kills a node like `kill -9`: it sends and stores nothing more, and peers are not notified.
@@ -249,10 +260,13 @@ impl<A: Application> Cluster<A> {
     fn end_process(&mut self, id: u64, disk: A::Disk) -> (Transport, Process) {
         let node = self.take(id);
         let host = self.host(id);
-        (host.directory, host.disk) = (copied(&host.directory), disk);
+        host.directory = copied(&host.directory);
+        host.disk = disk;
         lock(&node.tasks).abort_all();
+
         while self.leftovers.try_join_next().is_some() {}
-        let (app, manager) = (node.app, node.manager);
+        let app = node.app;
+        let manager = node.manager;
         self.leftovers.spawn(async move {
             sleep(LEFTOVER_LIFETIME).await;
             app.shut_down(&manager).await;

@@ -64,8 +64,11 @@ impl Names {
                 Duration::ZERO,
             );
         }
-        let (faults, known) = (lock(&self.faults), lock(&self.known));
-        let found = match faults.frozen.as_ref().unwrap_or(&known).get(address.host()) {
+
+        let faults = lock(&self.faults);
+        let known = lock(&self.known);
+        let records = faults.frozen.as_ref().unwrap_or(&known);
+        let found = match records.get(address.host()) {
             _ if faults.fails => Err(io::Error::other("the name server is not responding")),
             Some(found) => Ok(found.clone()),
             None => Err(io::Error::new(io::ErrorKind::NotFound, "unknown host name")),

@@ -31,14 +31,18 @@ pub fn host_name(node: u64) -> String {
 impl<A: Application> Cluster<A> {
     /// Returns the address that `node` binds to.
     pub fn address(&self, node: u64) -> SocketAddr {
-        let host = self.hosts.get(&node);
-        host.map_or_else(|| address_of(node), |host| host.bound)
+        match self.hosts.get(&node) {
+            Some(host) => host.bound,
+            None => address_of(node),
+        }
     }
 
     /// Returns the address at which the network sees `node`, or last saw it.
     pub fn seen(&self, node: u64) -> SocketAddr {
-        let host = self.hosts.get(&node);
-        host.map_or_else(|| address_of(node), |host| *lock(&host.seen))
+        match self.hosts.get(&node) {
+            Some(host) => *lock(&host.seen),
+            None => address_of(node),
+        }
     }
 
     /// Returns the IP address at which the network sees `node`.
@@ -49,9 +53,10 @@ impl<A: Application> Cluster<A> {
     /// Returns the record of `node`, which contains either its host name or its bound address.
     pub fn record(&self, node: u64) -> NodeRecord {
         let bound = self.address(node);
-        let address = match self.uses_names {
-            true => format!("{}:{}", host_name(node), bound.port()),
-            false => bound.to_string(),
+        let address = if self.uses_names {
+            format!("{}:{}", host_name(node), bound.port())
+        } else {
+            bound.to_string()
         };
         NodeRecord::new(node, [address])
     }
@@ -98,14 +103,19 @@ impl<A: Application> Cluster<A> {
     /// Blocks all traffic between two sets of nodes, which need not have started yet.
     pub fn partition(&self, side: &[u64], other_side: &[u64]) {
         for &a in side {
-            other_side.iter().for_each(|&b| self.cut(a, b));
+            for &b in other_side {
+                self.cut(a, b);
+            }
         }
     }
 
     /// Blocks all traffic between `node` and the other nodes that have been started so far.
     pub fn isolate(&self, node: u64) {
-        let others = self.hosts.keys().filter(|&&other| other != node);
-        others.for_each(|&other| self.cut(node, other));
+        for &other in self.hosts.keys() {
+            if other != node {
+                self.cut(node, other);
+            }
+        }
     }
 
     /// Lets traffic between two nodes pass again.

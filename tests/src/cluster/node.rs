@@ -139,7 +139,8 @@ impl<A: Application> Node<A> {
         body: impl Into<Bytes> + Send,
         limit: Duration,
     ) -> Result<Bytes, CallError> {
-        let (request, peer) = (Request::new(group, method, body.into()), self.peer(to));
+        let request = Request::new(group, method, body.into());
+        let peer = self.peer(to);
         peer.call(lane, request, Instant::now() + limit).await
     }
 
@@ -168,8 +169,8 @@ impl<A: Application> Node<A> {
 
     /// Waits until there is a link to `node`.
     pub async fn link_up(&self, node: u64) {
-        let is_up = |link: &LinkStatus| link.state == LinkState::Up;
-        self.link_until(node, is_up).await;
+        self.link_until(node, |link| link.state == LinkState::Up)
+            .await;
     }
 
     /// Waits until there is no link to `node`.
@@ -179,7 +180,7 @@ impl<A: Application> Node<A> {
 
     /// Waits for the next event of the transport that satisfies `wanted`, and returns it.
     pub async fn event(&self, mut wanted: impl FnMut(&Event) -> bool) -> Event {
-        let pick = |event: &Event| wanted(event).then(|| event.clone());
-        next_event(&mut self.transport.events(), pick).await
+        let mut events = self.transport.events();
+        next_event(&mut events, |event| wanted(event).then(|| event.clone())).await
     }
 }

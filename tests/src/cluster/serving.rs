@@ -54,8 +54,10 @@ impl<A: Application> ServingNodes<A> {
 
     /// Returns the nodes that host `group`, ordered by ID.
     pub fn hosting(&self, group: &GroupName) -> Vec<(A::Replica, ClientAccess<A>)> {
-        let replica = |it: &ClientAccess<A>| Some((it.app.replica(group)?, it.clone()));
-        lock(&self.0).values().filter_map(replica).collect()
+        lock(&self.0)
+            .values()
+            .filter_map(|access| Some((access.app.replica(group)?, access.clone())))
+            .collect()
     }
 
     /// Picks a random node that hosts `group`.

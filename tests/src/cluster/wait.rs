@@ -23,7 +23,8 @@ macro_rules! until {
         $crate::until!($crate::cluster::LIMIT, $condition)
     };
     ($limit:expr, $condition:expr) => {{
-        let (limit, start) = ($limit, ::tokio::time::Instant::now());
+        let limit = $limit;
+        let start = ::tokio::time::Instant::now();
         while !$condition {
             let condition = stringify!($condition);
             assert!(
@@ -45,15 +46,17 @@ pub fn soon() -> Instant {
 pub fn within<T>(future: impl Future<Output = T>) -> impl Future<Output = T> {
     let caller = std::panic::Location::caller();
     async move {
-        let output = timeout(LIMIT, future).await;
-        output.unwrap_or_else(|_| panic!("{caller}: timed out after {LIMIT:?}"))
+        timeout(LIMIT, future)
+            .await
+            .unwrap_or_else(|_| panic!("{caller}: timed out after {LIMIT:?}"))
     }
 }
 
 /// Awaits `future`, and returns its output together with the time that it took.
 pub async fn timed<T>(future: impl Future<Output = T>) -> (T, Duration) {
     let start = Instant::now();
-    (future.await, start.elapsed())
+    let output = future.await;
+    (output, start.elapsed())
 }
 
 /// Waits for the first event for which `pick` returns a value, and returns that value.
@@ -85,11 +88,14 @@ pub async fn next_event<E: Clone + Debug, T>(
 ///
 /// If events were lost.
 pub fn drain<E: Clone>(events: &mut Receiver<E>) -> Vec<E> {
-    let next = || match events.try_recv() {
-        Err(TryRecvError::Lagged(count)) => panic!("{count} events were lost"),
-        received => received.ok(),
-    };
-    std::iter::from_fn(next).collect()
+    let mut drained = Vec::new();
+    loop {
+        match events.try_recv() {
+            Ok(event) => drained.push(event),
+            Err(TryRecvError::Lagged(count)) => panic!("{count} events were lost"),
+            Err(TryRecvError::Empty | TryRecvError::Closed) => return drained,
+        }
+    }
 }
 
 /// Asserts that the detailed text of `value` contains `part`.

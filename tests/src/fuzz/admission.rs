@@ -88,8 +88,8 @@ impl Model {
     }
 
     fn epoch(&self, boot: u128) -> u64 {
-        let place = usize::try_from(boot).unwrap_or_else(|error| panic!("{error}"));
-        self.epochs[place]
+        let index = usize::try_from(boot).unwrap_or_else(|error| panic!("{error}"));
+        self.epochs[index]
     }
 
     /// Simulates the `Hello` of an incoming handshake, or the `Welcome` of an outgoing one.
@@ -129,8 +129,8 @@ impl Model {
         if self.welcomed.is_empty() {
             return;
         }
-        let place = usize::from(input.byte()) % self.welcomed.len();
-        let candidate = self.welcomed.remove(place);
+        let index = usize::from(input.byte()) % self.welcomed.len();
+        let candidate = self.welcomed.remove(index);
         match self.record.judge(&candidate, self.now) {
             Verdict::Admit => self.adopt(&candidate),
             Verdict::Refuse(refusal) if refusal.code == CloseCode::Superseded => {
@@ -141,11 +141,8 @@ impl Model {
             Verdict::Refuse(_) => {}
             // No probe is actually sent, and the new connection has to retry.
             Verdict::Probe { .. } => {
-                assert!(
-                    self.record
-                        .probe_ended(ProbeOutcome::Answered, self.now)
-                        .is_empty()
-                );
+                let closed = self.record.probe_ended(ProbeOutcome::Answered, self.now);
+                assert!(closed.is_empty());
                 self.answered_at = Some(self.now);
             }
         }
@@ -246,8 +243,8 @@ impl Model {
                 self.link = None;
             }
         }
-        let left = asked.iter().any(|asked| self.alive.contains_key(asked));
-        assert!(!left, "an unresponsive connection was kept");
+        let is_any_kept = asked.iter().any(|asked| self.alive.contains_key(asked));
+        assert!(!is_any_kept, "an unresponsive connection was kept");
     }
 
     fn lose(&mut self, input: &mut Input<'_>) {

@@ -16,12 +16,13 @@ const BODY_BYTES_MAX: usize = 512;
 ///
 /// If an invariant is violated.
 pub fn frame_reader(data: &[u8]) -> bool {
-    let Some((cut, stream)) = data.split_first() else {
+    let Some((chunk_bytes, stream)) = data.split_first() else {
         return false;
     };
     let whole = read(stream, stream.len().max(1));
-    let cut = read(stream, usize::from(*cut).max(1));
-    assert_eq!(whole, cut, "chunking must not affect the result");
+    let chunked = read(stream, usize::from(*chunk_bytes).max(1));
+    assert_eq!(whole, chunked, "chunking must not affect the result");
+
     let (frames, end) = whole;
     let mut again = BytesMut::new();
     for frame in &frames {

@@ -35,7 +35,7 @@ pub fn hello(data: &[u8]) -> bool {
     let admitted = admit(&hello.introduction, hello.to, None, versions);
     if admitted {
         assert_eq!(hello.to.get(), ME);
-        let common = Versions::SPOKEN.common(versions.0, versions.1);
+        let common = Versions::SPOKEN.common(hello.version_min, hello.version_max);
         assert!(common.is_some(), "admitted without a common version");
     }
     admitted
@@ -117,6 +117,7 @@ fn admit(
     wanted: Option<NodeId>,
     versions: (u16, u16),
 ) -> bool {
+    let (low, high) = versions;
     let cluster = ClusterName::new(CLUSTER).unwrap_or_else(|error| panic!("{error}"));
     let me = LocalFacts {
         node: id(ME),
@@ -124,7 +125,7 @@ fn admit(
         cluster_uid: 7,
         versions: Versions::SPOKEN,
         codec: CODEC_ID,
-        raft_wire: raft_wire_of(versions.0),
+        raft_wire: raft_wire_of(low),
     };
     let facts = PeerFacts {
         certified: id(PEER),
@@ -137,7 +138,7 @@ fn admit(
     let Ok(screened) = screen(&me, &facts, Standing::Member { pin: None }) else {
         return false;
     };
-    let (low, high) = versions;
+
     assert!((low..=high).contains(&screened.version));
     assert!(Versions::SPOKEN.contains(screened.version));
     assert_eq!(
@@ -146,6 +147,7 @@ fn admit(
     );
     assert_eq!(introduction.cluster.as_str(), CLUSTER);
     assert!(matches!(introduction.cluster_uid, 0 | 7));
+
     let mut record = PeerRecord::new();
     record.observe(introduction.boot, introduction.generation);
     let first = candidate(introduction, 1, introduction.generation);

@@ -42,12 +42,10 @@ pub fn identity(data: &[u8]) -> bool {
         assert_eq!(read.chain().len(), chain.len());
         canonical(read.identity());
     }
-    let verdicts = [PeerRole::Dialer, PeerRole::Acceptor]
-        .map(|role| check(role, leaf, intermediates, &TRUST, now()));
-    for (role, verdict) in [PeerRole::Dialer, PeerRole::Acceptor]
-        .into_iter()
-        .zip(&verdicts)
-    {
+
+    let dialer = check(PeerRole::Dialer, leaf, intermediates, &TRUST, now());
+    let acceptor = check(PeerRole::Acceptor, leaf, intermediates, &TRUST, now());
+    for (role, verdict) in [(PeerRole::Dialer, &dialer), (PeerRole::Acceptor, &acceptor)] {
         let again = recheck(role, &chain, &TRUST, now());
         assert_eq!(
             again.is_ok(),
@@ -61,7 +59,7 @@ pub fn identity(data: &[u8]) -> bool {
             );
         }
     }
-    let [dialer, acceptor] = verdicts;
+
     match (dialer, acceptor) {
         (Ok(dialer), Ok(acceptor)) => {
             assert_eq!(dialer, acceptor);
@@ -112,9 +110,9 @@ fn values(data: &[u8]) -> Vec<&[u8]> {
             [_, 0x81, length, ..] => 3 + usize::from(*length),
             _ => rest.len(),
         };
-        let (value, behind) = rest.split_at(length.min(rest.len()));
+        let (value, after) = rest.split_at(length.min(rest.len()));
         values.push(value);
-        rest = behind;
+        rest = after;
     }
     values
 }

@@ -16,9 +16,11 @@ impl<'a> Input<'a> {
 
     /// Returns the next byte, or 0 once the input is exhausted.
     pub(super) fn byte(&mut self) -> u8 {
-        let (first, rest) = self.0.split_first().unwrap_or((&0, &[]));
+        let Some((&first, rest)) = self.0.split_first() else {
+            return 0;
+        };
         self.0 = rest;
-        *first
+        first
     }
 
     /// Returns the next byte modulo `count`.

@@ -89,10 +89,8 @@ impl Shell {
             10 => self.on_connection(input, ConnectionEvent::PeerDone),
             11 => self.on_connection(input, ConnectionEvent::Rested),
             12 => {
-                let since = self
-                    .now
-                    .checked_sub(Duration::from_secs(u64::from(input.byte()) * 4));
-                let since = since.unwrap_or(self.now);
+                let quiet_for = Duration::from_secs(u64::from(input.byte()) * 4);
+                let since = self.now.checked_sub(quiet_for).unwrap_or(self.now);
                 self.on_connection(input, |connection| ConnectionEvent::Quiet {
                     connection,
                     since,
@@ -116,9 +114,10 @@ impl Shell {
                 .observe(u128::from(input.below(4)), input.generation()),
             _ if self.probing => {
                 self.probing = false;
-                let outcome = match input.chance() {
-                    true => ProbeOutcome::Answered,
-                    false => ProbeOutcome::Silent,
+                let outcome = if input.chance() {
+                    ProbeOutcome::Answered
+                } else {
+                    ProbeOutcome::Silent
                 };
                 let actions = self.life.probe_ended(outcome, self.now, self.random);
                 self.act(actions);
@@ -168,20 +167,23 @@ impl Shell {
     fn admit(&mut self, admits: bool) {
         self.admits = admits;
         if admits {
-            return self.feed(ConnectionEvent::Admitted);
+            self.feed(ConnectionEvent::Admitted);
+            return;
         }
         self.feed(ConnectionEvent::Barred(CloseCode::Removed));
-        let closed = |stage: &Stage| *stage == Stage::Closed;
         assert!(
-            self.connections.values().all(closed),
+            self.connections
+                .values()
+                .all(|&stage| stage == Stage::Closed),
             "a barred peer has a link"
         );
     }
 
     fn dial_fails(&mut self, input: &mut Input<'_>) {
-        if !std::mem::take(&mut self.dialling) {
+        if !self.dialling {
             return;
         }
+        self.dialling = false;
         let setback = match input.below(5) {
             0 => DialError::Retry,
             1 => DialError::Superseded,
@@ -244,8 +246,11 @@ impl Shell {
 
     fn choose(&self, input: &mut Input<'_>) -> Option<ConnectionId> {
         let known: Vec<_> = self.connections.keys().copied().collect();
-        let place = usize::from(input.byte());
-        (!known.is_empty()).then(|| known[place % known.len()])
+        let index = usize::from(input.byte());
+        if known.is_empty() {
+            return None;
+        }
+        Some(known[index % known.len()])
     }
 
     fn lose(&mut self, input: &mut Input<'_>) {
@@ -275,9 +280,12 @@ impl Shell {
     /// Advances time, either to the next deadline or by a random amount. A deadline that has been
     /// handled must not be reported again.
     fn pass(&mut self, input: &mut Input<'_>) {
-        let Some(due) = self.life.next_due().filter(|_| input.chance()) else {
-            self.now += Duration::from_millis(u64::from(input.byte()) * 20);
-            return;
+        let due = match self.life.next_due() {
+            Some(due) if input.chance() => due,
+            _ => {
+                self.now += Duration::from_millis(u64::from(input.byte()) * 20);
+                return;
+            }
         };
         self.now = self.now.max(due);
         self.feed(ConnectionEvent::Due);
@@ -289,13 +297,14 @@ impl Shell {
     }
 
     fn check(&self) {
-        let live = |stage: Stage| {
+        let count = |stage: Stage| {
             self.connections
                 .values()
-                .filter(move |known| **known == stage)
+                .filter(|&&known| known == stage)
+                .count()
         };
         let record = self.life.record();
-        assert!(live(Stage::Live).count() <= 1, "two links");
+        assert!(count(Stage::Live) <= 1, "two links");
         if let Some(link) = record.link() {
             assert!(
                 self.connections.get(&link) == Some(&Stage::Live),
@@ -303,12 +312,12 @@ impl Shell {
             );
         } else {
             assert_eq!(
-                live(Stage::Live).count(),
+                count(Stage::Live),
                 0,
                 "a live connection is missing from the record"
             );
         }
-        assert!(live(Stage::Draining).count() <= DRAINING_MAX);
+        assert!(count(Stage::Draining) <= DRAINING_MAX);
         assert!(record.draining().count() <= DRAINING_MAX);
         assert_eq!(self.life.is_dialling(), self.dialling);
         let waits = matches!(

@@ -24,7 +24,7 @@ use super::meta::{MetaMachine, MetaTypes};
 use super::spec::meta_name;
 use crate::cluster::{self, Application, Node};
 use crate::lock;
-use crate::raft::{Applied, Command, Machine, MemLog, TypeConfig};
+use crate::raft::{Command, Machine, MemLog, TypeConfig};
 
 /// The ID of the meta group.
 const META: GroupId = GroupId::new(1);
@@ -63,9 +63,11 @@ impl Hosted {
 
     /// Returns the bodies of all commands applied on this node, in order.
     pub fn bodies(&self) -> Vec<String> {
-        let applied = self.machine.applied().into_iter();
-        let text = |entry: Applied| String::from_utf8_lossy(&entry.command).into();
-        applied.map(text).collect()
+        self.machine
+            .applied()
+            .iter()
+            .map(|entry| String::from_utf8_lossy(&entry.command).into_owned())
+            .collect()
     }
 }
 
@@ -166,7 +168,8 @@ impl TestApp {
         id: GroupId,
     ) -> Result<(), StartGroupError> {
         let disk = self.disks.of(id);
-        let (machine, log) = (disk.machine.clone(), disk.log.clone());
+        let machine = disk.machine.clone();
+        let log = disk.log.clone();
         let spec = GroupSpec::new(
             group,
             id,

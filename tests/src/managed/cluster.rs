@@ -89,8 +89,11 @@ impl ManagedCluster {
     pub async fn all_formed(&self) {
         for node in self.nodes() {
             if let Err(error) = node.manager.wait_for_cluster_formation(LIMIT).await {
-                let all = self.nodes().map(|node| (node.id, node.manager.formation()));
-                panic!("node {}: {error}: {:#?}", node.id, Vec::from_iter(all));
+                let formations: Vec<_> = self
+                    .nodes()
+                    .map(|node| (node.id, node.manager.formation()))
+                    .collect();
+                panic!("node {}: {error}: {formations:#?}", node.id);
             }
         }
     }
@@ -126,16 +129,19 @@ impl ManagedCluster {
         let (learners, voters): (BTreeSet<_>, BTreeSet<_>) = members
             .iter()
             .partition(|id| self.spec.learners.contains(id));
-        let groups = self.spec.groups.iter().zip(voters.iter().cycle());
-        let groups = groups.map(|(name, &founder)| {
+
+        let mut groups = Vec::new();
+        for (name, &founder) in self.spec.groups.iter().zip(voters.iter().cycle()) {
             let mut group =
                 NewGroup::new(name.clone(), voters.iter().copied()).bootstrapped_by(founder);
             group.learners.clone_from(&learners);
-            group
-        });
+            groups.push(group);
+        }
+
         let records = members.iter().map(|&member| self.record(member));
-        let spec = ClusterSpec::new(node, records).with_groups(groups.collect::<Vec<_>>());
-        let spec = spec.in_zone(self.spec.zones.get(&node).cloned());
+        let spec = ClusterSpec::new(node, records)
+            .with_groups(groups)
+            .in_zone(self.spec.zones.get(&node).cloned());
         if self.spec.forced.contains(&node) {
             spec.force_bootstrap()
         } else {
@@ -147,7 +153,8 @@ impl ManagedCluster {
     /// membership.
     pub fn start(&mut self, id: u64) {
         let process = self.new_process(id);
-        let (disks, spec) = (self.base.host(id).disk.clone(), &self.spec);
+        let disks = self.base.host(id).disk.clone();
+        let spec = &self.spec;
         let config = NodeConfig {
             members: self.cluster_spec(id).members,
             dial: Dial::Eager,
@@ -171,8 +178,9 @@ impl ManagedCluster {
     /// Initializes the cluster membership of a running node.
     pub async fn initialize(&self, id: u64) {
         let node = self.node(id);
-        let begun = node.begin(&node.manager, self.cluster_spec(id)).await;
-        begun.unwrap_or_else(|error| panic!("node {id}: {error}"));
+        node.begin(&node.manager, self.cluster_spec(id))
+            .await
+            .unwrap_or_else(|error| panic!("node {id}: {error}"));
     }
 
     /// Starts a new or crashed node and initializes its cluster membership.
@@ -197,7 +205,9 @@ impl ManagedCluster {
 
     /// Kills these nodes at the same instant.
     pub fn crash_all(&mut self, ids: &[u64]) {
-        ids.iter().for_each(|&id| self.crash(id));
+        for &id in ids {
+            self.crash(id);
+        }
     }
 
     /// Kills a node and begins it again immediately.
@@ -222,10 +232,10 @@ impl ManagedCluster {
 
     /// Asks node `by` to add `node` to all groups, and waits until it has been added.
     pub async fn add(&self, by: u64, node: u64) -> ChangeReport {
-        let (manager, options) = (self.manager(by), change());
-        let added = manager.add_node(self.record(node), GroupSelection::All, &options);
-        let added = added.await;
-        added.unwrap_or_else(|error| panic!("node {node}, added by node {by}: {error}"))
+        self.manager(by)
+            .add_node(self.record(node), GroupSelection::All, &change())
+            .await
+            .unwrap_or_else(|error| panic!("node {node}, added by node {by}: {error}"))
     }
 
     /// Begins each of `nodes`, and asks node `by` to add it to all groups.
@@ -244,8 +254,10 @@ impl ManagedCluster {
     /// Asks node `by` to replace node `old` with node `new`. Returns the reports of the addition
     /// and of the removal.
     pub async fn replace(&self, by: u64, old: u64, new: u64) -> (ChangeReport, ChangeReport) {
-        let (manager, new) = (self.manager(by), self.record(new));
-        manager.replace_node(old, new, &change()).await.unwrap()
+        self.manager(by)
+            .replace_node(old, self.record(new), &change())
+            .await
+            .unwrap()
     }
 
     /// Asks node `by` to give `node` this role in `orders/0`, or to remove it from the group.
@@ -265,7 +277,9 @@ impl ManagedCluster {
 
     /// Asks node `by` to delete `orders/0`.
     pub async fn delete(&self, by: u64) {
-        let deleted = self.manager(by).delete_group(&orders(0), soon()).await;
-        deleted.unwrap();
+        self.manager(by)
+            .delete_group(&orders(0), soon())
+            .await
+            .unwrap();
     }
 }

@@ -46,7 +46,8 @@ impl ManagedCluster {
 
     /// Opens a group of the `orders` family on `node`, without the help of a meta group.
     pub async fn open(&self, node: u64, shard: u32) -> Result<(), StartGroupError> {
-        let (node, id) = (self.node(node), GroupId::new(u64::from(shard) + 1));
+        let node = self.node(node);
+        let id = GroupId::new(u64::from(shard) + 1);
         node.open(&node.manager, orders(shard), id).await
     }
 
@@ -73,15 +74,18 @@ impl ManagedCluster {
 
     /// Returns the replica of a group of the `orders` family on `node`.
     pub fn replica_of(&self, node: u64, shard: u32) -> Hosted {
-        let replica = self.node(node).opened.get(&orders(shard));
-        replica.unwrap_or_else(|| panic!("orders/{shard} is not open on node {node}"))
+        self.node(node)
+            .opened
+            .get(&orders(shard))
+            .unwrap_or_else(|| panic!("orders/{shard} is not open on node {node}"))
     }
 
     /// Returns the running nodes on which a group of the `orders` family is open.
     pub fn hosts(&self, shard: u32) -> Vec<u64> {
-        let hosts = self.nodes();
-        let hosts = hosts.filter(|node| node.opened.get(&orders(shard)).is_some());
-        hosts.map(|node| node.id).collect()
+        self.nodes()
+            .filter(|node| node.opened.get(&orders(shard)).is_some())
+            .map(|node| node.id)
+            .collect()
     }
 
     /// Returns the status of `orders/0` on `node`.
@@ -91,21 +95,27 @@ impl ManagedCluster {
 
     /// Returns the commands that `node` has applied to `orders/0`, or none if it is not open.
     pub fn applied(&self, node: u64) -> Vec<String> {
-        let replica = self.node(node).opened.get(&orders(0));
-        replica.map_or_else(Vec::new, |replica| replica.bodies())
+        match self.node(node).opened.get(&orders(0)) {
+            Some(replica) => replica.bodies(),
+            None => Vec::new(),
+        }
     }
 
     /// Returns the voters of any group as `node` knows them, or none if the group is not open.
     pub fn voters(&self, node: u64, group: &GroupName) -> Vec<u64> {
-        let group = self.manager(node).operations(group);
-        group.map_or_else(|_| Vec::new(), |group| group.status().voters)
+        match self.manager(node).operations(group) {
+            Ok(group) => group.status().voters,
+            Err(_) => Vec::new(),
+        }
     }
 
     /// Returns the term of every group on every running node. If two results are equal, no
     /// election took place between them.
     pub fn terms(&self) -> Vec<String> {
-        let groups = self.nodes().flat_map(|node| node.manager.group_status());
-        groups.map(|status| status.term).collect()
+        self.nodes()
+            .flat_map(|node| node.manager.group_status())
+            .map(|status| status.term)
+            .collect()
     }
 
     /// Returns the leader lease of `orders/0`. This is the group's maximum election timeout, which
@@ -122,7 +132,10 @@ impl ManagedCluster {
         let mut known = hosts.map(|node| node.leader(&name));
         let leader = known.next()??;
         let is_agreed = known.all(|other| other == Some(leader));
-        (is_agreed && self.running(leader).is_some()).then_some(leader)
+        if !is_agreed || self.running(leader).is_none() {
+            return None;
+        }
+        Some(leader)
     }
 
     /// Waits until all running replicas of `orders/0` agree on a leader, and returns it.
@@ -133,7 +146,8 @@ impl ManagedCluster {
 
     /// Waits for a leader of `orders/0`, and returns it followed by two other replicas.
     pub async fn roles(&self) -> [u64; 3] {
-        let (leader, mut others) = (self.leader().await, self.hosts(0));
+        let leader = self.leader().await;
+        let mut others = self.hosts(0);
         others.retain(|&node| node != leader);
         [leader, others[0], others[1]]
     }
@@ -150,8 +164,9 @@ impl ManagedCluster {
 
     /// Proposes a command that runs at most once, and waits until it has been applied.
     pub async fn write(&self, node: u64, body: impl Into<Bytes>) -> Proposed<TypeConfig> {
-        let written = self.propose(node, body, once()).await;
-        written.unwrap_or_else(|error| panic!("node {node}: {error}"))
+        self.propose(node, body, once())
+            .await
+            .unwrap_or_else(|error| panic!("node {node}: {error}"))
     }
 
     /// Proposes a command that may be retried, as is necessary while links are lost.
@@ -193,10 +208,14 @@ impl ManagedCluster {
     /// Requests membership steps of `orders/0` on node `on` until `goal` is reached. Returns the
     /// steps.
     pub async fn drive_to(&self, on: u64, goal: GroupGoal) -> Vec<GroupStep> {
-        let (mut steps, deadline) = (Vec::new(), soon());
+        let deadline = soon();
+        let mut steps = Vec::new();
         while steps.last() != Some(&GroupStep::Done) {
-            let changed = self.replica(on).change(goal.clone(), deadline).await;
-            let changed = changed.unwrap_or_else(|error| panic!("after {steps:?}: {error}"));
+            let changed = self
+                .replica(on)
+                .change(goal.clone(), deadline)
+                .await
+                .unwrap_or_else(|error| panic!("after {steps:?}: {error}"));
             steps.push(changed.step);
             if let GroupStep::AwaitLag { .. } = changed.step {
                 sleep(20 * MS).await;

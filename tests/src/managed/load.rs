@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::{Hosted, ManagedCluster, ManagedNode, TestApp};
+use super::{Hosted, ManagedCluster, TestApp};
 use crate::cluster::{ClientAccess, LIMIT, ServingNodes};
 use crate::raft::Command;
 use crate::{lock, until};
@@ -201,8 +201,10 @@ impl Client {
 impl Hosted {
     fn has(&self, body: &str) -> bool {
         let applied = self.machine.applied();
-        let mut newest_first = applied.iter().rev();
-        newest_first.any(|entry| entry.command == body.as_bytes())
+        applied
+            .iter()
+            .rev()
+            .any(|entry| entry.command == body.as_bytes())
     }
 }
 
@@ -234,26 +236,38 @@ impl ManagedCluster {
         assert_eq!(requests.stale_reads, [""; 0]);
         for (group, acknowledged) in &requests.acknowledged {
             let voters = self.desired_voters(group);
-            let running = voters.iter().filter_map(|&node| self.running(node));
-            let replicas: Vec<_> = running.filter_map(|it| it.opened.get(group)).collect();
+            let replicas: Vec<_> = voters
+                .iter()
+                .filter_map(|&node| self.running(node)?.opened.get(group))
+                .collect();
             assert!(replicas.len() * 2 > voters.len(), "{group} has no majority");
             until!(
                 replicas
                     .iter()
-                    .all(|it| it.bodies() == replicas[0].bodies())
+                    .all(|replica| replica.bodies() == replicas[0].bodies())
             );
+
             let applied = replicas[0].bodies();
-            let once = BTreeSet::from_iter(&applied);
-            assert_eq!(once.len(), applied.len(), "{group} applied a write twice");
-            let lost = Vec::from_iter(acknowledged.iter().filter(|it| !once.contains(it)));
+            let distinct: BTreeSet<_> = applied.iter().collect();
+            assert_eq!(
+                distinct.len(),
+                applied.len(),
+                "{group} applied a write twice"
+            );
+            let lost: Vec<_> = acknowledged
+                .iter()
+                .filter(|body| !distinct.contains(body))
+                .collect();
             assert!(lost.is_empty(), "{group} lost the writes {lost:?}");
         }
     }
 
     /// Returns the desired voters of `group`, according to the most up-to-date node.
     fn desired_voters(&self, group: &GroupName) -> BTreeSet<u64> {
-        let applied = |node: &&ManagedNode| node.meta.applied_id().map(|id| id.index);
-        let newest = self.nodes().max_by_key(applied).unwrap();
+        let newest = self
+            .nodes()
+            .max_by_key(|node| node.meta.applied_id().map(|id| id.index))
+            .unwrap();
         newest.state().groups[group].voters.clone()
     }
 }

@@ -115,7 +115,8 @@ impl State for MetaWithNotes {
     }
 
     fn checkpoint(&self) -> io::Result<Checkpoint> {
-        let (cluster, mut bytes) = (self.meta.state(), BytesMut::new());
+        let cluster = self.meta.state();
+        let mut bytes = BytesMut::new();
         RaftCodec::encode(&(&*cluster, &self.notes), &mut bytes).map_err(io::Error::other)?;
         Ok(Box::new(move |output: &mut dyn Write| {
             output.write_all(&bytes)

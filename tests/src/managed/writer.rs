@@ -32,7 +32,7 @@ impl ManagedCluster {
         writer.stop.send_replace(true);
         let (bodies, longest) = writer.running.await.unwrap();
         assert!(!bodies.is_empty());
-        let bodies = BTreeSet::from_iter(bodies);
+        let bodies: BTreeSet<_> = bodies.into_iter().collect();
         for &node in nodes {
             until!(bodies.is_subset(&self.applied(node).into_iter().collect()));
         }
@@ -41,7 +41,8 @@ impl ManagedCluster {
 }
 
 async fn write(to: Hosted, node: u64, stopped: watch::Receiver<bool>) -> (Vec<String>, Duration) {
-    let (mut bodies, mut longest) = (Vec::new(), Duration::ZERO);
+    let mut bodies = Vec::new();
+    let mut longest = Duration::ZERO;
     while !*stopped.borrow() {
         let body = format!("{node}/{}", bodies.len());
         // Losing a link can interrupt a write, so allow retries.

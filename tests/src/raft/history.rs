@@ -48,7 +48,8 @@ impl State for History {
         let mut bytes = Bytes::from(bytes);
         self.0.clear();
         while bytes.has_remaining() {
-            let (index, length) = (bytes.try_get_u64()?, bytes.try_get_u64()?);
+            let index = bytes.try_get_u64()?;
+            let length = bytes.try_get_u64()?;
             if length > bytes.len() as u64 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }

@@ -98,7 +98,11 @@ impl<C: RaftTypeConfig> MemLog<C> {
     }
 
     /// Appends entries and returns whether they were flushed immediately.
-    fn take(&self, entries: impl IntoIterator<Item = EntryOf<C>>, callback: IOFlushed<C>) -> bool {
+    fn append_and_flush(
+        &self,
+        entries: impl IntoIterator<Item = EntryOf<C>>,
+        callback: IOFlushed<C>,
+    ) -> bool {
         let now = Instant::now();
         let mut disk = lock(&self.disk);
         let last = disk.append(entries);
@@ -111,6 +115,7 @@ impl<C: RaftTypeConfig> MemLog<C> {
             callback.io_completed(Ok(()));
             return true;
         }
+
         disk.flushed_at = Some(due);
         while disk.flushes.try_join_next().is_some() {}
         let flushing = Arc::downgrade(&self.disk);
@@ -144,7 +149,13 @@ impl<C: RaftTypeConfig> MemLog<C> {
         disk.flushed_at = None;
         let unflushed_from = disk.unflushed_from;
         disk.entries.split_off(&unflushed_from);
-        disk.committed = disk.committed.take().filter(|id| id.index < unflushed_from);
+        if disk
+            .committed
+            .as_ref()
+            .is_some_and(|id| id.index >= unflushed_from)
+        {
+            disk.committed = None;
+        }
     }
 
     /// Returns an independent copy, including unflushed entries, as a process crash would leave it.
@@ -239,9 +250,11 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for MemLog<C> {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> Result<(), io::Error> {
-        let before = lock(&self.disk).flushed_at;
-        if let Some(before) = before.filter(|&before| before > Instant::now()) {
-            sleep_until(before).await;
+        let flushed_at = lock(&self.disk).flushed_at;
+        if let Some(flushed_at) = flushed_at
+            && flushed_at > Instant::now()
+        {
+            sleep_until(flushed_at).await;
         }
         lock(&self.disk).vote = Some(vote.clone());
         Ok(())
@@ -265,7 +278,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for MemLog<C> {
         if lock(&self.disk).failed {
             return Err(io::Error::other("the disk has failed"));
         }
-        if self.take(entries, callback) {
+        let is_flushed = self.append_and_flush(entries, callback);
+        if is_flushed {
             self.stall().await;
         }
         Ok(())
@@ -281,10 +295,10 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for MemLog<C> {
 
     async fn purge(&mut self, log_id: LogIdOf<C>) -> Result<(), io::Error> {
         let mut disk = lock(&self.disk);
-        let left = log_id.index + 1;
+        let first_kept = log_id.index + 1;
         disk.purged = Some(log_id);
-        disk.entries = disk.entries.split_off(&left);
-        disk.unflushed_from = disk.unflushed_from.max(left);
+        disk.entries = disk.entries.split_off(&first_kept);
+        disk.unflushed_from = disk.unflushed_from.max(first_kept);
         Ok(())
     }
 }

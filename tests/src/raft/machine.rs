@@ -116,7 +116,8 @@ impl<T, C: RaftTypeConfig> Machine<T, C> {
         T: State,
     {
         let mut bytes = Vec::new();
-        self.read(T::checkpoint)?(&mut bytes)?;
+        let checkpoint = self.read(T::checkpoint)?;
+        checkpoint(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -150,7 +151,8 @@ where
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let (response, stall) = {
-                let (mut inner, id) = (lock(&self.inner), entry.log_id);
+                let mut inner = lock(&self.inner);
+                let id = entry.log_id;
                 let response = match entry.payload {
                     EntryPayload::Blank => C::R::default(),
                     EntryPayload::Normal(command) => inner.state.apply(id.index, command)?,
@@ -209,8 +211,10 @@ impl<T: State, C: RaftTypeConfig> RaftSnapshotBuilder<C> for Machine<T, C> {
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, SnapshotData>> {
         let (meta, bytes) = {
-            let (mut inner, mut bytes) = (lock(&self.inner), Vec::new());
-            inner.state.checkpoint()?(&mut bytes)?;
+            let mut inner = lock(&self.inner);
+            let mut bytes = Vec::new();
+            let checkpoint = inner.state.checkpoint()?;
+            checkpoint(&mut bytes)?;
             let snapshot = (inner.position.clone(), Bytes::from(bytes));
             inner.snapshot.insert(snapshot).clone()
         };

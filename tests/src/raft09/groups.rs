@@ -66,19 +66,23 @@ impl Node09 {
         (log, machine): (Log09, Machine09),
         ids: NodeIds<u64>,
     ) -> Self {
-        let (handle, group) = (on.transport.handle(), GroupId::new(group));
+        let handle = on.transport.handle();
+        let group = GroupId::new(group);
         let snapshots = MemorySnapshots::new();
         let network = RaftFactory::<Config09, _>::with_ids(&handle, group, snapshots, ids.clone());
         let config = Arc::new(config);
         let (entries, applying) = storage09(log.clone(), machine.clone());
         let me = ids.raft(handle.node_id());
-        let raft = Raft::new(me, config, network, entries, applying).await;
-        let raft = raft.unwrap_or_else(|error| panic!("node {}: {error}", on.id));
+        let raft = Raft::new(me, config, network, entries, applying)
+            .await
+            .unwrap_or_else(|error| panic!("node {}: {error}", on.id));
+
         let snapshots = MemorySnapshots::new();
-        let serving = serve_with_ids(&handle, group, raft.clone(), snapshots, ids.clone());
+        let serving = serve_with_ids(&handle, group, raft.clone(), snapshots, ids.clone())
+            .unwrap_or_else(|error| panic!("node {}: {error}", on.id));
         Self {
             id: on.id,
-            serving: serving.unwrap_or_else(|error| panic!("node {}: {error}", on.id)),
+            serving,
             raft,
             log,
             machine,
@@ -140,8 +144,11 @@ impl Groups09 {
             let started = Node09::start_with_ids(node, group, config, disk, ids.clone()).await;
             nodes.insert(node.id, started);
         }
-        let members = nodes.values().map(|node| node.raft.metrics().borrow().id);
-        let members: BTreeMap<u64, EmptyNode> = members.map(|id| (id, EmptyNode {})).collect();
+
+        let members: BTreeMap<u64, EmptyNode> = nodes
+            .values()
+            .map(|node| (node.raft.metrics().borrow().id, EmptyNode {}))
+            .collect();
         let groups = Self { nodes };
         if let Err(error) = groups.node(1).raft.initialize(members).await {
             panic!("cannot bootstrap group {group}: {error}");

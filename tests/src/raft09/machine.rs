@@ -97,7 +97,7 @@ impl Machine09 {
         entries: Vec<Entry<Config09>>,
     ) -> Result<Vec<u64>, StorageError<u64>> {
         let mut state = self.state();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for Entry { log_id, payload } in entries {
             state.last = Some(log_id);
             match payload {
@@ -107,10 +107,10 @@ impl Machine09 {
                     state.membership = StoredMembership::new(Some(log_id), membership);
                 }
             }
-            answers.push(log_id.index);
+            responses.push(log_id.index);
         }
         self.count.send_replace(state.applied.len());
-        Ok(answers)
+        Ok(responses)
     }
 
     pub(super) async fn install_snapshot(

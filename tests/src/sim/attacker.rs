@@ -126,7 +126,9 @@ impl Attacker {
 
     /// Returns the traffic from the target to this host, then from this host to the target.
     pub fn counters(&self) -> (Counters, Counters) {
-        let (here, there) = (self.sockets[0].0.ip(), self.target.ip());
+        let (address, _) = &self.sockets[0];
+        let here = address.ip();
+        let there = self.target.ip();
         let between = |from, to| self.switch.counters(from, to);
         (between(there, here), between(here, there))
     }
@@ -139,7 +141,8 @@ impl Attacker {
             segment_size: None,
             src_ip: None,
         };
-        if let Err(error) = self.sockets[number].1.try_send(&transmit) {
+        let (_, socket) = &self.sockets[number];
+        if let Err(error) = socket.try_send(&transmit) {
             panic!("send failed: {error}");
         }
     }
@@ -149,7 +152,7 @@ impl Attacker {
         let mut meta = [RecvMeta::default()];
         let read = poll_fn(|cx| {
             let mut buffers = [IoSliceMut::new(&mut buffer)];
-            let socket = &self.sockets[number].1;
+            let (_, socket) = &self.sockets[number];
             Poll::Ready(socket.poll_recv(cx, &mut buffers, &mut meta))
         });
         match read.await {

@@ -60,22 +60,22 @@ impl Callers {
     pub fn start(cluster: &SimCluster, period: Duration, limit: Duration) -> Self {
         let running = Running::default();
         let (stop, stopped) = watch::channel(false);
-        let nodes = 1..=cluster.spec.nodes;
-        let pairs = nodes.clone().flat_map(|from| {
-            let others = nodes.clone().filter(move |&to| to != from);
-            others.map(move |to| (from, to))
-        });
-        let tasks = pairs.map(|(from, to)| {
-            let caller = Caller {
-                running: Arc::clone(&running),
-                from,
-                to,
-                limit,
-            };
-            tokio::spawn(caller.call_until(period, stopped.clone()))
-        });
+
+        let mut tasks = Vec::new();
+        for from in 1..=cluster.spec.nodes {
+            for to in (1..=cluster.spec.nodes).filter(|&to| to != from) {
+                let caller = Caller {
+                    running: Arc::clone(&running),
+                    from,
+                    to,
+                    limit,
+                };
+                tasks.push(tokio::spawn(caller.call_until(period, stopped.clone())));
+            }
+        }
+
         let callers = Self {
-            tasks: tasks.collect(),
+            tasks,
             running,
             limit,
             stop,
@@ -153,7 +153,8 @@ impl Caller {
     }
 
     async fn call(&self, handle: TransportHandle, number: u32) -> Called {
-        let (from, to, at) = (self.from, self.to, Instant::now());
+        let Self { from, to, .. } = *self;
+        let at = Instant::now();
         let body = Bytes::from(format!("{from} to {to}: {number}"));
         let lane = if number.is_multiple_of(2) {
             CallLane::Control
@@ -190,8 +191,10 @@ impl Calls {
 
     /// Returns the calls that failed.
     pub fn failed(&self) -> Vec<&Called> {
-        let failed = self.all.iter().filter(|called| called.answer.is_err());
-        failed.collect()
+        self.all
+            .iter()
+            .filter(|called| called.answer.is_err())
+            .collect()
     }
 
     /// Describes the first call that violated a guarantee, if any. A call must either get its

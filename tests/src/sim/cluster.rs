@@ -48,7 +48,7 @@ impl Application for BareApp {
     type Manager = ();
 
     fn copy(disks: &Self::Disk) -> Self::Disk {
-        disks.iter().map(|(&id, it)| (id, it.copy())).collect()
+        disks.iter().map(|(&id, disk)| (id, disk.copy())).collect()
     }
 
     fn replica(&self, _: &GroupName) -> Option<()> {
@@ -113,8 +113,10 @@ impl SimCluster {
     pub async fn start(spec: SimSpec) -> Self {
         let cluster = Self::start_unlinked(spec).await;
         cluster.linked().await;
-        let members = cluster.nodes().map(|node| (node.id, BasicNode::default()));
-        let members: BTreeMap<_, _> = members.collect();
+        let members: BTreeMap<_, _> = cluster
+            .nodes()
+            .map(|node| (node.id, BasicNode::default()))
+            .collect();
         for group in cluster.node(1).groups.values() {
             group.raft.initialize(members.clone()).await.unwrap();
         }
@@ -139,8 +141,9 @@ impl SimCluster {
             cluster.prepare_host(id);
         }
         for &(guarded, other) in &cluster.spec.guarded {
-            let (guarded, other) = (cluster.ip(guarded), cluster.ip(other));
-            cluster.switch.guard(guarded, other, HOLE);
+            cluster
+                .switch
+                .guard(cluster.ip(guarded), cluster.ip(other), HOLE);
         }
         for id in ids {
             cluster.restart(id).await;
@@ -161,15 +164,17 @@ impl SimCluster {
         let disks = self.groups().map(|group| (group, Disk::default()));
         let families = self.spec.families.get(&id).copied().unwrap_or_default();
         let host = self.base.host(id);
-        (host.credentials, host.disk) = (credentials, disks.collect());
+        host.credentials = credentials;
+        host.disk = disks.collect();
         if families != Families::V4 {
             host.bound = address_v6(u8::try_from(id).unwrap());
             host.second = (families == Families::Both).then(|| address_of(id));
         }
         let addresses = host.addresses();
         self.names.set(&host_name(id), addresses);
-        self.sinks
-            .extend(self.spec.echo.map(|rate| (id, Sink::new(rate))));
+        if let Some(bytes_per_second) = self.spec.echo {
+            self.sinks.insert(id, Sink::new(bytes_per_second));
+        }
     }
 
     /// Returns the group IDs.
@@ -198,8 +203,10 @@ impl SimCluster {
     /// Starts a stopped node at its bound address, with the data on its disks.
     pub async fn restart(&mut self, id: u64) {
         let process = self.new_process(id);
-        let members = (1..=self.spec.nodes).map(|node| self.advertised(node));
-        let (members, spec) = (members.collect(), &self.spec);
+        let members = (1..=self.spec.nodes)
+            .map(|node| self.advertised(node))
+            .collect();
+        let spec = &self.spec;
         let config = NodeConfig {
             members,
             dial: spec.dial,
@@ -226,18 +233,22 @@ impl SimCluster {
     }
 
     async fn open(&mut self, id: u64, transport: &Transport) -> BareApp {
-        let (mut groups, mut serving) = (BTreeMap::new(), BTreeMap::new());
+        let mut groups = BTreeMap::new();
+        let mut serving = BTreeMap::new();
         if let Some(sink) = self.sinks.get(&id).cloned().map(Arc::new) {
             serving.insert(ECHO, transport.register(ECHO, sink).unwrap());
         }
         for (number, disk) in self.host(id).disk.clone() {
-            let (group, config) = (GroupId::new(number), self.spec.raft.clone());
+            let group = GroupId::new(number);
+            let config = self.spec.raft.clone();
             let (node, registration) = start_raft(transport, group, config, disk).await;
             groups.insert(number, node);
             serving.insert(group, registration);
         }
-        let serving = Arc::new(Mutex::new(serving));
-        BareApp { groups, serving }
+        BareApp {
+            groups,
+            serving: Arc::new(Mutex::new(serving)),
+        }
     }
 
     /// Restarts a stopped node at another address. Peers are not notified.
@@ -346,8 +357,11 @@ impl SimCluster {
     /// Returns the terms of `groups` on every node. If two results are equal, no election took
     /// place between them.
     pub fn terms(&self, groups: &[u64]) -> Vec<u64> {
-        let of = |node: &SimNode| groups.iter().map(|&it| node.term(it)).collect::<Vec<_>>();
-        self.nodes().flat_map(of).collect()
+        let mut terms = Vec::new();
+        for node in self.nodes() {
+            terms.extend(groups.iter().map(|&group| node.term(group)));
+        }
+        terms
     }
 }
 
@@ -364,8 +378,9 @@ pub fn start_raft(
     Box::pin(async move {
         let network = RaftFactory::new(transport, group, MemorySnapshots::new());
         let id = transport.node_id().get();
-        let node = RaftNode::build(id, config, network, disk.log, disk.machine).await;
-        let node = node.unwrap();
+        let node = RaftNode::build(id, config, network, disk.log, disk.machine)
+            .await
+            .unwrap();
         let serving = serve(transport, group, node.raft.clone(), MemorySnapshots::new());
         node.raft.run();
         (node, serving.unwrap())

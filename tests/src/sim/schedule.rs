@@ -77,14 +77,16 @@ struct Generator {
 impl Generator {
     /// Returns a random duration of `from` to `to` milliseconds, divided by the pace.
     fn between(&mut self, from: u64, to: u64) -> Duration {
-        let (from, to) = (from / self.pace, to / self.pace);
-        Duration::from_millis(self.rng.random_range(from..=to))
+        let millis = from / self.pace..=to / self.pace;
+        Duration::from_millis(self.rng.random_range(millis))
     }
 
+    /// Returns two different random nodes.
     fn pair(&mut self) -> (u64, u64) {
         let a = self.rng.random_range(1..=self.nodes);
         let b = self.rng.random_range(1..self.nodes);
-        (a, if b < a { b } else { b + 1 })
+        // `b` was chosen from a range without `a`, so the IDs from `a` on move up by one.
+        if b < a { (a, b) } else { (a, b + 1) }
     }
 
     fn step(&mut self, after: Duration, step: Step) {
@@ -94,21 +96,21 @@ impl Generator {
     /// Reserves a pair of nodes for `lasts`. Returns `false` if another fault still affects the
     /// pair.
     fn take_pair(&mut self, a: u64, b: u64, lasts: Duration) -> bool {
-        let free = self.pair_free.entry((a.min(b), a.max(b))).or_default();
-        let taken = *free <= self.now;
-        if taken {
-            *free = self.now + lasts + MS;
+        let free_at = self.pair_free.entry((a.min(b), a.max(b))).or_default();
+        if *free_at > self.now {
+            return false;
         }
-        taken
+        *free_at = self.now + lasts + MS;
+        true
     }
 
     fn take_node(&mut self, node: u64, lasts: Duration) -> bool {
-        let free = self.node_free.entry(node).or_default();
-        let taken = *free <= self.now;
-        if taken {
-            *free = self.now + lasts + MS;
+        let free_at = self.node_free.entry(node).or_default();
+        if *free_at > self.now {
+            return false;
         }
-        taken
+        *free_at = self.now + lasts + MS;
+        true
     }
 
     /// Adds a fault that starts now. Returns `false` if the chosen node or pair already has one.
@@ -121,11 +123,11 @@ impl Generator {
                     return false;
                 }
                 let cut = if kind == 0 {
-                    Step::Cut
+                    Step::Cut(a, b)
                 } else {
-                    Step::CutOneWay
+                    Step::CutOneWay(a, b)
                 };
-                self.step(Duration::ZERO, cut(a, b));
+                self.step(Duration::ZERO, cut);
                 self.step(lasts, Step::Mend(a, b));
             }
             2 => {
@@ -142,14 +144,13 @@ impl Generator {
                 if !self.take_node(a, renamed) {
                     return false;
                 }
-                let end = if kind == 5 { Step::Stop } else { Step::Crash };
-                self.step(Duration::ZERO, end(a));
-                let start = if kind == 4 {
-                    Step::RestartElsewhere
-                } else {
-                    Step::Restart
+                let (end, start) = match kind {
+                    3 => (Step::Crash(a), Step::Restart(a)),
+                    4 => (Step::Crash(a), Step::RestartElsewhere(a)),
+                    _ => (Step::Stop(a), Step::Restart(a)),
                 };
-                self.step(lasts, start(a));
+                self.step(Duration::ZERO, end);
+                self.step(lasts, start);
                 self.step(renamed, Step::Rename(a));
             }
             6 => {
@@ -194,7 +195,9 @@ impl Schedule {
         };
         let mut generated = 0;
         while generated < faults {
-            generated += usize::from(generator.fault());
+            if generator.fault() {
+                generated += 1;
+            }
             let pause = generator.between(0, 2_000);
             generator.now += pause;
         }
@@ -270,8 +273,8 @@ impl Injector<'_> {
                 cluster.rebind(node, address(self.moves));
             }
             Step::Rename(node) => {
-                let now = cluster.seen(node);
-                cluster.names.set(&host_name(node), vec![now]);
+                let address = cluster.seen(node);
+                cluster.names.set(&host_name(node), vec![address]);
             }
             Step::SuspendPeer(at, peer) => {
                 self.change_roster(at, |roster| roster.suspend(node_id(peer)))

@@ -36,10 +36,8 @@ pub async fn send_zeros(
     bytes: u64,
     stall_limit: Duration,
 ) -> Result<Bytes, CallError> {
-    let (request, zeros) = (
-        Request::new(group, 0, Bytes::new()),
-        tokio::io::repeat(0).take(bytes),
-    );
+    let request = Request::new(group, 0, Bytes::new());
+    let zeros = tokio::io::repeat(0).take(bytes);
     to.snapshot_stream(request, bytes, zeros, stall_limit).await
 }
 
@@ -85,9 +83,8 @@ impl Sink {
         let mut next = lock(&self.shared.next);
         // Compensate for late wake-ups, or the rate would depend on the test machine.
         let start = next.unwrap_or(now).max(now - LATE_MAX);
-        *next = Some(
-            start + Duration::from_secs_f64(bytes as f64 / self.shared.bytes_per_second as f64),
-        );
+        let seconds = bytes as f64 / self.shared.bytes_per_second as f64;
+        *next = Some(start + Duration::from_secs_f64(seconds));
         start
     }
 }

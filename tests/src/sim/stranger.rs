@@ -30,13 +30,14 @@ impl Stranger {
     pub fn new(switch: &Switch, address: SocketAddr, credentials: &Arc<CredentialStore>) -> Self {
         let socket = switch.socket(address);
         let config = quinn::EndpointConfig::default();
-        let endpoint =
-            quinn::Endpoint::new_with_abstract_socket(config, None, socket, switch.runtime());
-        let mut endpoint = endpoint.unwrap_or_else(|error| panic!("no endpoint: {error}"));
-        let tls = quicraft_certs::client_config(credentials);
-        let tls = tls.unwrap_or_else(|error| panic!("cannot configure TLS: {error}"));
-        let quic = QuicClientConfig::try_from(tls);
-        let quic = quic.unwrap_or_else(|error| panic!("cannot configure QUIC: {error}"));
+        let mut endpoint =
+            quinn::Endpoint::new_with_abstract_socket(config, None, socket, switch.runtime())
+                .unwrap_or_else(|error| panic!("no endpoint: {error}"));
+
+        let tls = quicraft_certs::client_config(credentials)
+            .unwrap_or_else(|error| panic!("cannot configure TLS: {error}"));
+        let quic = QuicClientConfig::try_from(tls)
+            .unwrap_or_else(|error| panic!("cannot configure QUIC: {error}"));
         endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(quic)));
         Self { endpoint }
     }
@@ -49,8 +50,10 @@ impl Stranger {
     pub async fn connect(&self, to: SocketAddr) -> Result<Connection, ConnectionError> {
         // The server name is not checked against the certificate. The node's identity is checked
         // later.
-        let connecting = self.endpoint.connect(to, "stranger.sim.example");
-        let connecting = connecting.unwrap_or_else(|error| panic!("cannot dial: {error}"));
+        let connecting = self
+            .endpoint
+            .connect(to, "stranger.sim.example")
+            .unwrap_or_else(|error| panic!("cannot dial: {error}"));
         within(connecting).await
     }
 
@@ -60,8 +63,10 @@ impl Stranger {
     ///
     /// If TLS fails.
     pub async fn say(&self, to: SocketAddr, bytes: &[u8]) -> (Connection, SendStream, RecvStream) {
-        let connection = self.connect(to).await;
-        let connection = connection.unwrap_or_else(|error| panic!("TLS failed: {error}"));
+        let connection = self
+            .connect(to)
+            .await
+            .unwrap_or_else(|error| panic!("TLS failed: {error}"));
         let (mut send, recv) = within(connection.open_bi())
             .await
             .unwrap_or_else(|error| panic!("no stream: {error}"));
@@ -89,7 +94,9 @@ impl Stranger {
             panic!("no welcome: {error}, {reason:?}");
         }
         assert_eq!(prefix[..6], *b"QCFT\x02\0", "a welcome");
-        let mut fields = vec![0; usize::from(u16::from_be_bytes([prefix[6], prefix[7]]))];
+
+        let length = u16::from_be_bytes([prefix[6], prefix[7]]);
+        let mut fields = vec![0; usize::from(length)];
         if let Err(error) = within(recv.read_exact(&mut fields)).await {
             panic!("the `Welcome` is truncated: {error}");
         }
