@@ -55,6 +55,10 @@ impl<T: Send + 'static> Parked<T> {
     /// if there is no room.
     pub(super) fn insert(&self, proposal: T, deadline: Instant) -> Result<u64, T> {
         let mut state = lock(&self.state);
+        debug_assert!(
+            state.is_swept || state.proposals.is_empty(),
+            "no task expires the parked proposals"
+        );
         if state.proposals.len() >= self.capacity {
             return Err(proposal);
         }

@@ -221,6 +221,7 @@ pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError>
 /// Returns an error if too many of the remaining voters are unresponsive or lagging. Those voters
 /// have to commit the change, so it would stall the group and could not be rolled back.
 fn take_vote(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberError> {
+    debug_assert!(view.votes(node), "the node has no vote to lose");
     let mut remaining = view.voters();
     remaining.remove(&node);
     if remaining.is_empty() {

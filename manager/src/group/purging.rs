@@ -82,6 +82,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 // The Raft metrics are published later, and may not show the snapshot yet.
                 let snapshot_end = snapshots.get().next_index();
                 let Purgeable { upto, is_held } = self.purgeable(&raft, snapshot_end, &mut share);
+                debug_assert!(
+                    upto.is_none_or(|upto| upto < snapshot_end),
+                    "only entries in the snapshot may be purged"
+                );
                 if let Some(upto) = upto
                     && Box::pin(raft.trigger().purge_log(upto)).await.is_err()
                 {

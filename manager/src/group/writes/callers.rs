@@ -24,6 +24,10 @@ pub(super) struct Caller<R> {
 impl<R> Caller<R> {
     /// Creates a caller with this number of `commands`, which must not be 0.
     pub(super) fn new(commands: usize) -> (Self, oneshot::Receiver<Vec<Outcome<R>>>) {
+        debug_assert!(
+            commands > 0,
+            "a caller without commands never gets a response"
+        );
         let (response, receiver) = oneshot::channel();
         let caller = Self {
             outcomes: Vec::with_capacity(commands),

@@ -164,6 +164,10 @@ impl Cycles {
     /// Begins a cycle, and returns its number and its groups.
     fn begin(&self) -> (u64, Vec<Weak<dyn Member>>) {
         let mut state = lock(&self.state);
+        debug_assert!(
+            !state.waiting.is_empty(),
+            "two tasks have started the same cycle"
+        );
         let number = state.last.map_or(0, |last| last.number + 1);
         state.last = Some(Cycle {
             number,

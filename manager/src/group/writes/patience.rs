@@ -67,6 +67,7 @@ impl Patience {
 
     /// Records the end of a batch that took the time `latency`.
     pub(super) const fn end_batch(&mut self, latency: Duration) {
+        debug_assert!(self.in_flight > 0, "a batch has ended that never began");
         self.in_flight -= 1;
         self.latency = latency;
     }

@@ -103,6 +103,10 @@ impl<D, R> WriteQueue<D, R> {
         });
         let callers = callers.collect();
         self.commands -= commands.len();
+        debug_assert!(
+            !self.waiting.is_empty() || (self.commands == 0 && self.bytes == 0),
+            "an empty queue still counts commands"
+        );
         Some(Batch {
             commands,
             callers,

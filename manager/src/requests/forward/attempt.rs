@@ -95,6 +95,18 @@ impl Attempt {
         let Some(first) = requests.first() else {
             return Vec::new();
         };
+        debug_assert!(
+            requests[1..]
+                .iter()
+                .all(|request| request.question.may_join(&first.question)),
+            "the first request does not represent its batch"
+        );
+        debug_assert_eq!(
+            sent.is_parked,
+            self.parked.is_some(),
+            "a parked proposal must not be sent again"
+        );
+
         let client = first.client.clone();
         let Ok(id) = NodeId::new(sent.node) else {
             let error = MemberError::Unreachable("0 is not a valid node ID".to_owned());
@@ -308,6 +320,11 @@ impl OnNewLeader {
 fn ended(requests: Vec<Option<Pending>>, result: Reply) -> Ended {
     match result {
         Ok(outcomes) => {
+            debug_assert_eq!(
+                outcomes.len(),
+                requests.len(),
+                "each request needs one outcome"
+            );
             let mut ended = Vec::with_capacity(outcomes.len());
             for (slot, outcome) in requests.into_iter().zip(outcomes) {
                 if let Some(request) = slot {

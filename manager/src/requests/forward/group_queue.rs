@@ -220,6 +220,10 @@ impl GroupQueue {
         }
 
         let mut state = lock(&self.state);
+        debug_assert!(
+            ended.len() <= state.in_flight,
+            "a request has ended that was not in flight"
+        );
         state.in_flight -= served;
         if ended.first().is_some_and(|(pending, _)| pending.is_read()) {
             state.pace.record_read(now - sent.at);
@@ -325,6 +329,13 @@ impl GroupQueue {
         let position = state
             .waiting
             .partition_point(|request| request.number < pending.number);
+        debug_assert!(
+            state
+                .waiting
+                .get(position)
+                .is_none_or(|next| next.number > pending.number),
+            "the queue is out of order"
+        );
         state.waiting.insert(position, pending);
         self.dispatch(state);
     }

@@ -145,6 +145,10 @@ impl Sender {
             return true;
         }
 
+        debug_assert!(
+            queue.turns.is_empty(),
+            "an empty window has held requests back"
+        );
         queue.task = None;
         // A peer can name any node as the leader, so only real leaders are remembered.
         if queue.window.limit.applied_at().is_none() {

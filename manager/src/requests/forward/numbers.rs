@@ -49,6 +49,11 @@ impl Numbers {
     /// the oldest command that is still in flight.
     pub(crate) fn take(self: &Arc<Self>) -> Option<Number> {
         let mut state = self.state();
+        debug_assert_ne!(
+            state.in_flight.front(),
+            Some(&false),
+            "the oldest number has been released"
+        );
         let oldest = state.oldest;
         let ahead = state.in_flight.len() as u64;
         if ahead >= self.window {

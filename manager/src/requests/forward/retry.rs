@@ -149,6 +149,7 @@ impl Retry {
     }
 
     pub(super) const fn record_sent(&mut self) {
+        debug_assert!(self.has_credit(), "a request was sent without credit");
         self.credit -= 1;
     }
 

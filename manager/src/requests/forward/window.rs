@@ -65,6 +65,7 @@ impl Counts {
     }
 
     fn remove(&mut self, group: GroupId, count: usize) {
+        debug_assert!(count <= self.of(group), "released more than was admitted");
         self.total -= count;
         let rest = self.of(group) - count;
         if rest == 0 {
@@ -111,6 +112,10 @@ impl Window {
             self.bytes.add(group, bytes);
         }
         self.calls.add(group, 1);
+        debug_assert!(
+            self.calls.total <= self.calls_max,
+            "too many calls in flight"
+        );
         Ok(())
     }
 
