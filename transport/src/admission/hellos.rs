@@ -34,12 +34,13 @@ impl Hellos {
     #[must_use = "call `give_back` only if this returned `true`"]
     pub fn take(&mut self, node: NodeId) -> bool {
         let of_node = self.of_node.get(&node).copied().unwrap_or(0);
-        let fits = self.all < self.max && of_node < self.of_node_max;
-        if fits {
-            self.all += 1;
-            self.of_node.insert(node, of_node + 1);
+        if self.all >= self.max || of_node >= self.of_node_max {
+            return false;
         }
-        fits
+
+        self.all += 1;
+        self.of_node.insert(node, of_node + 1);
+        true
     }
 
     /// Stops counting one pending connection from `node`. Call this after the connection's `Hello`
@@ -48,6 +49,7 @@ impl Hellos {
         let Some(of_node) = self.of_node.get_mut(&node) else {
             return;
         };
+
         self.all -= 1;
         *of_node -= 1;
         if *of_node == 0 {

@@ -34,9 +34,8 @@ impl Learned {
 /// [`DIAL_TARGETS_MAX`](crate::limits::DIAL_TARGETS_MAX) resolved addresses and one link address.
 #[derive(Debug, Default)]
 pub struct KnownAddresses {
-    of: HashMap<(NodeId, Learned), Vec<IpAddr>>,
-    /// The number of times that each IP address appears in the per-peer address lists (the `of`
-    /// field).
+    by_peer: HashMap<(NodeId, Learned), Vec<IpAddr>>,
+    /// The number of times that each IP address appears in `by_peer`.
     count: HashMap<IpAddr, usize>,
 }
 
@@ -56,12 +55,13 @@ impl KnownAddresses {
         for address in &addresses {
             *self.count.entry(*address).or_insert(0) += 1;
         }
-        let before = if addresses.is_empty() {
-            self.of.remove(&(node, learned))
+
+        let previous = if addresses.is_empty() {
+            self.by_peer.remove(&(node, learned))
         } else {
-            self.of.insert((node, learned), addresses)
+            self.by_peer.insert((node, learned), addresses)
         };
-        for address in before.unwrap_or_default() {
+        for address in previous.unwrap_or_default() {
             self.uncount(address);
         }
     }
@@ -116,7 +116,7 @@ mod tests {
         assert!(known.contains(b), "another peer still has this address");
         known.forget(id(2));
         assert!(!known.contains(b));
-        assert!(known.of.is_empty() && known.count.is_empty());
+        assert!(known.by_peer.is_empty() && known.count.is_empty());
     }
 
     #[test]

@@ -71,6 +71,15 @@ struct Admitted {
     last_restore: u64,
 }
 
+/// The records that two nodes have of each other, if neither is part of the other node's history.
+#[derive(Clone, Copy, Debug)]
+struct Fork {
+    /// This node's record of the peer.
+    ours: LastMet,
+    /// The peer's record of this node.
+    theirs: LastMet,
+}
+
 /// Returns the low 64 bits of a boot ID, which are enough to tell a node's incarnations apart.
 fn short(boot: u128) -> u64 {
     u64::try_from(boot & u128::from(u64::MAX)).unwrap_or(UNKNOWN)
@@ -83,9 +92,10 @@ fn short(boot: u128) -> u64 {
 /// it says nothing about a peer with one. Once this node has a cluster ID, only the epoch of a peer
 /// without one is checked. Such a peer is either new or has lost its disk, and needs a link to find out.
 const fn applies(own_uid: u128, was_registered: bool, is_registered: bool) -> bool {
-    match is_registered {
-        true => was_registered,
-        false => own_uid == 0,
+    if is_registered {
+        was_registered
+    } else {
+        own_uid == 0
     }
 }
 
@@ -96,7 +106,10 @@ fn includes(epoch: u64, mut boots: impl Iterator<Item = u64>, earlier: LastMet) 
         return Some(false);
     };
     let boot = boots.nth(usize::try_from(starts).ok()?)?;
-    (boot != UNKNOWN).then_some(boot == earlier.boot)
+    if boot == UNKNOWN {
+        return None;
+    }
+    Some(boot == earlier.boot)
 }
 
 impl Admitted {
@@ -126,19 +139,26 @@ impl Lineage {
     /// Updates the history that was loaded from disk for a new start with the given epoch and boot
     /// ID.
     pub(crate) fn next(mut self, epoch: u64, boot: u128) -> Self {
-        let stored = |epoch: u64| {
-            let at = usize::try_from(self.epoch.checked_sub(epoch)?).ok()?;
-            self.boots.get(at).copied()
-        };
-        let earlier = (1..epoch).rev().take(ANCESTORS_MAX);
-        let ancestors = earlier.map(|epoch| stored(epoch).unwrap_or(UNKNOWN));
+        let ancestors = (1..epoch)
+            .rev()
+            .take(ANCESTORS_MAX)
+            .map(|earlier| self.boot_of(earlier).unwrap_or(UNKNOWN));
         self.boots = iter::once(short(boot)).chain(ancestors).collect();
+
         // An older release has run since, and may have been told to forget a peer.
         if self.epoch.saturating_add(1) < epoch {
             self.peers.clear();
         }
+
         self.epoch = epoch;
         self
+    }
+
+    /// Returns the stored boot ID of this node's incarnation with the given epoch.
+    fn boot_of(&self, epoch: u64) -> Option<u64> {
+        let starts_since = self.epoch.checked_sub(epoch)?;
+        let index = usize::try_from(starts_since).ok()?;
+        self.boots.get(index).copied()
     }
 
     /// Returns the low 64 bits of the boot IDs of this node's earlier incarnations, newest first.
@@ -156,16 +176,28 @@ impl Lineage {
     /// Returns the record with which this node checks `peer`, for the handshake.
     pub(crate) fn last_met(&self, own_uid: u128, peer: NodeId) -> Option<LastMet> {
         let last = self.peers.get(&peer)?;
-        applies(own_uid, last.registered, last.registered).then(|| last.last_met())
+        if !applies(own_uid, last.registered, last.registered) {
+            return None;
+        }
+        Some(last.last_met())
     }
 
-    /// Returns the records that this node and `peer` have of each other, in that order, if neither
-    /// record is part of the other node's history.
-    fn fork(&self, own_uid: u128, peer: &Introduction) -> Option<(LastMet, LastMet)> {
-        let (ours, theirs) = (self.peers.get(&peer.from)?, peer.last_met?);
+    /// Returns the records that this node and `peer` have of each other, if neither record is part
+    /// of the other node's history.
+    fn fork(&self, own_uid: u128, peer: &Introduction) -> Option<Fork> {
+        let ours = self.peers.get(&peer.from)?;
+        let theirs = peer.last_met?;
+
         let is_checked = applies(own_uid, ours.registered, peer.cluster_uid != 0);
         let is_outdated = includes(self.epoch, self.boots.iter().copied(), theirs) == Some(false);
-        (is_checked && is_outdated && !ours.may_precede(peer)).then(|| (ours.last_met(), theirs))
+        if !is_checked || !is_outdated || ours.may_precede(peer) {
+            return None;
+        }
+
+        Some(Fork {
+            ours: ours.last_met(),
+            theirs,
+        })
     }
 
     /// Refuses a peer whose history has forked from this node's, until an operator has decided which
@@ -176,7 +208,7 @@ impl Lineage {
         peer: &Introduction,
     ) -> Result<(), AdmissionRefusal> {
         match self.fork(own_uid, peer) {
-            Some((ours, theirs)) if !ours.forgotten && !theirs.forgotten => {
+            Some(Fork { ours, theirs }) if !ours.forgotten && !theirs.forgotten => {
                 let detail = "the two nodes have run in different copies of the cluster; replace \
                               the node that uses a copied data directory, or call forget_peer for \
                               it on the other nodes";
@@ -193,8 +225,8 @@ impl Lineage {
 
     /// Returns whether `peer` has a lower epoch than the incarnation that this node admitted last.
     pub(crate) fn is_earlier(&self, peer: &Introduction) -> bool {
-        let last = self.last_epoch(peer.from);
-        last.is_some_and(|last| peer.epoch < last)
+        self.last_epoch(peer.from)
+            .is_some_and(|last| peer.epoch < last)
     }
 
     /// Returns whether `peer` has started too often to list the incarnation `last`, and has never had
@@ -221,26 +253,31 @@ impl Lineage {
         peer: &Introduction,
         version: u16,
     ) -> Result<(), AdmissionRefusal> {
-        let last = self.peers.get(&peer.from);
-        // A lower epoch is evidence even against a peer that has no cluster ID.
-        let last = last.filter(|last| {
-            applies(own_uid, last.registered, peer.cluster_uid != 0)
-                || last.registered && peer.epoch < last.epoch
-        });
-        let Some(last) = last else {
+        let Some(last) = self.peers.get(&peer.from) else {
             return Ok(());
         };
+        // A lower epoch is evidence even against a peer that has no cluster ID.
+        let is_evidence = applies(own_uid, last.registered, peer.cluster_uid != 0)
+            || (last.registered && peer.epoch < last.epoch);
+        if !is_evidence {
+            return Ok(());
+        }
+
         let has_missed = version >= REPORTS_LAST_RESTORE && last.predates_restore_of(peer);
-        let informed = peer.restored || has_missed || version < REPORTS_RESTORE;
+        let knows_of_restore = peer.restored || has_missed || version < REPORTS_RESTORE;
         let is_descendant = last.may_precede(peer) && !self.is_stranger(last, peer, version);
-        if is_descendant || (last.forgotten && informed) {
+        if is_descendant || (last.forgotten && knows_of_restore) {
             return Ok(());
         }
+
         // The operator has declared this node to be the copy, so its record of the peer is void.
-        let fork = self.fork(own_uid, peer);
-        if fork.is_some_and(|(ours, theirs)| theirs.forgotten && !ours.forgotten) {
+        if let Some(Fork { ours, theirs }) = self.fork(own_uid, peer)
+            && theirs.forgotten
+            && !ours.forgotten
+        {
             return Ok(());
         }
+
         // A peer that still reports its restore has not finished it, or not restarted since.
         if has_missed && !peer.restored {
             let detail = "the peer was restored while it had no link to this node; call forget_peer \
@@ -258,23 +295,26 @@ impl Lineage {
     /// Records the incarnation with which `peer` was admitted. Returns whether the history has
     /// changed and needs to be written to disk.
     pub(crate) fn admit(&mut self, own_uid: u128, peer: &Introduction) -> bool {
-        let known = self.peers.get(&peer.from);
+        let known_restore = self
+            .peers
+            .get(&peer.from)
+            .map_or(0, |last| last.last_restore);
         let admitted = Admitted {
             epoch: peer.epoch,
             boot: short(peer.boot),
             registered: peer.cluster_uid != 0,
             forgotten: false,
-            last_restore: peer
-                .last_restore
-                .max(known.map_or(0, |last| last.last_restore)),
+            last_restore: peer.last_restore.max(known_restore),
         };
         if !applies(own_uid, admitted.registered, admitted.registered) {
             return false;
         }
-        match peer.epoch {
-            0 => self.peers.remove(&peer.from).is_some(),
-            _ => self.peers.insert(peer.from, admitted) != Some(admitted),
+
+        if peer.epoch == 0 {
+            return self.peers.remove(&peer.from).is_some();
         }
+        let previous = self.peers.insert(peer.from, admitted);
+        previous != Some(admitted)
     }
 
     /// Removes the records of all peers.
@@ -293,38 +333,45 @@ impl Lineage {
     /// Serializes the history as text. The first line holds this node's epoch, `behind` flag and
     /// boot IDs. Each further line describes one peer.
     pub(crate) fn text(&self) -> String {
-        let line = |numbers: &[u64]| {
-            let words: Vec<_> = numbers.iter().map(u64::to_string).collect();
-            words.join(" ") + "\n"
-        };
-        let own = line(&[&[self.epoch, self.behind.into()], self.boots.as_slice()].concat());
-        let peers = self.peers.iter().map(|(node, last)| {
-            let (registered, forgotten) = (last.registered.into(), last.forgotten.into());
-            line(&[node.get(), last.epoch, last.boot, registered, forgotten])
-        });
-        iter::once(own).chain(peers).collect()
+        let mut own = vec![self.epoch, u64::from(self.behind)];
+        own.extend_from_slice(&self.boots);
+        let mut text = format_line(&own);
+
+        for (node, last) in &self.peers {
+            text.push_str(&format_line(&[
+                node.get(),
+                last.epoch,
+                last.boot,
+                u64::from(last.registered),
+                u64::from(last.forgotten),
+            ]));
+        }
+        text
     }
 
     /// Serializes the last restore of each node that has had one, with a node ID and a time on each line.
     /// This node has the ID 0. The times have a file of their own, because earlier releases would discard a
     /// history with further fields.
     pub(crate) fn restores_text(&self) -> String {
-        let peers = self.peers.iter();
-        iter::once((0, self.last_restore))
-            .chain(peers.map(|(node, last)| (node.get(), last.last_restore)))
-            .filter(|&(_, time)| time != 0)
-            .map(|(node, time)| format!("{node} {time}\n"))
-            .collect::<Vec<_>>()
-            .concat()
+        let mut text = String::new();
+        if self.last_restore != 0 {
+            text.push_str(&format_line(&[0, self.last_restore]));
+        }
+        for (node, last) in &self.peers {
+            if last.last_restore != 0 {
+                text.push_str(&format_line(&[node.get(), last.last_restore]));
+            }
+        }
+        text
     }
 
     /// Adds the times in the output of [`Lineage::restores_text`].
     pub(crate) fn read_restores(&mut self, text: &str) {
-        let restores = text.lines().filter_map(|line| {
-            let (node, time) = line.split_once(' ')?;
-            Some((node.parse().ok()?, time.parse().ok()?))
-        });
-        for (node, time) in restores {
+        for line in text.lines() {
+            let Some(&[node, time]) = parse_line(line).as_deref() else {
+                continue;
+            };
+            // The invalid node ID 0 stands for this node.
             let Ok(peer) = NodeId::new(node) else {
                 self.last_restore = time;
                 continue;
@@ -337,14 +384,13 @@ impl Lineage {
 
     /// Parses the output of [`Lineage::text`]. Returns `None` if `text` is malformed.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let numbers = |line: &str| -> Option<Vec<u64>> {
-            line.split(' ').map(|word| word.parse().ok()).collect()
-        };
-        let mut lines = text.strip_suffix('\n')?.lines().map(numbers);
-        let own = lines.next()??;
+        let mut lines = text.strip_suffix('\n')?.lines();
+        let own = parse_line(lines.next()?)?;
         let (&[epoch, behind], boots) = own.split_first_chunk()?;
-        let peers = lines.map(|line| {
-            let [node, epoch, boot, registered, forgotten] = line?.try_into().ok()?;
+
+        let mut peers = BTreeMap::new();
+        for line in lines {
+            let [node, epoch, boot, registered, forgotten] = parse_line(line)?.try_into().ok()?;
             let last = Admitted {
                 epoch,
                 boot,
@@ -352,16 +398,28 @@ impl Lineage {
                 forgotten: forgotten != 0,
                 last_restore: 0,
             };
-            Some((NodeId::new(node).ok()?, last))
-        });
+            peers.insert(NodeId::new(node).ok()?, last);
+        }
+
         Some(Self {
             epoch,
             boots: boots.to_vec(),
             behind: behind != 0,
             last_restore: 0,
-            peers: peers.collect::<Option<_>>()?,
+            peers,
         })
     }
+}
+
+/// Formats `numbers` as a line of a stored history, separated by spaces.
+fn format_line(numbers: &[u64]) -> String {
+    let words: Vec<_> = numbers.iter().map(u64::to_string).collect();
+    words.join(" ") + "\n"
+}
+
+/// Parses a line of a stored history. Returns `None` if it contains anything but numbers.
+fn parse_line(line: &str) -> Option<Vec<u64>> {
+    line.split(' ').map(|word| word.parse().ok()).collect()
 }
 
 #[cfg(test)]
@@ -624,9 +682,10 @@ mod tests {
             for (epoch, (stores, meets)) in (1_u64..).zip(starts) {
                 let next = own.clone().next(epoch, u128::from(epoch) + 1_000);
                 let mut said = introduction(&next);
-                match stores {
-                    true => own = Lineage::parse(&next.text()).unwrap(),
-                    false => said.ancestors.clear(),
+                if stores {
+                    own = Lineage::parse(&next.text()).unwrap();
+                } else {
+                    said.ancestors.clear();
                 }
                 if meets {
                     prop_assert_eq!(peer.check(UID, &said, 5), Ok(()));

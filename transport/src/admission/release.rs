@@ -7,8 +7,11 @@ pub(crate) fn lowest_release(
     own: u64,
     others: impl IntoIterator<Item = Option<u64>>,
 ) -> Option<u64> {
-    let mut others = others.into_iter();
-    others.try_fold(own, |lowest, heard| Some(lowest.min(heard?)))
+    let mut lowest = own;
+    for release in others {
+        lowest = lowest.min(release?);
+    }
+    Some(lowest)
 }
 
 #[cfg(test)]

@@ -137,106 +137,125 @@ pub fn screen(
     peer: &PeerFacts<'_>,
     standing: Standing,
 ) -> Result<Screened, AdmissionRefusal> {
-    let version = protocol(me, peer)?;
-    addressing(me, peer)?;
-    membership(me, peer, standing)?;
-    let proven = AuthenticatedNode::new(peer.certified);
-    Ok(Screened { proven, version })
+    let version = check_protocol(me, peer)?;
+    check_addressing(me, peer)?;
+    check_membership(me, peer, standing)?;
+    Ok(Screened {
+        proven: AuthenticatedNode::new(peer.certified),
+        version,
+    })
 }
 
 /// Protocol rule A13: checks that the negotiated protocol `version` is at least the `required` one.
 ///
 /// The close code is one that every release knows, because the peer may run any of them.
 pub(crate) fn check_required_version(version: u16, required: u16) -> Result<(), AdmissionRefusal> {
-    require(version >= required, CloseCode::VersionMismatch, || {
-        format!(
+    if version < required {
+        let detail = format!(
             "the peer uses protocol version {version}, but version {required} is needed since the \
              cluster switched to it; upgrade the peer"
-        )
-    })
-}
-
-/// Returns `Ok` if the condition `holds` is true, and otherwise a refusal with the given close
-/// code.
-fn require(
-    holds: bool,
-    code: CloseCode,
-    detail: impl FnOnce() -> String,
-) -> Result<(), AdmissionRefusal> {
-    match holds {
-        true => Ok(()),
-        false => Err(AdmissionRefusal::new(code, detail())),
+        );
+        return Err(AdmissionRefusal::new(CloseCode::VersionMismatch, detail));
     }
+    Ok(())
 }
 
 /// Checks that both nodes belong to the same cluster and use compatible formats, and returns the
 /// negotiated protocol version. This is the first half of admission rule 1.
-fn protocol(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<u16, AdmissionRefusal> {
+fn check_protocol(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<u16, AdmissionRefusal> {
     let intro = peer.introduction;
-    let ((low, high), ours) = (peer.versions, me.versions);
-    let version = ours.common(low, high).ok_or_else(|| {
-        let detail =
-            format!("the peer supports versions {low} to {high}, but this node supports {ours}");
-        AdmissionRefusal::new(CloseCode::VersionMismatch, detail)
-    })?;
-    let (theirs, ours) = (&intro.cluster, &me.cluster);
-    require(theirs == ours, CloseCode::WrongCluster, || {
-        format!("the peer belongs to cluster {theirs}, but this node belongs to {ours}")
-    })?;
-    let (theirs, ours) = (intro.cluster_uid, me.cluster_uid);
-    let bootstrapped = theirs != 0 && ours != 0;
-    require(
-        !bootstrapped || theirs == ours,
-        CloseCode::WrongCluster,
-        || format!("the peer's cluster uid is {theirs:032x}, but this node's is {ours:032x}"),
-    )?;
+    let (low, high) = peer.versions;
+    let Some(version) = me.versions.common(low, high) else {
+        let detail = format!(
+            "the peer supports versions {low} to {high}, but this node supports {}",
+            me.versions
+        );
+        return Err(AdmissionRefusal::new(CloseCode::VersionMismatch, detail));
+    };
+
+    if intro.cluster != me.cluster {
+        let detail = format!(
+            "the peer belongs to cluster {}, but this node belongs to {}",
+            intro.cluster, me.cluster
+        );
+        return Err(AdmissionRefusal::new(CloseCode::WrongCluster, detail));
+    }
+
+    let bootstrapped = intro.cluster_uid != 0 && me.cluster_uid != 0;
+    if bootstrapped && intro.cluster_uid != me.cluster_uid {
+        let detail = format!(
+            "the peer's cluster uid is {:032x}, but this node's is {:032x}",
+            intro.cluster_uid, me.cluster_uid
+        );
+        return Err(AdmissionRefusal::new(CloseCode::WrongCluster, detail));
+    }
+
     // Protocol rule V3: the peer's codec and Raft message version are those of its lowest protocol
     // version. An acceptor that does not support that version cannot check them. The dialer then
     // checks those in the `Welcome`, which refer to the negotiated version.
     if me.versions.contains(low) {
-        require(intro.codec == me.codec, CloseCode::CodecMismatch, || {
-            format!(
+        if intro.codec != me.codec {
+            let detail = format!(
                 "the peer's codec is {}, but this node's is {}",
                 intro.codec, me.codec
-            )
-        })?;
-        let (theirs, ours) = (intro.raft_wire, me.raft_wire);
-        require(theirs == ours, CloseCode::RaftWireMismatch, || {
-            format!("the peer's Raft message version is {theirs}, but this node's is {ours}")
-        })?;
+            );
+            return Err(AdmissionRefusal::new(CloseCode::CodecMismatch, detail));
+        }
+        if intro.raft_wire != me.raft_wire {
+            let detail = format!(
+                "the peer's Raft message version is {}, but this node's is {}",
+                intro.raft_wire, me.raft_wire
+            );
+            return Err(AdmissionRefusal::new(CloseCode::RaftWireMismatch, detail));
+        }
     }
+
     Ok(version)
 }
 
 /// Checks that the handshake and the certificate name the expected IDs for this node and for the
 /// peer. This is the second half of admission rule 1 and the start of rule 2.
-fn addressing(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<(), AdmissionRefusal> {
-    let (certified, claimed) = (peer.certified, peer.introduction.from);
-    require(certified != me.node, CloseCode::SelfId, || {
-        format!("the peer presented this node's own ID {}", me.node)
-    })?;
-    require(claimed == certified, CloseCode::IdMismatch, || {
-        format!("the peer claims to be node {claimed}, but its certificate says {certified}")
-    })?;
-    let wanted = peer.wanted.unwrap_or(certified);
-    require(wanted == certified, CloseCode::WrongTarget, || {
-        format!("dialled node {wanted}, but node {certified} answered")
-    })?;
-    // If a `Welcome` echoes the wrong ID, the acceptor did not read it from this node's
-    // certificate.
-    let code = match peer.wanted {
-        Some(_) => CloseCode::IdMismatch,
-        None => CloseCode::WrongTarget,
-    };
-    let (addressed, node) = (peer.addressed, me.node);
-    require(addressed == node, code, || {
-        format!("the peer addressed node {addressed}, but this is node {node}")
-    })
+fn check_addressing(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<(), AdmissionRefusal> {
+    let certified = peer.certified;
+    if certified == me.node {
+        let detail = format!("the peer presented this node's own ID {}", me.node);
+        return Err(AdmissionRefusal::new(CloseCode::SelfId, detail));
+    }
+
+    let claimed = peer.introduction.from;
+    if claimed != certified {
+        let detail =
+            format!("the peer claims to be node {claimed}, but its certificate says {certified}");
+        return Err(AdmissionRefusal::new(CloseCode::IdMismatch, detail));
+    }
+
+    if let Some(wanted) = peer.wanted
+        && wanted != certified
+    {
+        let detail = format!("dialled node {wanted}, but node {certified} answered");
+        return Err(AdmissionRefusal::new(CloseCode::WrongTarget, detail));
+    }
+
+    if peer.addressed != me.node {
+        // If a `Welcome` echoes the wrong ID, the acceptor did not read it from this node's
+        // certificate.
+        let code = match peer.wanted {
+            Some(_) => CloseCode::IdMismatch,
+            None => CloseCode::WrongTarget,
+        };
+        let detail = format!(
+            "the peer addressed node {}, but this is node {}",
+            peer.addressed, me.node
+        );
+        return Err(AdmissionRefusal::new(code, detail));
+    }
+
+    Ok(())
 }
 
 /// Checks that the roster allows the peer to connect with the key that it presented (admission
 /// rules 2 and 3).
-fn membership(
+fn check_membership(
     me: &LocalFacts,
     peer: &PeerFacts<'_>,
     standing: Standing,
@@ -245,6 +264,7 @@ fn membership(
     let Some(code) = standing.refuses(peer.key_hash) else {
         return Ok(());
     };
+
     let detail = match standing {
         Standing::Member { .. } => format!("the roster pins another key for node {node}"),
         Standing::Removed => format!("node {node} was removed from cluster {}", me.cluster),

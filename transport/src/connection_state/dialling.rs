@@ -8,7 +8,7 @@
 //! A link that lasts less than the maximum backoff delay does not reset the backoff. Otherwise, two
 //! nodes that lose every connection right after admitting it would redial in a tight loop.
 
-use std::mem::{replace, take};
+use std::mem::take;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -111,7 +111,7 @@ impl ConnectionStateMachine {
                 self.dial(ConnectionState::Dialling);
             }
             // The dial in progress may be using an outdated address.
-            ConnectionState::Dialling | ConnectionState::Redialling => self.retry = true,
+            ConnectionState::Dialling | ConnectionState::Redialling => self.retry_pending = true,
             _ => {}
         }
     }
@@ -119,7 +119,7 @@ impl ConnectionStateMachine {
     pub(super) fn renew(&mut self) {
         match self.state {
             ConnectionState::Up { .. } | ConnectionState::Leaving => {
-                self.again = self.in_flight;
+                self.renewal_pending = self.in_flight;
                 self.dial(self.state);
             }
             ConnectionState::Down { .. }
@@ -131,9 +131,13 @@ impl ConnectionStateMachine {
 
     pub(super) fn dial_ended(&mut self, end: DialEnd, now: Instant, random: f64) {
         self.in_flight = false;
-        let (again, retry) = (take(&mut self.again), take(&mut self.retry));
+        let renewal_pending = take(&mut self.renewal_pending);
+        let retry_pending = take(&mut self.retry_pending);
+
         match self.state {
-            ConnectionState::Dialling | ConnectionState::Redialling if again || retry => {
+            ConnectionState::Dialling | ConnectionState::Redialling
+                if renewal_pending || retry_pending =>
+            {
                 self.backoff.reset();
                 self.dial(ConnectionState::Dialling);
             }
@@ -143,7 +147,9 @@ impl ConnectionStateMachine {
                 DialEnd::Failed(error) => self.dial_failed(error, now, random),
             },
             // Another renewal was requested during this dial.
-            ConnectionState::Up { .. } | ConnectionState::Leaving if again => self.renew(),
+            ConnectionState::Up { .. } | ConnectionState::Leaving if renewal_pending => {
+                self.renew()
+            }
             _ => {}
         }
     }
@@ -163,20 +169,22 @@ impl ConnectionStateMachine {
     /// Handles the loss of the link.
     pub(super) fn link_lost(&mut self, ending: Ending, now: Instant, random: f64) {
         self.handover = None;
-        let left = self.state == ConnectionState::Leaving;
-        let stood = match self.state {
+
+        let was_leaving = self.state == ConnectionState::Leaving;
+        let was_stable = match self.state {
             ConnectionState::Barred | ConnectionState::Stopped => return,
             ConnectionState::Up { since, .. } => {
                 now.saturating_duration_since(since) >= self.settings.backoff_max
             }
-            _ => left,
+            _ => was_leaving,
         };
-        if stood {
+        if was_stable {
             self.backoff.reset();
         }
         if !self.eager {
             self.state = ConnectionState::Idle;
         }
+
         let code = match ending {
             Ending::ByPeer(code) => Some(code),
             Ending::Lost | Ending::Ours(_) => None,
@@ -186,10 +194,11 @@ impl ConnectionStateMachine {
             Some(code) if code.class() == CloseClass::RetryAfter => {
                 self.down(RETRY_AFTER, now, random);
             }
+            // The state is now `Idle`, and the next call will trigger a dial.
             _ if !self.eager => {}
             // The peer has shut down, so dialling immediately would fail.
             Some(CloseCode::Shutdown) => self.down(Duration::ZERO, now, random),
-            _ if left || !stood => self.down(Duration::ZERO, now, random),
+            _ if was_leaving || !was_stable => self.down(Duration::ZERO, now, random),
             // The peer needs no link, so it will not dial.
             Some(CloseCode::Idle) => self.dial(ConnectionState::Dialling),
             _ => self.begin(now),
@@ -223,8 +232,10 @@ impl ConnectionStateMachine {
     /// Updates the state after a new connection has become the link to the peer.
     pub(super) fn up(&mut self, now: Instant) {
         if self.state != ConnectionState::Stopped {
-            let (since, check) = (now, None);
-            self.state = ConnectionState::Up { since, check };
+            self.state = ConnectionState::Up {
+                since: now,
+                check: None,
+            };
             self.check_later(now);
         }
     }
@@ -242,8 +253,9 @@ impl ConnectionStateMachine {
             }
             _ => {
                 self.check_later(now);
-                let link = self.record.link();
-                self.actions.extend(link.map(ConnectionAction::CheckUse));
+                if let Some(link) = self.record.link() {
+                    self.actions.push(ConnectionAction::CheckUse(link));
+                }
             }
         }
     }
@@ -254,8 +266,10 @@ impl ConnectionStateMachine {
         if let ConnectionState::Up { check, .. } = &mut self.state {
             // Check four times per idle timeout, so the link is closed at most a quarter of it
             // late.
-            let idle = self.settings.idle.filter(|_| !self.eager);
-            *check = idle.map(|idle| now + idle / 4);
+            *check = match self.settings.idle {
+                Some(idle_timeout) if !self.eager => Some(now + idle_timeout / 4),
+                _ => None,
+            };
         }
     }
 
@@ -272,7 +286,8 @@ impl ConnectionStateMachine {
 
     fn dial(&mut self, state: ConnectionState) {
         self.state = state;
-        if !replace(&mut self.in_flight, true) {
+        if !self.in_flight {
+            self.in_flight = true;
             self.actions.push(ConnectionAction::Dial);
         }
     }

@@ -76,6 +76,12 @@ struct Drain {
     code: CloseCode,
 }
 
+impl Drain {
+    const fn is_complete(&self) -> bool {
+        self.ours_done && self.peers_done
+    }
+}
+
 /// The result of trying to make a new connection the link to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Adoption {
@@ -105,10 +111,10 @@ pub struct ConnectionStateMachine {
     approaching: u32,
     /// Whether to dial again immediately if the current dial fails, because the peer's address may
     /// have changed.
-    retry: bool,
+    retry_pending: bool,
     /// Whether to dial again after the current dial, even if that dial succeeds. This is needed
     /// when the current dial may be using credentials that have since been replaced.
-    again: bool,
+    renewal_pending: bool,
     drains: Vec<Drain>,
     /// The deadline for a replacement connection to arrive after the peer has sent `Done` on the
     /// link. If no replacement has arrived by then, the link starts draining anyway.
@@ -130,8 +136,8 @@ impl ConnectionStateMachine {
             eager: false,
             in_flight: false,
             approaching: 0,
-            retry: false,
-            again: false,
+            retry_pending: false,
+            renewal_pending: false,
             drains: Vec::new(),
             handover: None,
             dialled: false,
@@ -157,9 +163,12 @@ impl ConnectionStateMachine {
     /// Returns the time at which the caller must next report [`ConnectionEvent::Due`], or `None` if
     /// no timer is running. Handling another event may change this time.
     pub fn next_due(&self) -> Option<Instant> {
-        let drains = self.drains.iter().map(|drain| drain.due);
-        let single = [self.state.due(), self.handover];
-        drains.chain(single.into_iter().flatten()).min()
+        self.drains
+            .iter()
+            .map(|drain| drain.due)
+            .chain(self.state.due())
+            .chain(self.handover)
+            .min()
     }
 
     /// Returns the generation (dial sequence number) for the next dial of one of the peer's
@@ -192,9 +201,10 @@ impl ConnectionStateMachine {
         let had_link = self.record.link().is_some();
         for connection in self.record.probe_ended(outcome, now) {
             self.drains.retain(|drain| drain.connection != connection);
-            let close = ConnectionAction::Close(connection, CloseCode::Replaced);
-            self.actions.push(close);
+            self.actions
+                .push(ConnectionAction::Close(connection, CloseCode::Replaced));
         }
+
         if had_link && self.record.link().is_none() {
             self.link_lost(Ending::Lost, now, random);
         }
@@ -224,11 +234,13 @@ impl ConnectionStateMachine {
                 return Adoption::Refused(AdmissionRefusal::new(CloseCode::Busy, detail));
             }
         }
+
         let previous = self.record.adopt(candidate);
         let peers_done = self.handover.take().is_some();
         if let Some(previous) = previous {
             self.drain(previous, peers_done, CloseCode::Retired, now);
         }
+
         self.dialled = dialled;
         self.up(now);
         Adoption::Link(take(&mut self.actions))
@@ -245,10 +257,11 @@ impl ConnectionStateMachine {
             code,
         });
         self.actions.push(ConnectionAction::Drain(connection));
+
         if let Some(oldest) = self.record.overflow() {
             self.drains.retain(|drain| drain.connection != oldest);
-            let close = ConnectionAction::Close(oldest, CloseCode::Retired);
-            self.actions.push(close);
+            self.actions
+                .push(ConnectionAction::Close(oldest, CloseCode::Retired));
         }
     }
 
@@ -301,9 +314,10 @@ impl ConnectionStateMachine {
     fn barred(&mut self, code: CloseCode) {
         self.drains.clear();
         self.handover = None;
-        let closed = self.record.clear();
-        let close = |connection| ConnectionAction::Close(connection, code);
-        self.actions.extend(closed.into_iter().map(close));
+        for connection in self.record.clear() {
+            self.actions.push(ConnectionAction::Close(connection, code));
+        }
+
         if self.state != ConnectionState::Stopped {
             self.state = ConnectionState::Barred;
         }
@@ -317,30 +331,33 @@ impl ConnectionStateMachine {
             self.handover.get_or_insert(due);
         } else if let Some(drain) = self.draining(connection) {
             drain.peers_done = true;
-            self.close_drained(|drain| drain.ours_done && drain.peers_done);
+            self.close_drained(Drain::is_complete);
         }
     }
 
     fn rested(&mut self, connection: ConnectionId) {
-        if let Some(drain) = self.draining(connection).filter(|drain| !drain.ours_done) {
+        if let Some(drain) = self.draining(connection)
+            && !drain.ours_done
+        {
             drain.ours_done = true;
             self.actions.push(ConnectionAction::SayDone(connection));
-            self.close_drained(|drain| drain.ours_done && drain.peers_done);
+            self.close_drained(Drain::is_complete);
         }
     }
 
     fn draining(&mut self, connection: ConnectionId) -> Option<&mut Drain> {
-        let mut drains = self.drains.iter_mut();
-        drains.find(|drain| drain.connection == connection)
+        self.drains
+            .iter_mut()
+            .find(|drain| drain.connection == connection)
     }
 
-    /// Closes the draining connections for which `over` returns `true`.
-    fn close_drained(&mut self, over: impl Fn(&Drain) -> bool) {
-        for drain in self.drains.extract_if(.., |drain| over(drain)) {
+    /// Closes the draining connections for which `should_close` returns `true`.
+    fn close_drained(&mut self, should_close: impl Fn(&Drain) -> bool) {
+        for drain in self.drains.extract_if(.., |drain| should_close(drain)) {
             // Free its draining slot now, because the `Lost` event may arrive much later.
             self.record.lost(drain.connection);
-            let close = ConnectionAction::Close(drain.connection, drain.code);
-            self.actions.push(close);
+            self.actions
+                .push(ConnectionAction::Close(drain.connection, drain.code));
         }
     }
 
@@ -350,8 +367,11 @@ impl ConnectionStateMachine {
         if self.record.link() != Some(connection) {
             return;
         }
-        let idle = self.settings.idle.map(|idle| since + idle);
-        let unused = idle.is_some_and(|idle| idle <= now);
+
+        let unused = self
+            .settings
+            .idle
+            .is_some_and(|timeout| since + timeout <= now);
         if unused && self.dialled && !self.eager {
             self.retire(now, random);
         } else {

@@ -47,6 +47,7 @@ impl FrameAssembler {
                 None => return Ok(None),
             },
         };
+
         let Some(body) = self.pieces.take(header.body_bytes as usize) else {
             // The body is still incomplete.
             self.header = Some(header);
@@ -83,16 +84,17 @@ impl FrameAssembler {
             return Ok(None);
         };
         let (mut header, traced) = FrameHeader::decode(&fixed)?;
+
         // Check the limit before allocating anything for the body.
         let size = header.body_bytes as usize;
         if size > self.body_bytes_max {
-            let limit = self.body_bytes_max;
             return Err(FrameError::TooLarge {
                 header: Box::new(header),
                 size,
-                limit,
+                limit: self.body_bytes_max,
             });
         }
+
         if traced {
             let Some(mut head) = self.pieces.take(HEADER_BYTES + TRACE_BYTES) else {
                 return Ok(None);

@@ -169,17 +169,19 @@ pub(crate) fn handshake_length(
     prefix: [u8; HANDSHAKE_PREFIX_BYTES],
     expected: HandshakeMessage,
 ) -> Result<usize, HandshakeError> {
-    let (found, expected) = (prefix[4], expected as u8);
-    if prefix[..4] != MAGIC {
+    let [magic @ .., found, reserved, size_high, size_low] = prefix;
+    if magic != MAGIC {
         return Err(HandshakeError::Magic);
     }
+    let expected = expected as u8;
     if found != expected {
         return Err(HandshakeError::Kind { found, expected });
     }
-    if prefix[5] != 0 {
+    if reserved != 0 {
         return Err(HandshakeError::Field("reserved"));
     }
-    let size = usize::from(u16::from_be_bytes([prefix[6], prefix[7]]));
+
+    let size = usize::from(u16::from_be_bytes([size_high, size_low]));
     let limit = HELLO_BYTES_MAX - HANDSHAKE_PREFIX_BYTES;
     if size > limit {
         return Err(HandshakeError::TooLarge { size, limit });
@@ -187,7 +189,8 @@ pub(crate) fn handshake_length(
     Ok(size)
 }
 
-fn sealed(kind: HandshakeMessage, fields: &BytesMut) -> BytesMut {
+/// Returns a complete message, which consists of the prefix and `fields`.
+fn with_prefix(kind: HandshakeMessage, fields: &BytesMut) -> BytesMut {
     let mut message = BytesMut::with_capacity(HANDSHAKE_PREFIX_BYTES + fields.len());
     message.put_slice(&MAGIC);
     message.put_u8(kind as u8);
@@ -210,24 +213,29 @@ impl Introduction {
         fields.put_u16(self.raft_wire);
         fields.put_u32(self.frame_bytes_max);
         fields.put_u32(self.entry_bytes_max);
+
         let name = self.cluster.as_str().as_bytes();
         fields.put_u8(u8::try_from(name.len()).unwrap_or(u8::MAX));
         fields.put_slice(name);
+
         fields.put_u64(self.release);
         fields.put_u8(self.restored.into());
+
         let count = u8::try_from(self.ancestors.len()).unwrap_or(u8::MAX);
         fields.put_u8(count);
         for boot in self.ancestors.iter().take(count.into()) {
             fields.put_u64(*boot);
         }
+
         match self.last_met {
             None => fields.put_u8(0),
             Some(last) => {
-                fields.put_u8(1 + u8::from(last.forgotten));
+                fields.put_u8(if last.forgotten { 2 } else { 1 });
                 fields.put_u64(last.epoch);
                 fields.put_u64(last.boot);
             }
         }
+
         fields.put_u32(self.request_bytes_max);
         if self.last_restore != 0 {
             fields.put_u64(self.last_restore);
@@ -235,7 +243,7 @@ impl Introduction {
     }
 
     fn decode(fields: &mut &[u8]) -> Result<Self, HandshakeError> {
-        let mut said = Self {
+        let mut introduction = Self {
             cluster_uid: fields.try_get_u128().map_err(short("cluster uid"))?,
             from: node_id(fields, "from")?,
             boot: fields.try_get_u128().map_err(short("boot"))?,
@@ -247,53 +255,55 @@ impl Introduction {
             frame_bytes_max: fields.try_get_u32().map_err(short("frame limit"))?,
             entry_bytes_max: fields.try_get_u32().map_err(short("entry limit"))?,
             cluster: cluster(fields)?,
-            // Protocol rule V5: version 0.1.0 ends the message here, without this field.
-            release: match fields.is_empty() {
-                true => 0,
-                false => fields.try_get_u64().map_err(short("release"))?,
-            },
+            release: 0,
             restored: false,
             ancestors: Vec::new(),
             last_met: None,
             request_bytes_max: 0,
             last_restore: 0,
         };
+
+        // Protocol rule V5: version 0.1.0 ends the message here.
+        if !fields.is_empty() {
+            introduction.release = fields.try_get_u64().map_err(short("release"))?;
+        }
         // Protocol rule V6: version 0.1.1 ends the message here.
         if !fields.is_empty() {
-            said.restored = match fields.try_get_u8().map_err(short("restored"))? {
+            introduction.restored = match fields.try_get_u8().map_err(short("restored"))? {
                 0 => false,
                 1 => true,
                 _ => return Err(HandshakeError::Field("restored")),
             };
-            for _ in 0..fields.try_get_u8().map_err(short("ancestors"))? {
+            let count = fields.try_get_u8().map_err(short("ancestors"))?;
+            for _ in 0..count {
                 let boot = fields.try_get_u64().map_err(short("ancestors"))?;
-                said.ancestors.push(boot);
+                introduction.ancestors.push(boot);
             }
         }
         // Protocol rule V7: version 0.1.2 ends the message here.
         if !fields.is_empty() {
-            said.last_met = last_met(fields)?;
+            introduction.last_met = last_met(fields)?;
         }
         // Protocol rule V8: versions 0.1.3 and 0.1.4 end the message here.
         if !fields.is_empty() {
-            said.request_bytes_max = fields.try_get_u32().map_err(short("request limit"))?;
+            introduction.request_bytes_max =
+                fields.try_get_u32().map_err(short("request limit"))?;
         }
         // Protocol rule V9: version 0.1.5, and a node that was never restored, end the message here.
         if !fields.is_empty() {
-            said.last_restore = fields.try_get_u64().map_err(short("last restore"))?;
+            introduction.last_restore = fields.try_get_u64().map_err(short("last restore"))?;
         }
-        let wrong = [
-            ("generation", said.generation >= GENERATION_END),
-            (
-                "frame limit",
-                (said.frame_bytes_max as usize) < CONTROL_BODY_BYTES_MAX,
-            ),
-            ("entry limit", said.entry_bytes_max == 0),
-        ];
-        match wrong.into_iter().find(|(_, wrong)| *wrong) {
-            Some((field, _)) => Err(HandshakeError::Field(field)),
-            None => Ok(said),
+
+        if introduction.generation >= GENERATION_END {
+            return Err(HandshakeError::Field("generation"));
         }
+        if (introduction.frame_bytes_max as usize) < CONTROL_BODY_BYTES_MAX {
+            return Err(HandshakeError::Field("frame limit"));
+        }
+        if introduction.entry_bytes_max == 0 {
+            return Err(HandshakeError::Field("entry limit"));
+        }
+        Ok(introduction)
     }
 }
 
@@ -313,11 +323,11 @@ fn last_met(fields: &mut &[u8]) -> Result<Option<LastMet>, HandshakeError> {
 
 fn cluster(fields: &mut &[u8]) -> Result<ClusterName, HandshakeError> {
     let length = fields.try_get_u8().map_err(short("cluster"))?;
-    let name = fields.split_off(..usize::from(length));
-    let name = name.ok_or(HandshakeError::Short("cluster"))?;
-    let name = std::str::from_utf8(name).ok();
-    let name = name.and_then(|name| ClusterName::new(name).ok());
-    name.ok_or(HandshakeError::Field("cluster"))
+    let bytes = fields
+        .split_off(..usize::from(length))
+        .ok_or(HandshakeError::Short("cluster"))?;
+    let name = std::str::from_utf8(bytes).map_err(|_| HandshakeError::Field("cluster"))?;
+    ClusterName::new(name).map_err(|_| HandshakeError::Field("cluster"))
 }
 
 /// Returns a closure that reports the message as truncated in `field`.
@@ -338,7 +348,7 @@ impl Hello {
         fields.put_u16(self.version_max);
         fields.put_u64(self.to.get());
         self.introduction.encode(&mut fields);
-        sealed(HandshakeMessage::Hello, &fields)
+        with_prefix(HandshakeMessage::Hello, &fields)
     }
 
     /// Decodes the bytes after the prefix. Bytes after the last known field belong to a later
@@ -364,7 +374,7 @@ impl Welcome {
         fields.put_u16(self.version);
         fields.put_u64(self.you.get());
         self.introduction.encode(&mut fields);
-        sealed(HandshakeMessage::Welcome, &fields)
+        with_prefix(HandshakeMessage::Welcome, &fields)
     }
 
     /// Decodes the bytes after the prefix, ignoring any unknown trailing fields.
@@ -391,7 +401,7 @@ impl Confirm {
     pub fn encode(&self) -> BytesMut {
         let mut fields = BytesMut::with_capacity(8);
         fields.put_u64(self.generation);
-        sealed(HandshakeMessage::Confirm, &fields)
+        with_prefix(HandshakeMessage::Confirm, &fields)
     }
 
     /// Decodes the bytes after the prefix, ignoring any unknown trailing fields.
@@ -457,13 +467,16 @@ mod tests {
         }
         let hello = Hello::decode(&bytes[..first]);
         assert_eq!(hello.map(|hello| hello.introduction.release), Ok(0));
-        let said = Hello::decode(&bytes[..second]).unwrap().introduction;
-        assert_eq!((said.release, said.restored), (11, false));
-        assert!(said.ancestors.is_empty());
-        let said = Hello::decode(&bytes[..third]).unwrap().introduction;
-        assert_eq!((said.ancestors, said.last_met), (vec![12, 13], None));
-        let said = Hello::decode(&bytes[..fourth]).unwrap().introduction;
-        assert!(said.last_met.is_some() && said.request_bytes_max == 0);
+        let introduction = Hello::decode(&bytes[..second]).unwrap().introduction;
+        assert_eq!((introduction.release, introduction.restored), (11, false));
+        assert!(introduction.ancestors.is_empty());
+        let introduction = Hello::decode(&bytes[..third]).unwrap().introduction;
+        assert_eq!(
+            (introduction.ancestors, introduction.last_met),
+            (vec![12, 13], None)
+        );
+        let introduction = Hello::decode(&bytes[..fourth]).unwrap().introduction;
+        assert!(introduction.last_met.is_some() && introduction.request_bytes_max == 0);
         let never_restored = Hello::decode(&bytes[..fifth]).unwrap();
         assert_eq!(never_restored.introduction.last_restore, 0);
         assert_eq!(

@@ -231,6 +231,7 @@ impl FrameHeader {
         fixed[16..24].copy_from_slice(&self.group.get().to_be_bytes());
         fixed[24..28].copy_from_slice(&self.deadline_ms.to_be_bytes());
         fixed[28..30].copy_from_slice(&flags.to_be_bytes());
+
         buffer.reserve(self.encoded_bytes());
         // A single write checks the buffer's capacity once rather than once per field.
         buffer.put_slice(&fixed);
@@ -256,6 +257,7 @@ impl FrameHeader {
         ] = *bytes;
         let kind = FrameKind::from_wire(kind).ok_or(FrameError::UnknownKind(kind))?;
         let lane = Lane::from_wire(lane).ok_or(FrameError::UnknownLane(lane))?;
+
         let flags = u16::from_be_bytes([f0, f1]);
         let reserved = u16::from_be_bytes([r0, r1]);
         if flags & !FLAG_TRACE != 0 {
@@ -264,6 +266,7 @@ impl FrameHeader {
         if reserved != 0 {
             return Err(FrameError::UnknownFlags(reserved));
         }
+
         let header = Self {
             kind,
             lane,

@@ -86,6 +86,7 @@ pub const fn receive(limits: &PlaceLimits, taken: PlacesTaken, knock: &Knock) ->
             Reception::Ignore
         };
     }
+
     if taken.of_source >= limits.per_source {
         return Reception::Refuse;
     }
@@ -148,19 +149,21 @@ impl Places {
     /// Returns the counts of occupied slots that are needed to decide whether to accept a
     /// connection attempt.
     pub fn taken(&self, knock: &Knock) -> PlacesTaken {
-        let of_source = self.of_source.get(&source(knock));
+        let of_source = self.of_source.get(&source(knock)).copied().unwrap_or(0);
         PlacesTaken {
             all: self.all,
             strangers: self.strangers,
-            of_source: of_source.copied().unwrap_or(0),
+            of_source,
         }
     }
 
     /// Decides how to handle a connection attempt, and allocates a slot if the attempt is accepted.
     pub fn receive(&mut self, knock: &Knock) -> (Reception, Option<Place>) {
         let reception = receive(&self.limits, self.taken(knock), knock);
-        let place = (reception == Reception::Accept).then(|| self.take(knock));
-        (reception, place)
+        match reception {
+            Reception::Accept => (reception, Some(self.take(knock))),
+            Reception::Retry | Reception::Ignore | Reception::Refuse => (reception, None),
+        }
     }
 
     fn take(&mut self, knock: &Knock) -> Place {
@@ -168,8 +171,11 @@ impl Places {
             stranger: !(knock.validated && knock.known),
             source: knock.validated.then(|| source(knock)),
         };
+
         self.all += 1;
-        self.strangers += usize::from(place.stranger);
+        if place.stranger {
+            self.strangers += 1;
+        }
         if let Some(source) = place.source {
             *self.of_source.entry(source).or_insert(0) += 1;
         }
@@ -179,7 +185,10 @@ impl Places {
     /// Releases a slot, after the peer has completed TLS or the connection has ended.
     pub fn give_back(&mut self, place: Place) {
         self.all = self.all.saturating_sub(1);
-        self.strangers = self.strangers.saturating_sub(usize::from(place.stranger));
+        if place.stranger {
+            self.strangers = self.strangers.saturating_sub(1);
+        }
+
         let Some(source) = place.source else {
             return;
         };

@@ -164,8 +164,10 @@ impl PeerRecord {
     fn judge_same_boot(&self, candidate: &Candidate) -> Verdict {
         match self.floor {
             Some(floor) if candidate.rank <= floor => {
-                let (late, first) = (candidate.rank.generation, floor.generation);
-                let detail = format!("generation {late} does not outrank generation {first}");
+                let detail = format!(
+                    "generation {} does not outrank generation {}",
+                    candidate.rank.generation, floor.generation
+                );
                 refuse(CloseCode::Superseded, detail)
             }
             _ => Verdict::Admit,
@@ -180,6 +182,7 @@ impl PeerRecord {
         if incumbents.is_empty() {
             return Verdict::Admit;
         }
+
         if candidate.epoch != 0 && candidate.epoch == self.epoch {
             let detail = format!("two processes have the same epoch {}", candidate.epoch);
             return refuse(CloseCode::DuplicateNode, detail);
@@ -196,6 +199,7 @@ impl PeerRecord {
             refusal.retry_after = wait;
             return Verdict::Refuse(refusal);
         }
+
         self.probing = Some(incumbents.clone());
         Verdict::Probe { incumbents }
     }
@@ -212,7 +216,7 @@ impl PeerRecord {
     /// Records the outcome of the probe. Returns the connections that must now be closed with
     /// `REPLACED`.
     pub fn probe_ended(&mut self, outcome: ProbeOutcome, now: Instant) -> Vec<ConnectionId> {
-        let asked = self.probing.take().unwrap_or_default();
+        let probed = self.probing.take().unwrap_or_default();
         match outcome {
             ProbeOutcome::Answered => {
                 self.answered_at = Some(now);
@@ -220,9 +224,18 @@ impl PeerRecord {
             }
             ProbeOutcome::Silent => {
                 // Keep connections adopted during the probe. They may be the incumbent's redial.
-                let link = self.link.take_if(|link| asked.contains(link));
-                let draining = self.draining.extract_if(.., |known| asked.contains(known));
-                link.into_iter().chain(draining).collect()
+                let mut replaced = Vec::new();
+                if let Some(link) = self.link
+                    && probed.contains(&link)
+                {
+                    self.link = None;
+                    replaced.push(link);
+                }
+                replaced.extend(
+                    self.draining
+                        .extract_if(.., |connection| probed.contains(connection)),
+                );
+                replaced
             }
         }
     }
@@ -230,8 +243,8 @@ impl PeerRecord {
     /// Removes and returns all of the peer's connections. The caller must close them.
     #[must_use = "the connections must be closed"]
     pub fn clear(&mut self) -> Vec<ConnectionId> {
-        let link = self.link.take().into_iter();
-        link.chain(self.draining.drain(..)).collect()
+        let link = self.link.take();
+        link.into_iter().chain(self.draining.drain(..)).collect()
     }
 
     /// Makes an admitted connection the active connection (the link) to the peer. Returns the
@@ -245,9 +258,10 @@ impl PeerRecord {
         // Keep counting across the peer's restarts, so that this node never reuses a generation.
         self.generation_max = self.generation_max.max(candidate.rank.generation);
         self.floor = Some(candidate.rank);
-        let previous = self.link.replace(candidate.connection);
-        self.draining.extend(previous);
-        previous
+
+        let previous = self.link.replace(candidate.connection)?;
+        self.draining.push(previous);
+        Some(previous)
     }
 
     /// Records a new connection as draining. Use this for a connection that was outranked by
@@ -261,22 +275,30 @@ impl PeerRecord {
     /// active connection.
     #[must_use = "the connection has to drain"]
     pub fn retire(&mut self) -> Option<ConnectionId> {
-        let link = self.link.take();
-        self.draining.extend(link);
-        link
+        let link = self.link.take()?;
+        self.draining.push(link);
+        Some(link)
     }
 
     /// Removes and returns the oldest draining connection if too many connections are draining. The
     /// caller must close the returned connection.
     pub fn overflow(&mut self) -> Option<ConnectionId> {
-        (self.draining.len() > DRAINING_MAX).then(|| self.draining.remove(0))
+        if self.draining.len() <= DRAINING_MAX {
+            return None;
+        }
+        Some(self.draining.remove(0))
     }
 
     /// Removes a connection that has ended. Returns `true` if it was the active connection to the
     /// peer.
     pub fn lost(&mut self, connection: ConnectionId) -> bool {
         self.draining.retain(|draining| *draining != connection);
-        self.link.take_if(|link| *link == connection).is_some()
+
+        let was_link = self.link == Some(connection);
+        if was_link {
+            self.link = None;
+        }
+        was_link
     }
 
     /// Forgets the last probe, so that a node that an operator has restored may take over immediately.
