@@ -57,8 +57,8 @@ pub enum StartError {
 }
 
 /// Returns advice for fixing a bind error, or an empty string if there is none.
-fn bind_remedy(refused: &std::io::Error) -> &'static str {
-    match refused.kind() {
+fn bind_remedy(error: &std::io::Error) -> &'static str {
+    match error.kind() {
         ErrorKind::AddrInUse => "; is another process already using it?",
         ErrorKind::AddrNotAvailable => "; give an address of this machine, or 0.0.0.0 or [::]",
         ErrorKind::PermissionDenied => "; a port below 1024 requires privileges on most systems",
@@ -89,7 +89,13 @@ enum SocketChoice {
 impl SocketChoice {
     fn open(self, config: &TransportConfig) -> Result<OpenedSocket, StartError> {
         let socket = match self {
-            Self::Abstract(socket, runtime) => return Ok((socket, runtime, None)),
+            Self::Abstract(socket, runtime) => {
+                return Ok(OpenedSocket {
+                    socket,
+                    runtime,
+                    buffer_warning: None,
+                });
+            }
             Self::Std(socket) => socket,
             Self::Bind(address) => {
                 socket::bind(address).map_err(|source| StartError::Bind { address, source })?
@@ -222,18 +228,20 @@ impl TransportBuilder {
             Some(runtime) => runtime,
             None => tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?,
         };
-        let tls = |error: config::QuicSetupError| StartError::Tls(error.0);
-        let quic = config::QuicSetup::new(&self.credentials, &self.config).map_err(tls)?;
+        let quic = config::QuicSetup::new(&self.credentials, &self.config)
+            .map_err(|error| StartError::Tls(error.to_string()))?;
         let incarnation = self.incarnation.unwrap_or_else(Incarnation::unordered);
         let endpoint_config = config::endpoint_config(&incarnation, &self.config);
         let is_custom = matches!(self.socket, SocketChoice::Abstract(..));
+
         let entered = runtime.enter();
-        let (socket, driver, shortage) = self.socket.open(&self.config)?;
-        let (tasks, appended) = (TaskTracker::new(), Arc::default());
+        let opened = self.socket.open(&self.config)?;
+        let tasks = TaskTracker::new();
+        let appended = Arc::default();
         let task_owner = TaskOwner::new(runtime.clone());
         let fallbacks = Arc::default();
         let capped = Arc::new(CappedSocket::new(
-            socket,
+            opened.socket,
             &self.config,
             Arc::clone(&fallbacks),
             tasks.token(),
@@ -245,13 +253,14 @@ impl TransportBuilder {
             Some(quic.endpoint_server()),
             capped,
             Arc::new(JoiningRuntime::new(
-                driver,
+                opened.runtime,
                 Arc::clone(&appended),
                 task_owner.clone(),
             )),
         )
         .map_err(StartError::Socket)?;
         drop(entered);
+
         let setup = NodeSetup {
             credentials: self.credentials,
             config: self.config,
@@ -271,15 +280,17 @@ impl TransportBuilder {
             dial: |peer| Box::pin(dial(peer)),
         };
         let local = LocalNode::new(setup, incarnation, endpoint);
-        if let Some(event) = shortage {
+        if let Some(event) = opened.buffer_warning {
             local.events.raise(event);
         }
         if !self.holds_connections {
             local.accepting.cancel();
         }
+
         local.spawn(accept_loop(Arc::clone(&local)));
         local.spawn(roster_loop(Arc::clone(&local)));
         local.spawn(certificate_loop(Arc::clone(&local)));
+
         Ok(Transport {
             handle: TransportHandle {
                 #[cfg(feature = "openraft-010")]
@@ -343,6 +354,7 @@ impl Transport {
         let deadline = Instant::now() + limit.min(WAIT_MAX);
         let local = Arc::clone(&self.handle.local);
         let (calls_cut, links_closed) = shut_down(&local, deadline).await;
+
         // Stop the tasks first, so that they do not react to the closed connections.
         local.stop.cancel();
         let endpoints = local.close_endpoints();
@@ -350,8 +362,9 @@ impl Transport {
         local.tasks.close();
         // Give the close frames time to be sent.
         local.sockets.close(endpoints).await;
-        let joined = deadline.max(Instant::now() + TASKS_END_LIMIT);
-        let tasks_ended = timeout_at(joined, local.tasks.wait()).await.is_ok();
+
+        let join_deadline = deadline.max(Instant::now() + TASKS_END_LIMIT);
+        let tasks_ended = timeout_at(join_deadline, local.tasks.wait()).await.is_ok();
         if tasks_ended {
             // Nothing writes to the data directory any more, even if handles remain.
             crate::lock::lock(&local.incarnation).release();
@@ -392,12 +405,13 @@ impl TransportHandle {
     /// Returns [`StartError`] on failure. The previous socket stays in use.
     pub fn rebind(&self, socket: UdpSocket) -> Result<(), StartError> {
         let entered = self.local.runtime.enter();
-        let (socket, _, shortage) = SocketChoice::Std(socket).open(&self.local.config)?;
+        let opened = SocketChoice::Std(socket).open(&self.local.config)?;
         drop(entered);
-        if let Some(event) = shortage {
+
+        if let Some(event) = opened.buffer_warning {
             self.local.events.raise(event);
         }
-        self.rebind_abstract(socket)
+        self.rebind_abstract(opened.socket)
     }
 
     /// Switches to a custom socket, like [`rebind`](Self::rebind). Intended for simulation.
@@ -406,15 +420,19 @@ impl TransportHandle {
     ///
     /// Returns [`StartError`] on failure. The previous socket stays in use.
     pub fn rebind_abstract(&self, socket: Arc<dyn AsyncUdpSocket>) -> Result<(), StartError> {
-        let (config, token) = (&self.local.config, self.local.tasks.token());
-        let fallbacks = Arc::clone(&self.local.fallbacks);
-        let capped = Arc::new(CappedSocket::new(socket, config, fallbacks, token));
+        let capped = Arc::new(CappedSocket::new(
+            socket,
+            &self.local.config,
+            Arc::clone(&self.local.fallbacks),
+            self.local.tasks.token(),
+        ));
         if let Some(endpoint) = self.local.endpoint() {
             self.local.sockets.add(&capped);
             endpoint
                 .rebind_abstract(capped)
                 .map_err(StartError::Socket)?;
         }
+
         for peer in self.local.peers() {
             peer.feed(ConnectionEvent::Renew);
         }

@@ -24,9 +24,14 @@ impl LocalNode {
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> Option<u64> {
-        let others = nodes.into_iter().filter(|node| *node != self.node);
-        let heard = others.map(|node| lock(&self.known_peer(node)?.state.history).release);
-        lowest_release(self.release, heard)
+        let releases = nodes
+            .into_iter()
+            .filter(|node| *node != self.node)
+            .map(|node| {
+                let peer = self.known_peer(node)?;
+                lock(&peer.state.history).release
+            });
+        lowest_release(self.release, releases)
     }
 
     /// Raises an event if the lowest release has changed since the last call.
@@ -48,7 +53,7 @@ impl LocalNode {
         // A connection that is adopted after `adopted` has returned is checked against the new value.
         for link in self.peers().iter().flat_map(|peer| peer.state.adopted()) {
             if let Err(refusal) = self.check_version(link.handshake.version) {
-                link.tell_eviction(refusal.code, refusal.detail);
+                link.report_eviction(refusal.code, refusal.detail);
                 link.close(refusal.code);
             }
         }
@@ -62,30 +67,36 @@ impl LocalNode {
     /// Records the protocol version that a peer connected with.
     pub(crate) fn meet_version(self: &Arc<Self>, peer: NodeId, version: u16) {
         if self.met_versions.meet(peer, version) {
-            self.keep_versions();
+            self.store_versions();
         }
-        self.note_versions();
+        self.update_lowest_version();
     }
 
-    fn keep_versions(&self) {
+    fn store_versions(&self) {
         let versions = Arc::clone(&self.met_versions);
-        let write = move || versions.write();
-        drop(crate::task::spawn_blocking_on(&self.runtime, write));
+        drop(crate::task::spawn_blocking_on(&self.runtime, move || {
+            versions.write()
+        }));
     }
 
     /// Recomputes the lowest protocol version, after a peer has connected or the roster has
     /// changed.
-    pub(crate) fn note_versions(self: &Arc<Self>) {
-        let may_return = |node: &NodeId| {
-            let standing = self.roster.standing(*node);
-            *node != self.node && matches!(standing, Standing::Member { .. } | Standing::Suspended)
-        };
-        let peers = self.peers().into_iter().map(|peer| peer.id());
-        let others: Vec<_> = peers.filter(may_return).collect();
-        let (lowest, news) = self.met_versions.lowest_of(&others, self.versions.max());
+    pub(crate) fn update_lowest_version(self: &Arc<Self>) {
+        let others: Vec<_> = self
+            .peers()
+            .into_iter()
+            .map(|peer| peer.id())
+            .filter(|&node| {
+                let standing = self.roster.standing(node);
+                let may_return = matches!(standing, Standing::Member { .. } | Standing::Suspended);
+                node != self.node && may_return
+            })
+            .collect();
+
+        let (lowest, file_is_outdated) = self.met_versions.lowest_of(&others, self.versions.max());
         self.lowest_version.store(lowest, Ordering::Release);
-        if news {
-            self.keep_versions();
+        if file_is_outdated {
+            self.store_versions();
         }
     }
 }

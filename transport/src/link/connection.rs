@@ -80,15 +80,22 @@ pub(crate) struct Connection {
     live: AtomicBool,
     going_away: AtomicBool,
     closed_with: OnceLock<CloseCode>,
-    /// The state for detecting an idle link. The first value is the total number of frames sent and
-    /// received as of the last idle check. The second is the last time that a check found activity.
-    use_mark: Mutex<(u64, Instant)>,
+    last_use: Mutex<LastUse>,
+}
+
+/// The state for detecting an idle link.
+#[derive(Debug)]
+struct LastUse {
+    /// The total number of frames sent and received as of the last idle check.
+    frames: u64,
+    /// The last time that a check found activity.
+    at: Instant,
 }
 
 /// The parameters of a connection, as determined by its handshake.
 #[derive(Debug)]
 pub(crate) struct HandshakeResult {
-    pub(crate) proven: AuthenticatedNode,
+    pub(crate) node: AuthenticatedNode,
     /// The negotiated protocol version.
     pub(crate) version: u16,
     /// The release number of the peer's application.
@@ -117,7 +124,10 @@ impl Connection {
         quic: quinn::Connection,
         handshake: HandshakeResult,
     ) -> Arc<Self> {
-        let use_mark = Mutex::new((peer.state.counters.frames(), Instant::now()));
+        let last_use = Mutex::new(LastUse {
+            frames: peer.state.counters.frames(),
+            at: Instant::now(),
+        });
         Arc::new(Self {
             large_budget: Budget::new(handshake.request_bytes_max),
             large_received: Arc::new(Semaphore::new(handshake.request_bytes_max)),
@@ -144,7 +154,7 @@ impl Connection {
             live: AtomicBool::new(false),
             going_away: AtomicBool::new(false),
             closed_with: OnceLock::new(),
-            use_mark,
+            last_use,
         })
     }
 
@@ -169,6 +179,7 @@ impl Connection {
         if budget.left() >= needed || !has_large_window(self.handshake.version) {
             return;
         }
+
         growth.apply(budget, || {
             if self.quic.rtt() < BUDGET_GROWTH_RTT_MIN {
                 return 0;
@@ -211,19 +222,23 @@ impl Connection {
 
     /// Raises a `LaneFull` event and returns the matching failure for the caller.
     pub(crate) fn lane_full(&self, lane: Lane, limit: usize, unit: &'static str) -> Failure {
-        let peer = self.peer.id();
-        let events = &self.peer.local.events;
-        events.raise(Event::LaneFull { peer, lane });
-        let lane = lane.name();
-        Failure::Unreachable(UnreachableReason::LaneFull { lane, limit, unit })
+        self.peer.local.events.raise(Event::LaneFull {
+            peer: self.peer.id(),
+            lane,
+        });
+        Failure::Unreachable(UnreachableReason::LaneFull {
+            lane: lane.name(),
+            limit,
+            unit,
+        })
     }
 
     /// Returns whether new calls may start on this connection.
-    pub(crate) fn takes_calls(&self) -> bool {
+    pub(crate) fn accepts_calls(&self) -> bool {
         self.seems_open() && self.quic.close_reason().is_none()
     }
 
-    /// Returns whether the connection appears to accept new calls. Unlike `takes_calls`, this does
+    /// Returns whether the connection appears to accept new calls. Unlike `accepts_calls`, this does
     /// not take quinn's connection lock, which is held while packets are built.
     ///
     /// A connection that was just lost still appears open until `watch_end` notices the loss. Calls
@@ -233,7 +248,7 @@ impl Connection {
     }
 
     /// Returns whether the connection is draining: it is still open but is not the link.
-    pub(crate) fn drains(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         !self.live.load(Ordering::Acquire) && self.quic.close_reason().is_none()
     }
 
@@ -249,8 +264,12 @@ impl Connection {
         // This side increments and then checks `live`, while draining clears `live` and then checks
         // the count. `SeqCst` guarantees that at least one of the two sees the other's write.
         self.in_flight.fetch_add(1, Ordering::SeqCst);
-        let guard = InFlight(self);
-        guard.0.live.load(Ordering::SeqCst).then_some(guard)
+        let guard = InFlight { link: self };
+        if !guard.link.live.load(Ordering::SeqCst) {
+            // Dropping the guard undoes the increment.
+            return None;
+        }
+        Some(guard)
     }
 
     /// Waits until no outgoing call is in flight.
@@ -266,14 +285,16 @@ impl Connection {
 
     /// Returns approximately when the connection was last used. Activity is detected only when this
     /// method is called, by comparing the counters with those from the previous call.
-    pub(crate) fn used_last(&self) -> Instant {
+    pub(crate) fn last_used(&self) -> Instant {
         let frames = self.counters().frames();
         let busy = self.in_flight() > 0 || !self.serving.is_empty();
-        let mut mark = lock(&self.use_mark);
-        if busy || mark.0 != frames {
-            *mark = (frames, Instant::now());
+
+        let mut last_use = lock(&self.last_use);
+        if busy || last_use.frames != frames {
+            last_use.frames = frames;
+            last_use.at = Instant::now();
         }
-        mark.1
+        last_use.at
     }
 
     // --- Closing ---------------------------------------------------------------------------------
@@ -288,7 +309,7 @@ impl Connection {
     }
 
     /// Raises an `Evicted` event. The caller then closes the connection.
-    pub(crate) fn tell_eviction(&self, code: CloseCode, detail: String) {
+    pub(crate) fn report_eviction(&self, code: CloseCode, detail: String) {
         self.peer.local.events.raise(Event::Evicted {
             peer: self.peer.id(),
             address: self.quic.remote_address(),
@@ -315,8 +336,11 @@ impl Connection {
     /// Stops new calls, and notifies the peer's state machine once no call is in flight.
     pub(crate) fn drain(self: &Arc<Self>) {
         self.leave_live();
-        let (peer, local) = (self.peer.id(), &self.peer.local);
-        local.events.raise(Event::LinkDraining { peer });
+        let local = &self.peer.local;
+        local.events.raise(Event::LinkDraining {
+            peer: self.peer.id(),
+        });
+
         let link = Arc::clone(self);
         local.spawn(async move {
             tokio::select! {
@@ -334,13 +358,12 @@ impl Connection {
     /// Closes the connection because this node stops, and names the fault if there is one.
     pub(crate) fn close_for_shutdown(&self) {
         // Protocol rule C4: only an admitted peer learns the details.
-        let fault = self.peer.local.fault.get();
-        let fault = fault.filter(|_| self.handshake.version >= FAULTS_SINCE);
-        let text = fault.map_or(&[][..], String::as_bytes);
-        self.close_with_text(
-            CloseCode::Shutdown,
-            &text[..text.len().min(FAULT_BYTES_MAX)],
-        );
+        let text: &[u8] = match self.peer.local.fault.get() {
+            Some(fault) if self.handshake.version >= FAULTS_SINCE => fault.as_bytes(),
+            _ => b"",
+        };
+        let length = text.len().min(FAULT_BYTES_MAX);
+        self.close_with_text(CloseCode::Shutdown, &text[..length]);
     }
 
     fn close_with_text(&self, code: CloseCode, text: &[u8]) {
@@ -365,19 +388,28 @@ impl Connection {
     /// whole connection ended or only that stream.
     pub(crate) fn cut(&self, stream: &dyn fmt::Display) -> Failure {
         let Some(error) = self.quic.close_reason() else {
-            let (end, reason) = (LinkEnd::StreamOnly, stream.to_string());
-            return Failure::Cut { end, reason };
+            return Failure::Cut {
+                end: LinkEnd::StreamOnly,
+                reason: stream.to_string(),
+            };
         };
+
         // If another link is usable, this connection was replaced, however it ended. The close code
         // covers the case where the close arrives before the new connection is adopted.
-        let another = self.peer.state.usable();
-        let another = another.is_some_and(|link| link.id() != self.id());
+        let has_other_link = self
+            .peer
+            .state
+            .usable()
+            .is_some_and(|link| link.id() != self.id());
         let (ending, reason) = self.ending(&error);
-        let graceful = [CloseCode::Retired, CloseCode::Superseded, CloseCode::Idle];
-        let graceful = ending.code().is_some_and(|code| graceful.contains(&code));
-        let end = match another || graceful {
-            true => LinkEnd::Replaced,
-            false => LinkEnd::Lost,
+        let is_graceful = matches!(
+            ending.code(),
+            Some(CloseCode::Retired | CloseCode::Superseded | CloseCode::Idle)
+        );
+        let end = if has_other_link || is_graceful {
+            LinkEnd::Replaced
+        } else {
+            LinkEnd::Lost
         };
         Failure::Cut { end, reason }
     }
@@ -385,12 +417,15 @@ impl Connection {
 
 /// A guard that counts one call as in flight on a connection until the guard is dropped.
 #[derive(Debug)]
-pub(crate) struct InFlight(pub(crate) Arc<Connection>);
+pub(crate) struct InFlight {
+    pub(crate) link: Arc<Connection>,
+}
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        if self.0.in_flight.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.0.idle.notify_waiters();
+        let previous = self.link.in_flight.fetch_sub(1, Ordering::AcqRel);
+        if previous == 1 {
+            self.link.idle.notify_waiters();
         }
     }
 }

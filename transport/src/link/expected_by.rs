@@ -17,8 +17,14 @@ const NODES_MAX: usize = 16;
 pub(crate) struct ExpectedBy {
     /// The cluster ID in the latest such dial.
     pub(crate) cluster: watch::Sender<Option<u128>>,
-    /// The cluster ID that each node has last sent, and the time of that dial.
-    nodes: Mutex<BTreeMap<NodeId, (u128, Instant)>>,
+    /// The latest such dial of each node.
+    nodes: Mutex<BTreeMap<NodeId, LastDial>>,
+}
+
+#[derive(Debug)]
+struct LastDial {
+    cluster_uid: u128,
+    at: Instant,
 }
 
 impl ExpectedBy {
@@ -27,19 +33,27 @@ impl ExpectedBy {
         if nodes.len() == NODES_MAX && !nodes.contains_key(&node) {
             nodes.pop_first();
         }
-        nodes.insert(node, (cluster_uid, Instant::now()));
+        nodes.insert(
+            node,
+            LastDial {
+                cluster_uid,
+                at: Instant::now(),
+            },
+        );
         drop(nodes);
         self.cluster.send_replace(Some(cluster_uid));
     }
 
     pub(crate) fn nodes_of(&self, cluster_uid: u128) -> Vec<NodeId> {
-        let nodes = lock(&self.nodes);
-        let of_cluster = nodes.iter().filter(|&(_, &(uid, _))| uid == cluster_uid);
-        of_cluster.map(|(&node, _)| node).collect()
+        lock(&self.nodes)
+            .iter()
+            .filter(|(_, dial)| dial.cluster_uid == cluster_uid)
+            .map(|(&node, _)| node)
+            .collect()
     }
 
     pub(crate) fn last_dial(&self, node: NodeId) -> Option<Instant> {
-        lock(&self.nodes).get(&node).map(|&(_, at)| at)
+        lock(&self.nodes).get(&node).map(|dial| dial.at)
     }
 }
 

@@ -36,21 +36,30 @@ impl MetVersions {
     /// Loads the peers' protocol versions that this node stored during its previous run. If the
     /// previous run stored no versions, as is the case for version 0.1.0, peers are assumed to
     /// use the lowest supported version.
-    pub(crate) fn open(incarnation: &Incarnation, spoken: Versions) -> Self {
+    pub(crate) fn open(incarnation: &Incarnation, supported: Versions) -> Self {
         let files = incarnation.files().ok().flatten();
         let epoch = incarnation.epoch();
         let text = files.as_ref().and_then(|files| files.read(FILE).ok()?);
-        let before = text.and_then(|text| parse(&text));
-        let before = before.filter(|(last, _)| last.saturating_add(1) == epoch);
-        let is_first = files.is_none() || epoch <= 1;
-        let new = || Known {
-            unmet: if is_first { spoken.max() } else { spoken.min() },
-            met: BTreeMap::new(),
+
+        let known = match text.and_then(|text| parse(&text)) {
+            Some((stored_epoch, known)) if stored_epoch.saturating_add(1) == epoch => known,
+            _ => {
+                let is_first = files.is_none() || epoch <= 1;
+                Known {
+                    unmet: if is_first {
+                        supported.max()
+                    } else {
+                        supported.min()
+                    },
+                    met: BTreeMap::new(),
+                }
+            }
         };
+
         let versions = Self {
             files,
             epoch,
-            known: Mutex::new(before.map_or_else(new, |(_, known)| known)),
+            known: Mutex::new(known),
             writes: Mutex::default(),
         };
         versions.write();
@@ -77,13 +86,12 @@ impl MetVersions {
     /// this node's version.
     pub(crate) fn lowest_of(&self, peers: &[NodeId], own: u16) -> (u16, bool) {
         let mut known = lock(&self.known);
-        let met: Vec<_> = peers
+        let lowest = peers
             .iter()
-            .map(|peer| known.met.get(peer).copied())
-            .collect();
-        let lowest = met.iter().map(|met| met.unwrap_or(known.unmet));
-        let lowest = lowest.fold(own, u16::min);
-        let all_met = !met.is_empty() && met.iter().all(Option::is_some);
+            .map(|peer| known.met.get(peer).copied().unwrap_or(known.unmet))
+            .fold(own, u16::min);
+
+        let all_met = !peers.is_empty() && peers.iter().all(|peer| known.met.contains_key(peer));
         let changed = all_met && known.unmet != own;
         if changed {
             known.unmet = own;
@@ -96,8 +104,9 @@ impl MetVersions {
     fn text(&self) -> String {
         let known = lock(&self.known);
         let mut lines = vec![format!("{} {}", self.epoch, known.unmet)];
-        let met = known.met.iter();
-        lines.extend(met.map(|(node, version)| format!("{node} {version}")));
+        for (node, version) in &known.met {
+            lines.push(format!("{node} {version}"));
+        }
         lines.join("\n")
     }
 
@@ -107,7 +116,7 @@ impl MetVersions {
             return;
         };
         // Format under the write lock, so that stale contents never overwrite newer ones.
-        let _turn = lock(&self.writes);
+        let _writing = lock(&self.writes);
         let text = self.text();
         if let Err(error) = files.replace(FILE, &text) {
             // The next incarnation will assume that peers use the lowest version until it sees
@@ -119,18 +128,21 @@ impl MetVersions {
 
 /// Parses the file into the epoch that wrote it and the stored versions.
 fn parse(text: &str) -> Option<(u64, Known)> {
-    let numbers = |line: &str| {
-        let (first, second) = line.split_once(' ')?;
-        Some((first.parse().ok()?, second.parse().ok()?))
-    };
     let mut lines = text.lines();
-    let (epoch, unmet) = numbers(lines.next()?)?;
-    let met = lines.map(|line| {
-        let (node, version) = numbers(line)?;
-        Some((NodeId::new(node).ok()?, version))
-    });
-    let met = met.collect::<Option<_>>()?;
+    let (epoch, unmet) = parse_line(lines.next()?)?;
+
+    let mut met = BTreeMap::new();
+    for line in lines {
+        let (node, version) = parse_line(line)?;
+        met.insert(NodeId::new(node).ok()?, version);
+    }
     Some((epoch, Known { unmet, met }))
+}
+
+/// Parses a line that holds an epoch or a node ID, and a protocol version.
+fn parse_line(line: &str) -> Option<(u64, u16)> {
+    let (number, version) = line.split_once(' ')?;
+    Some((number.parse().ok()?, version.parse().ok()?))
 }
 
 #[cfg(test)]

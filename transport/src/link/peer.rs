@@ -21,6 +21,7 @@ use super::peer_state::Peer;
 use super::request::Request;
 use super::stats::LinkStatus;
 use crate::GroupId;
+use crate::connection_state::ConnectionState;
 use crate::error::{CallError, UnreachableReason};
 use crate::frame::has_parts;
 use crate::limits::WAIT_MAX;
@@ -75,12 +76,13 @@ impl Peer {
             // moves.
             None => Box::pin(self.begin(group, deadline)).await?,
         };
-        let link = &in_flight.0;
-        let answer = match lane {
+
+        let link = &in_flight.link;
+        let result = match lane {
             CallLane::Control => control::call(link, request, deadline).await,
             CallLane::Call => call::client::call(link, request, deadline).await,
         };
-        answer.map_err(|failure| self.error(group, failure, deadline - started))
+        result.map_err(|failure| self.error(group, failure, deadline - started))
     }
 
     /// Sends one request of up to [`Peer::request_bytes_max`] bytes on the Append lane, and waits for its
@@ -115,6 +117,7 @@ impl Peer {
             }
             return Err(error);
         }
+
         // The receiver always has a result for a request that was sent.
         let response = receiver.next().await;
         response.unwrap_or_else(|| Err(self.error(group, Failure::Timeout, stall_limit)))
@@ -189,12 +192,18 @@ impl Peer {
     where
         S: Stream<Item = io::Result<Bytes>> + Send + Unpin,
     {
-        let (group, stall_limit) = (request.group, stall_limit.min(WAIT_MAX));
+        let group = request.group;
+        let stall_limit = stall_limit.min(WAIT_MAX);
         let in_flight = self.begin(group, Instant::now() + stall_limit).await?;
-        let (link, source) = (&in_flight.0, &mut chunks);
-        let sent = snapshot::sender::snapshot_stream(link, request, length, source, stall_limit);
-        let answer = sent.await;
-        answer.map_err(|failure| self.error(group, failure, stall_limit))
+        snapshot::sender::snapshot_stream(
+            &in_flight.link,
+            request,
+            length,
+            &mut chunks,
+            stall_limit,
+        )
+        .await
+        .map_err(|failure| self.error(group, failure, stall_limit))
     }
 
     /// Former name of [`Peer::append_stream`].
@@ -242,8 +251,10 @@ impl Peer {
     ///
     /// A peer's version changes only when it restarts with a different release.
     pub fn version(&self) -> Option<u16> {
-        let version = self.state.version.load(Ordering::Acquire);
-        (version != 0).then_some(version)
+        match self.state.version.load(Ordering::Acquire) {
+            0 => None,
+            version => Some(version),
+        }
     }
 
     /// Returns the peer's boot ID on the current or last link, or `None` if there has never been
@@ -272,9 +283,10 @@ impl Peer {
     /// Returns the largest frame body in bytes that both nodes accept. Without a link, returns this
     /// node's own limit.
     pub fn frame_bytes_max(&self) -> usize {
-        let own = self.local.config.frame_bytes_max;
-        let link = self.state.usable();
-        link.map_or(own, |link| link.handshake.frame_bytes_max)
+        match self.state.usable() {
+            Some(link) => link.handshake.frame_bytes_max,
+            None => self.local.config.frame_bytes_max,
+        }
     }
 
     /// Returns the largest request on an append stream, in bytes, that both nodes accept. Without a
@@ -298,9 +310,10 @@ impl Peer {
     /// Returns the largest log entry in bytes that both nodes accept. Without a link, returns this
     /// node's own limit.
     pub fn entry_bytes_max(&self) -> usize {
-        let own = self.local.config.entry_bytes_max;
-        let link = self.state.usable();
-        link.map_or(own, |link| link.handshake.entry_bytes_max)
+        match self.state.usable() {
+            Some(link) => link.handshake.entry_bytes_max,
+            None => self.local.config.entry_bytes_max,
+        }
     }
 
     /// Keeps a link to this peer open, even without calls, until the guard is dropped. This is
@@ -324,10 +337,11 @@ impl Peer {
         let certificate = handshake.map(|handshake| handshake.certificate.clone());
         let stats = link.map(|link| link.quic.stats());
         let stats = stats.as_ref();
-        let remote = link.and(address);
+        let link_address = if link.is_some() { address } else { None };
         let connections = lock(&state.connections).clone();
         let counters = &state.counters;
         let history = lock(&state.history);
+
         LinkStatus {
             peer: state.node,
             state: phase.state,
@@ -342,7 +356,8 @@ impl Peer {
             rtt: link.map(|link| link.quic.rtt()),
             congestion_window: link.map(Connection::congestion_window),
             datagram_bytes: stats.map(|stats| stats.path.current_mtu),
-            avoids_batches: remote.is_some_and(|remote| !self.local.fallbacks.batches(remote)),
+            avoids_batches: link_address
+                .is_some_and(|address| !self.local.fallbacks.batches(address)),
             avoids_ecn: handshake.is_some_and(|handshake| !handshake.is_marked),
             lost_packets: stats.map_or(0, |stats| stats.path.lost_packets),
             sent_bytes: stats.map_or(0, |stats| stats.udp_tx.bytes),
@@ -350,13 +365,22 @@ impl Peer {
             sent_datagrams: stats.map_or(0, |stats| stats.udp_tx.datagrams),
             received_datagrams: stats.map_or(0, |stats| stats.udp_rx.datagrams),
             lanes: counters.status(),
-            in_flight: connections.iter().map(|known| known.in_flight()).sum(),
+            in_flight: connections
+                .iter()
+                .map(|connection| connection.in_flight())
+                .sum(),
             peer_streams: link.map_or(0, |link| link.peer_streams.load(Ordering::Relaxed)),
             peer_sessions: link.map_or(0, |link| link.peer_sessions.len()),
-            queued_frames: link.map_or(0, |link| link.control.send_queue.waiting().0),
+            queued_frames: link.map_or(0, |link| {
+                let (frames, _bytes) = link.control.send_queue.waiting();
+                frames
+            }),
             waiting: state.waiting.len(),
             links: counters.live.load(Ordering::Acquire),
-            draining: connections.iter().filter(|known| known.drains()).count(),
+            draining: connections
+                .iter()
+                .filter(|connection| connection.is_draining())
+                .count(),
             links_max: counters.live_max.load(Ordering::Acquire),
             links_total: counters.links_total.load(Ordering::Relaxed),
             handshakes: counters.handshakes.load(Ordering::Relaxed),
@@ -365,18 +389,36 @@ impl Peer {
             established_in: handshake.map(|handshake| handshake.established_in),
             certificate_ends: certificate.as_ref().map(PeerCertificate::not_after),
             certificate,
-            last_problem: history.problem.clone(),
+            last_problem: history.problem.as_ref().map(|problem| problem.text.clone()),
             last_close: history.close.clone(),
             last_refusal: history.refusal.clone(),
             undecodable: history.undecodable.clone(),
         }
     }
 
+    /// Returns the number of the TLS alert (RFC 8446, section 6) because of which the link is
+    /// [down](super::LinkState::Down), if any. Alerts are not authenticated. This method is for
+    /// Quicraft's other crates.
+    #[doc(hidden)]
+    pub fn tls_alert(&self) -> Option<u8> {
+        let state = *lock(&self.state.machine).state();
+        if !matches!(
+            state,
+            ConnectionState::Down { .. } | ConnectionState::Redialling
+        ) {
+            return None;
+        }
+        lock(&self.state.history).problem.as_ref()?.tls_alert
+    }
+
     /// Counts a new call as in flight on the current link, or returns `None` if there is no open
     /// link. Every call goes through this method, so it avoids taking quinn's connection lock.
     fn try_begin(&self) -> Option<InFlight> {
-        let open = |link: &Arc<Connection>| link.seems_open() && !self.local.is_closing();
-        self.state.link.load_full().filter(open)?.begin()
+        let link = self.state.link.load_full()?;
+        if !link.seems_open() || self.local.is_closing() {
+            return None;
+        }
+        link.begin()
     }
 
     /// Waits for a link to the peer, and returns a guard that counts a call as in flight on that
@@ -397,8 +439,9 @@ impl Peer {
     }
 
     async fn link(&self, group: GroupId, deadline: Instant) -> Result<Arc<Connection>, CallError> {
-        let found = self.wait_link(deadline).await;
-        found.map_err(|reason| self.unreachable(group, reason))
+        self.wait_link(deadline)
+            .await
+            .map_err(|reason| self.unreachable(group, reason))
     }
 
     /// Returns the error that a call to this peer would fail with if it were made now. Returns
@@ -410,9 +453,10 @@ impl Peer {
 
     /// Returns the remote address of the link or, without a link, the address last dialled.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        let link = self.state.usable();
-        link.map(|link| link.quic.remote_address())
-            .or_else(|| lock(&self.state.history).address)
+        match self.state.usable() {
+            Some(link) => Some(link.quic.remote_address()),
+            None => lock(&self.state.history).address,
+        }
     }
 
     pub(crate) fn unreachable(&self, group: GroupId, reason: UnreachableReason) -> CallError {

@@ -85,13 +85,12 @@ pub(crate) struct History {
     /// The address of the link or of the last dial.
     pub(crate) address: Option<SocketAddr>,
     /// The address at which the peer last authenticated.
-    pub(crate) proven: Option<SocketAddr>,
+    pub(crate) authenticated_address: Option<SocketAddr>,
     /// An address at which another node has a link to the peer, until the next dial has tried it.
     pub(crate) suggested: Option<SocketAddr>,
     /// The release of the peer's application, as reported on the last link.
     pub(crate) release: Option<u64>,
-    /// The reason the last link ended or the last dial failed.
-    pub(crate) problem: Option<String>,
+    pub(crate) problem: Option<Problem>,
     pub(crate) close: Option<LastClose>,
     pub(crate) refusal: Option<LastRefusal>,
     pub(crate) undecodable: Option<UndecodableEntry>,
@@ -100,6 +99,14 @@ pub(crate) struct History {
     /// The time at which to renew the link. This is set if the link was established with a local
     /// certificate that has since been replaced.
     pub(crate) renewal_at: Option<Instant>,
+}
+
+/// The reason the last link ended or the last dial failed.
+#[derive(Debug)]
+pub(crate) struct Problem {
+    pub(crate) text: String,
+    /// The TLS alert that ended the connection, if any.
+    pub(crate) tls_alert: Option<u8>,
 }
 
 impl Peer {
@@ -123,7 +130,7 @@ impl Peer {
         let actions = {
             let mut machine = lock(&self.state.machine);
             let actions = step(&mut machine, Instant::now());
-            self.state.show(&machine);
+            self.state.publish(&machine);
             actions
         };
         self.act(actions);
@@ -143,10 +150,12 @@ impl Peer {
                     self.state.unlink(&link);
                     link.drain();
                 }
-                (ConnectionAction::SayDone(_), Some(link)) => link.control.tell(FrameKind::Done),
+                (ConnectionAction::SayDone(_), Some(link)) => {
+                    link.control.send_notice(FrameKind::Done)
+                }
                 (ConnectionAction::Close(_, code), Some(link)) => link.close(code),
                 (ConnectionAction::CheckUse(connection), Some(link)) => {
-                    let since = link.used_last();
+                    let since = link.last_used();
                     self.feed(ConnectionEvent::Quiet { connection, since });
                 }
                 // The connection has ended in the meantime.
@@ -202,7 +211,7 @@ impl Peer {
     pub(crate) fn was_refused(&self, address: SocketAddr, refusal: &AdmissionRefusal) {
         if refusal.code != CloseCode::Superseded {
             let reason = refusal.code.label();
-            self.state.note_refusal(false, reason, &refusal.detail);
+            self.state.record_refusal(false, reason, &refusal.detail);
         }
         self.local.events.refused(self.id(), address, refusal);
     }
@@ -210,14 +219,16 @@ impl Peer {
     /// Records that the peer refused this node, and raises the event.
     pub(crate) fn refused_us(&self, code: CloseCode) {
         if code != CloseCode::Superseded {
-            self.state.note_refusal(true, code.label(), "");
+            self.state.record_refusal(true, code.label(), "");
         }
         if code == CloseCode::StaleIncarnation {
             self.local.detect_restore(self.id());
         }
-        let (peer, class) = (self.id(), code.class());
-        let event = Event::RefusedByPeer { peer, code, class };
-        self.local.events.raise(event);
+        self.local.events.raise(Event::RefusedByPeer {
+            peer: self.id(),
+            code,
+            class: code.class(),
+        });
     }
 
     // --- For callers -----------------------------------------------------------------------------
@@ -248,11 +259,13 @@ impl Peer {
         if let Some(link) = self.state.usable() {
             return Ok(link);
         }
+
         // `roster_loop` may lag behind an application that inserts a peer and calls it immediately.
         let barred = *lock(&self.state.machine).state() == ConnectionState::Barred;
         if barred && self.local.is_member(self.id()) {
             self.update_standing();
         }
+
         let _waiting = self.state.waiting.token();
         let mut phase = self.state.phase.subscribe();
         loop {
@@ -270,6 +283,7 @@ impl Peer {
                 LinkState::Idle => self.feed(ConnectionEvent::Wanted),
                 LinkState::Dialling => {}
             }
+
             match timeout_at(deadline, phase.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(UnreachableReason::ShuttingDown),
@@ -305,9 +319,8 @@ impl Peer {
 
 impl PeerState {
     pub(crate) fn new(node: NodeId, settings: ConnectionSettings) -> Self {
-        let state = LinkState::Down("the peer is not in the roster".to_owned());
         let phase = Phase {
-            state,
+            state: LinkState::Down("the peer is not in the roster".to_owned()),
             since: Instant::now(),
             link: None,
         };
@@ -329,32 +342,37 @@ impl PeerState {
 
     /// Publishes the current link state to waiting callers. If the state has not changed, the time
     /// at which it was entered is preserved.
-    pub(crate) fn show(&self, machine: &ConnectionStateMachine) {
-        let (state, link) = (self.shown(machine.state()), machine.record().link());
+    pub(crate) fn publish(&self, machine: &ConnectionStateMachine) {
+        let state = self.link_state(machine.state());
+        let link = machine.record().link();
         self.phase.send_if_modified(|phase| {
-            if phase.state != state {
-                phase.since = Instant::now();
-            } else if phase.link == link {
+            if phase.state == state && phase.link == link {
                 return false;
             }
-            (phase.state, phase.link) = (state, link);
+
+            if phase.state != state {
+                phase.since = Instant::now();
+            }
+            phase.state = state;
+            phase.link = link;
             true
         });
     }
 
-    fn shown(&self, state: &ConnectionState) -> LinkState {
+    /// Translates the state machine's state into the state that callers see.
+    fn link_state(&self, state: &ConnectionState) -> LinkState {
         let down = |reason: &str| LinkState::Down(reason.to_owned());
         match state {
             ConnectionState::Idle => LinkState::Idle,
             ConnectionState::Grace { .. } | ConnectionState::Dialling => LinkState::Dialling,
             ConnectionState::Up { .. } => LinkState::Up,
             ConnectionState::Leaving => down("the peer is shutting down"),
-            ConnectionState::Redialling | ConnectionState::Down { .. } => down(
-                lock(&self.history)
-                    .problem
-                    .as_deref()
-                    .unwrap_or("no dial yet"),
-            ),
+            ConnectionState::Redialling | ConnectionState::Down { .. } => {
+                match &lock(&self.history).problem {
+                    Some(problem) => down(&problem.text),
+                    None => down("no dial yet"),
+                }
+            }
             ConnectionState::Parked { code, .. } => {
                 LinkState::Parked(format!("refused by the peer: {code}"))
             }
@@ -367,7 +385,7 @@ impl PeerState {
 
     /// Records that a handshake with this peer was refused. This should not be called for
     /// `SUPERSEDED` refusals, which are a normal result of simultaneous dials.
-    pub(crate) fn note_refusal(&self, by_peer: bool, reason: &'static str, detail: &str) {
+    pub(crate) fn record_refusal(&self, by_peer: bool, reason: &'static str, detail: &str) {
         lock(&self.history).refusal = Some(LastRefusal {
             by_peer,
             reason,
@@ -387,24 +405,25 @@ impl PeerState {
 
     /// Returns the connection with this ID, if it has completed its handshake and is still open.
     pub(crate) fn connection(&self, id: ConnectionId) -> Option<Arc<Connection>> {
-        let connections = lock(&self.connections);
-        let found = connections.iter().find(|connection| connection.id() == id);
-        found.map(Arc::clone)
+        lock(&self.connections)
+            .iter()
+            .find(|connection| connection.id() == id)
+            .map(Arc::clone)
     }
 
     /// Returns the link, if it accepts new calls.
     pub(crate) fn usable(&self) -> Option<Arc<Connection>> {
-        self.link.load_full().filter(|link| link.takes_calls())
+        self.link.load_full().filter(|link| link.accepts_calls())
     }
 
     /// Stops routing new calls to a connection. Returns whether it was the link.
     pub(crate) fn unlink(&self, connection: &Connection) -> bool {
-        let same = |link: &Arc<Connection>| link.id() == connection.id();
+        let is_same = |link: &Arc<Connection>| link.id() == connection.id();
         let before = self.link.rcu(|current| match current {
-            Some(link) if same(link) => None,
+            Some(link) if is_same(link) => None,
             current => current.clone(),
         });
-        before.is_some_and(|link| same(&link))
+        before.is_some_and(|link| is_same(&link))
     }
 
     /// Removes a connection that has ended. Returns whether it was the link.
@@ -417,11 +436,12 @@ impl PeerState {
     pub(crate) fn release(&self) {
         let mut machine = lock(&self.machine);
         drop(machine.handle(ConnectionEvent::Stop, Instant::now(), 0.0));
-        self.show(&machine);
+        self.publish(&machine);
         let link = self.link.swap(None);
         let connections = std::mem::take(&mut *lock(&self.connections));
         drop(machine);
-        drop((link, connections));
+        drop(link);
+        drop(connections);
     }
 }
 

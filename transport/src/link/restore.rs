@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::admission::{AdmissionRefusal, Lineage};
 use crate::frame::{Introduction, LastMet};
-use crate::incarnation::{KeptFiles, LINEAGE_FILE, RESTORES_FILE};
+use crate::incarnation::{IncarnationError, KeptFiles, LINEAGE_FILE, RESTORES_FILE};
 use crate::link::node::LocalNode;
 use crate::lock::lock;
 
@@ -53,9 +53,10 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(crate) fn new(lineage: Lineage) -> Self {
-        let state = match lineage.behind {
-            true => RestoreState::Behind,
-            false => RestoreState::Undetected,
+        let state = if lineage.behind {
+            RestoreState::Behind
+        } else {
+            RestoreState::Undetected
         };
         Self {
             state: watch::Sender::new(state),
@@ -94,12 +95,13 @@ impl Restore {
         record: impl FnOnce(&mut Lineage),
     ) -> bool {
         let mut lineage = lock(&self.lineage);
-        let advances = *self.state.borrow() == from;
-        if advances {
-            record(&mut lineage);
-            self.state.send_replace(to);
+        if *self.state.borrow() != from {
+            return false;
         }
-        advances
+
+        record(&mut lineage);
+        self.state.send_replace(to);
+        true
     }
 }
 
@@ -120,10 +122,10 @@ impl LocalNode {
         let uid = self.cluster_uid();
         let lineage = lock(&self.restore.lineage);
         lineage.check_fork(uid, peer)?;
-        match lineage.is_earlier(peer) {
-            true => lineage.check(uid, peer, version),
-            false => Ok(()),
+        if lineage.is_earlier(peer) {
+            lineage.check(uid, peer, version)?;
         }
+        Ok(())
     }
 
     /// Protocol rule A10: checks that a peer does not run on an older copy of its data directory.
@@ -164,8 +166,10 @@ impl LocalNode {
     pub(crate) fn detect_restore(self: &Arc<Self>, peer: NodeId) {
         let restore = &self.restore;
         let now = self.credentials.now().as_secs();
-        let record = |lineage: &mut Lineage| lineage.begin_restore(now);
-        if restore.advance(RestoreState::Undetected, RestoreState::Behind, record) {
+        let is_new = restore.advance(RestoreState::Undetected, RestoreState::Behind, |lineage| {
+            lineage.begin_restore(now);
+        });
+        if is_new {
             tracing::warn!(
                 target: "quicraft::link",
                 node = self.node.get(), peer = peer.get(),
@@ -174,6 +178,7 @@ impl LocalNode {
                  nodes, or set admit_lost_disks there if the application handles lost disks itself"
             );
         }
+
         // Each refusal retries the write until it has succeeded.
         if !restore.is_reported() {
             self.store_lineage();
@@ -182,11 +187,12 @@ impl LocalNode {
 
     /// Records that this node has finished catching up after a restore.
     pub(crate) fn finish_restore(self: &Arc<Self>) {
-        let record = |lineage: &mut Lineage| lineage.behind = false;
-        if self
-            .restore
-            .advance(RestoreState::Behind, RestoreState::Finished, record)
-        {
+        let was_behind =
+            self.restore
+                .advance(RestoreState::Behind, RestoreState::Finished, |lineage| {
+                    lineage.behind = false;
+                });
+        if was_behind {
             self.store_lineage();
         }
     }
@@ -198,7 +204,9 @@ impl LocalNode {
         let tracked = self.tasks.token();
         drop(crate::task::spawn_blocking_on(&self.runtime, move || {
             local.write_lineage();
-            drop((local, tracked));
+            // A shutdown that has waited for the token must find the node released.
+            drop(local);
+            drop(tracked);
         }));
     }
 
@@ -209,24 +217,33 @@ impl LocalNode {
             let lineage = lock(&self.restore.lineage);
             (lineage.clone(), *self.restore.state.borrow())
         };
-        let mut write = |files: &KeptFiles| {
-            let restores = lineage.restores_text();
-            if restores != *stored_restores {
-                files.replace(RESTORES_FILE, &restores)?;
-                *stored_restores = restores;
-            }
-            files.replace(LINEAGE_FILE, &lineage.text())
-        };
+
         let files = lock(&self.incarnation).files();
         if let Ok(Some(files)) = files
-            && let Err(error) = write(&files)
+            && let Err(error) = write_files(&files, &lineage, &mut stored_restores)
         {
             // A full disk does not affect existing or ordinary links. But the node must not report a
             // restore that it would forget in a restart.
             tracing::warn!(target: "quicraft::link", %error, "cannot store the lineage file");
             return;
         }
+
         let detected = state != RestoreState::Undetected;
         self.restore.stored.store(detected, Ordering::Release);
     }
+}
+
+/// Writes the files of `lineage`. `stored_restores` is the present text of the [`RESTORES_FILE`], which
+/// is written only if it has changed.
+fn write_files(
+    files: &KeptFiles,
+    lineage: &Lineage,
+    stored_restores: &mut String,
+) -> Result<(), IncarnationError> {
+    let restores = lineage.restores_text();
+    if restores != *stored_restores {
+        files.replace(RESTORES_FILE, &restores)?;
+        *stored_restores = restores;
+    }
+    files.replace(LINEAGE_FILE, &lineage.text())
 }

@@ -47,15 +47,21 @@ impl Counters {
     }
 
     pub(crate) fn sent(&self, lane: Lane, frames: u64, bytes: usize) {
-        let (lane, bytes) = (self.lane(lane), bytes as u64);
-        lane.sent_frames.fetch_add(frames, Ordering::Relaxed);
-        lane.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let counters = self.lane(lane);
+        counters.sent_frames.fetch_add(frames, Ordering::Relaxed);
+        counters
+            .sent_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn received(&self, lane: Lane, frames: u64, bytes: usize) {
-        let (lane, bytes) = (self.lane(lane), bytes as u64);
-        lane.received_frames.fetch_add(frames, Ordering::Relaxed);
-        lane.received_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let counters = self.lane(lane);
+        counters
+            .received_frames
+            .fetch_add(frames, Ordering::Relaxed);
+        counters
+            .received_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Counts one received frame.
@@ -65,7 +71,8 @@ impl Counters {
 
     /// Counts a batch of received frames.
     pub(crate) fn received_all<'a>(&self, lane: Lane, frames: impl Iterator<Item = &'a Frame>) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for frame in frames {
             count += 1;
             bytes += frame.encoded_bytes();
@@ -93,26 +100,30 @@ impl Counters {
 
     /// Returns the total number of frames sent and received.
     pub(crate) fn frames(&self) -> u64 {
-        let frames = |lane: &LaneCounters| {
-            lane.sent_frames.load(Ordering::Relaxed) + lane.received_frames.load(Ordering::Relaxed)
-        };
-        self.lanes.iter().map(frames).sum()
+        let mut frames = 0;
+        for counters in &self.lanes {
+            frames += counters.sent_frames.load(Ordering::Relaxed);
+            frames += counters.received_frames.load(Ordering::Relaxed);
+        }
+        frames
     }
 
     pub(crate) fn status(&self) -> Vec<LaneStatus> {
-        let read = |lane: Lane| {
-            let counters = self.lane(lane);
-            LaneStatus {
-                lane,
-                sent_frames: counters.sent_frames.load(Ordering::Relaxed),
-                sent_bytes: counters.sent_bytes.load(Ordering::Relaxed),
-                received_frames: counters.received_frames.load(Ordering::Relaxed),
-                received_bytes: counters.received_bytes.load(Ordering::Relaxed),
-                calls: counters.calls.load(Ordering::Relaxed),
-                served: counters.served.load(Ordering::Relaxed),
-            }
-        };
-        Lane::ALL.into_iter().map(read).collect()
+        Lane::ALL
+            .into_iter()
+            .map(|lane| {
+                let counters = self.lane(lane);
+                LaneStatus {
+                    lane,
+                    sent_frames: counters.sent_frames.load(Ordering::Relaxed),
+                    sent_bytes: counters.sent_bytes.load(Ordering::Relaxed),
+                    received_frames: counters.received_frames.load(Ordering::Relaxed),
+                    received_bytes: counters.received_bytes.load(Ordering::Relaxed),
+                    calls: counters.calls.load(Ordering::Relaxed),
+                    served: counters.served.load(Ordering::Relaxed),
+                }
+            })
+            .collect()
     }
 }
 

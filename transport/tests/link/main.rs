@@ -461,7 +461,7 @@ async fn calls_of_all_groups_are_bounded() {
         let request = Request::new(GroupId::new(100 + number as u64 % 2), 3, Bytes::new());
         Box::pin(peer.call(CallLane::Call, request, deadline))
     };
-    let mut calls = Vec::from_iter((0..CALLS_IN_FLIGHT_MAX).map(never));
+    let mut calls: Vec<_> = (0..CALLS_IN_FLIGHT_MAX).map(never).collect();
     for call in &mut calls {
         assert!(futures_util::poll!(call.as_mut()).is_pending());
     }

@@ -9,8 +9,8 @@ use tokio::time::timeout;
 use super::Finally;
 use super::failure::HandshakeFailure;
 use super::handshake::accept_side;
-use super::place::TakenPlace;
-use super::unproven::{Begun, Unproven};
+use super::place::HandshakeSlot;
+use super::unproven::{HandshakeStart, Unadmitted};
 use crate::admission::{Hellos, Knock, Places, Reception};
 use crate::close::CloseCode;
 use crate::event::Event;
@@ -20,38 +20,44 @@ use crate::lock::lock;
 
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_loop(local: Arc<LocalNode>) {
-    let places = Arc::new(Mutex::new(Places::new(local.config.places())));
+    let slots = Arc::new(Mutex::new(Places::new(local.config.places())));
     let hellos = Arc::new(Mutex::new(local.config.hellos()));
     let Some(endpoint) = local.endpoint() else {
         return;
     };
     local.accepting.cancelled().await;
+
     while let Some(incoming) = endpoint.accept().await {
         if local.is_closing() {
             incoming.refuse();
             continue;
         }
+
         let address = incoming.remote_address().ip().to_canonical();
         let knock = Knock {
             address,
             validated: incoming.remote_address_validated(),
             known: local.knows(address),
         };
-        let (reception, place) = lock(&places).receive(&knock);
-        let counted = match reception {
+        let (reception, slot) = lock(&slots).receive(&knock);
+
+        let label = match reception {
             Reception::Accept => "accepted",
             Reception::Retry => "retried",
             Reception::Ignore => "ignored",
             Reception::Refuse => "refused",
         };
-        metrics::counter!("quicraft_handshakes_received_total", "reception" => counted)
-            .increment(1);
-        match (reception, place) {
-            (Reception::Accept, Some(place)) => {
-                let place = TakenPlace::new(&places, place);
-                let hellos = Arc::clone(&hellos);
-                let admitting = admit(Arc::clone(&local), incoming, place, hellos);
-                local.spawn_isolated(Box::pin(admitting));
+        metrics::counter!("quicraft_handshakes_received_total", "reception" => label).increment(1);
+
+        match (reception, slot) {
+            (Reception::Accept, Some(slot)) => {
+                let slot = HandshakeSlot::new(&slots, slot);
+                local.spawn_isolated(Box::pin(admit(
+                    Arc::clone(&local),
+                    incoming,
+                    slot,
+                    Arc::clone(&hellos),
+                )));
             }
             // `retry` fails only for a validated address, which never reaches this arm.
             (Reception::Retry, _) => drop(incoming.retry()),
@@ -66,17 +72,20 @@ pub(crate) async fn accept_loop(local: Arc<LocalNode>) {
 async fn admit(
     local: Arc<LocalNode>,
     incoming: Incoming,
-    place: Arc<TakenPlace>,
+    slot: Arc<HandshakeSlot>,
     hellos: Arc<Mutex<Hellos>>,
 ) {
     let address = incoming.remote_address();
-    let failure = match shake_hands(&local, incoming, &place, &hellos).await {
+    let failure = match shake_hands(&local, incoming, &slot, &hellos).await {
         // A refusal has already raised its own event.
         Ok(()) | Err(HandshakeFailure::Refused(_)) => return,
         Err(failure) => failure,
     };
-    let reason = failure.to_string();
-    let event = Event::HandshakeFailed { address, reason };
+
+    let event = Event::HandshakeFailed {
+        address,
+        reason: failure.to_string(),
+    };
     match failure {
         // TLS or QUIC rejected the connection, for example because the peer is not a Quicraft node.
         HandshakeFailure::Lost { refused: true, .. } => local.events.raise_peer_error(event),
@@ -90,37 +99,48 @@ async fn admit(
 async fn shake_hands(
     local: &Arc<LocalNode>,
     incoming: Incoming,
-    place: &Arc<TakenPlace>,
+    slot: &Arc<HandshakeSlot>,
     hellos: &Mutex<Hellos>,
 ) -> Result<(), HandshakeFailure> {
-    let begun = Begun::now(local);
+    let started = HandshakeStart::now(local);
     let address = incoming.remote_address();
     let limit = local.config.tls_limit();
     let note = RefusalNote::for_address(address);
-    let server = local.quic.server(&note, place);
-    let server = server.map_err(|error| HandshakeFailure::lost(error.0))?;
-    let connecting = incoming.accept_with(server);
-    let connecting = connecting.map_err(|error| HandshakeFailure::lost(describe(&error)))?;
-    let connected = timeout(limit, connecting).await;
-    let connected =
-        connected.map_err(|_| HandshakeFailure::lost(format!("TLS took longer than {limit:?}")))?;
-    let quic = connected.map_err(|error| {
-        let failure = HandshakeFailure::in_tls(&error, &note);
-        if let HandshakeFailure::Certificate(refusal) = &failure {
-            let event = Event::certificate_refused(address, PeerRole::Dialer, refusal);
-            local.events.raise(event);
+
+    let server = local
+        .quic
+        .server(&note, slot)
+        .map_err(|error| HandshakeFailure::lost(error.to_string()))?;
+    let connecting = incoming
+        .accept_with(server)
+        .map_err(|error| HandshakeFailure::lost(describe(&error)))?;
+    let quic = match timeout(limit, connecting).await {
+        Ok(Ok(quic)) => quic,
+        Ok(Err(error)) => {
+            let failure = HandshakeFailure::in_tls(&error, &note);
+            if let HandshakeFailure::Certificate(refusal) = &failure {
+                let event = Event::certificate_refused(address, PeerRole::Dialer, refusal);
+                local.events.raise(event);
+            }
+            return Err(failure);
         }
-        failure
-    })?;
+        Err(_) => {
+            return Err(HandshakeFailure::lost(format!(
+                "TLS took longer than {limit:?}"
+            )));
+        }
+    };
+
     // The peer has presented a valid cluster certificate.
-    place.give_back();
-    let unproven = Unproven::new(quic, begun)?;
-    let node = unproven.certificate.identity().node();
+    slot.give_back();
+    let unadmitted = Unadmitted::new(quic, started)?;
+    let node = unadmitted.certificate.identity().node();
     if !lock(hellos).take(node) {
-        unproven.quic.close(CloseCode::Overloaded.varint(), b"");
+        unadmitted.quic.close(CloseCode::Overloaded.varint(), b"");
         let text = format!("too many hellos are pending, in total or from node {node}");
         return Err(HandshakeFailure::lost(text));
     }
+
     let _pending_hello = Finally(|| lock(hellos).give_back(node));
-    accept_side(local, unproven).await
+    accept_side(local, unadmitted).await
 }

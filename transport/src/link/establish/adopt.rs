@@ -8,7 +8,7 @@ use quinn::{RecvStream, SendStream};
 use tokio::time::{Instant, sleep};
 
 use super::Finally;
-use super::unproven::Unproven;
+use super::unproven::Unadmitted;
 use crate::admission::{AdmissionRefusal, Candidate, Screened};
 use crate::close::CloseCode;
 use crate::connection_state::{
@@ -22,9 +22,9 @@ use crate::link::io::call_queue::LINK_ENDED;
 use crate::link::lanes::call::shared_stream::share_loop;
 use crate::link::lanes::control::{read_loop, write_loop};
 use crate::link::lanes::serve::accept_streams;
-use crate::link::peer_state::{Peer, PeerState};
+use crate::link::peer_state::{Peer, PeerState, Problem};
 use crate::link::quic::config::{link_id, open_windows};
-use crate::link::quic::ending::fault;
+use crate::link::quic::ending::{fault, tls_alert};
 use crate::link::quic::fallback::{BATCH_CHECK_INTERVAL, Traffic};
 use crate::link::stats::LastClose;
 use crate::lock::lock;
@@ -40,32 +40,35 @@ pub(crate) struct Adopted {
 /// link. The state machine stays locked while the connection is registered.
 pub(crate) fn adopt(
     peer: &Peer,
-    unproven: Unproven,
+    unadmitted: Unadmitted,
     screened: Screened,
     candidate: Candidate,
     introduction: &Introduction,
     dialled: bool,
 ) -> Result<Adopted, AdmissionRefusal> {
     let now = Instant::now();
-    let Unproven {
+    let Unadmitted {
         quic,
         certificate,
-        begun,
-    } = unproven;
-    let (local, state) = (&peer.local, &peer.state);
+        started,
+    } = unadmitted;
+    let local = &peer.local;
+    let state = &peer.state;
     let config = &local.config;
+
     let absent_since = lock(&state.history).lost_at.unwrap_or(local.started);
     let frame_bytes_max = config
         .frame_bytes_max
         .min(introduction.frame_bytes_max as usize);
-    let parts_bytes_max = match has_parts(screened.version) {
-        true => config
+    let parts_bytes_max = if has_parts(screened.version) {
+        config
             .request_bytes_max()
-            .min(introduction.request_bytes_max as usize),
-        false => 0,
+            .min(introduction.request_bytes_max as usize)
+    } else {
+        0
     };
     let handshake = HandshakeResult {
-        proven: screened.proven,
+        node: screened.proven,
         version: screened.version,
         release: introduction.release,
         candidate,
@@ -77,15 +80,16 @@ pub(crate) fn adopt(
             .entry_bytes_max
             .min(introduction.entry_bytes_max as usize),
         certificate,
-        took: now - begun.at,
+        took: now - started.at,
         established_in: now - absent_since,
         link_id: link_id(&quic),
-        own_certificate: begun.own_certificate,
+        own_certificate: started.own_certificate,
     };
     let link = Connection::new(peer.clone(), quic, handshake);
+
     let (is_link, actions) = {
         let mut machine = lock(&state.machine);
-        check(&link, begun.trust)?;
+        check_still_allowed(&link, started.trust)?;
         let (is_link, actions) = match machine.adopt(&candidate, dialled, now) {
             Adoption::Link(actions) => (true, actions),
             Adoption::Loser(actions) => (false, actions),
@@ -93,11 +97,12 @@ pub(crate) fn adopt(
         };
         lock(&state.connections).push(Arc::clone(&link));
         if is_link {
-            replace(state, &link, &actions);
+            make_live(state, &link, &actions);
         }
-        state.show(&machine);
+        state.publish(&machine);
         (is_link, actions)
     };
+
     // Fail pending calls when the connection ends or the node stops, even if the task never ran.
     let ended = Arc::clone(&link);
     let end_calls = Finally(move || {
@@ -110,9 +115,13 @@ pub(crate) fn adopt(
     local.meet_version(peer.id(), screened.version);
     local.remember_incarnation(introduction);
     peer.act(actions);
-    let (peer, key_hash) = (peer.id(), link.handshake.certificate.key_hash());
-    if config.pin_first_key && local.roster.pin_first(peer, key_hash) {
-        local.events.raise(Event::KeyPinned { peer, key_hash });
+
+    let key_hash = link.handshake.certificate.key_hash();
+    if config.pin_first_key && local.roster.pin_first(peer.id(), key_hash) {
+        local.events.raise(Event::KeyPinned {
+            peer: peer.id(),
+            key_hash,
+        });
     }
     local.report_lowest_release();
     Ok(Adopted { link, is_link })
@@ -122,7 +131,7 @@ pub(crate) fn adopt(
 /// its connection is put into use. Each may have changed during the handshake. The code that closes
 /// disallowed links would miss such a change, because it does not see connections that are still in
 /// their handshake.
-fn check(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
+fn check_still_allowed(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
     let local = &link.peer.local;
     if local.stop.is_cancelled() {
         let detail = "this node is shutting down";
@@ -134,14 +143,14 @@ fn check(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
     }
     local.check_version(link.handshake.version)?;
     // Protocol rule A9: the certificate that admitted the peer must still be valid.
-    match trust_mark(local) == trust {
-        true => Ok(()),
-        false => recheck(link),
+    if trust_mark(local) != trust {
+        recheck(link)?;
     }
+    Ok(())
 }
 
 /// Makes `link` the only live connection, so that new calls use it.
-fn replace(peer: &PeerState, link: &Arc<Connection>, actions: &[ConnectionAction]) {
+fn make_live(peer: &PeerState, link: &Arc<Connection>, actions: &[ConnectionAction]) {
     for action in actions {
         if let ConnectionAction::Drain(previous) = action
             && let Some(previous) = peer.connection(*previous)
@@ -149,14 +158,17 @@ fn replace(peer: &PeerState, link: &Arc<Connection>, actions: &[ConnectionAction
             previous.leave_live();
         }
     }
+
     link.enter_live();
     // Store the version first, so that a caller that sees the new link also sees its version.
     peer.version
         .store(link.handshake.version, Ordering::Release);
     peer.link.store(Some(Arc::clone(link)));
-    let address = Some(link.quic.remote_address());
+
+    let address = link.quic.remote_address();
     let mut history = lock(&peer.history);
-    (history.address, history.proven) = (address, address);
+    history.address = Some(address);
+    history.authenticated_address = Some(address);
     history.release = Some(link.handshake.release);
     // The node that could not decode an entry may have been upgraded.
     history.undecodable = None;
@@ -176,6 +188,7 @@ pub(crate) fn start(adopted: Adopted, send: SendStream, recv: RecvStream) {
             took: link.handshake.took,
         });
     }
+
     local.spawn(write_loop(Arc::clone(&link), send));
     local.spawn(read_loop(Arc::clone(&link), recv));
     local.spawn(share_loop(Arc::clone(&link)));
@@ -186,7 +199,7 @@ pub(crate) fn start(adopted: Adopted, send: SendStream, recv: RecvStream) {
 async fn watch_batches(link: &Connection) {
     let local = &link.peer.local;
     let mut before = Traffic::default();
-    while local.config.segmentation_offload && !link.drains() {
+    while local.config.segmentation_offload && !link.is_draining() {
         sleep(BATCH_CHECK_INTERVAL).await;
         let total = Traffic::of(&link.quic.stats());
         let address = link.quic.remote_address();
@@ -210,32 +223,39 @@ async fn watch_end(link: Arc<Connection>, end_calls: Finally<impl FnMut() + Send
         link.partial_frames.too_much().await;
         link.close(CloseCode::Overloaded);
     };
-    let (control, shared) = (&link.control.pending, &link.calls.shared.pending);
-    let guards = async {
+    let watchers = async {
         tokio::join!(
-            control.sweep(),
-            shared.sweep(),
+            link.control.pending.sweep(),
+            link.calls.shared.pending.sweep(),
             overload,
             watch_batches(&link)
         )
     };
     let error = tokio::select! {
         error = link.quic.closed() => error,
-        _ = guards => return,
+        _ = watchers => return,
     };
+
     link.leave_live();
     drop(end_calls);
-    let (peer, events) = (&link.peer, &link.peer.local.events);
+
+    let peer = &link.peer;
+    let events = &peer.local.events;
     let was_link = peer.state.forget(&link);
     let (ending, mut reason) = link.ending(&error);
     let fault = fault(&error);
     if let Some(fault) = &fault {
         reason = format!("{reason}, after a fault: {fault}");
     }
-    let (code, at) = (ending.code(), Instant::now());
+
+    let code = ending.code();
+    let at = Instant::now();
     {
         let mut history = lock(&peer.state.history);
-        history.problem = Some(reason.clone());
+        history.problem = Some(Problem {
+            text: reason.clone(),
+            tls_alert: tls_alert(&error),
+        });
         history.close = Some(LastClose {
             code,
             reason: reason.clone(),
@@ -246,13 +266,18 @@ async fn watch_end(link: Arc<Connection>, end_calls: Finally<impl FnMut() + Send
             history.lost_at = Some(at);
         }
     }
-    let connection = link.id();
-    peer.feed(ConnectionEvent::Lost { connection, ending });
+
+    peer.feed(ConnectionEvent::Lost {
+        connection: link.id(),
+        ending,
+    });
     let state = *lock(&peer.state.machine).state();
     if let (ConnectionState::Parked { code, .. }, Ending::ByPeer(_)) = (state, ending) {
         // Report this like a refused dial, because it is the only notice that this node gets.
-        let peer = peer.id();
-        events.raise(Event::Parked { peer, code });
+        events.raise(Event::Parked {
+            peer: peer.id(),
+            code,
+        });
     }
     if link.counters().live.load(Ordering::Acquire) == 0 {
         events.raise(Event::LinkDown {

@@ -14,15 +14,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::PeerAddress;
 use crate::address::dial_order;
-use crate::admission::Learned;
+use crate::admission::{ConnectionId, Learned};
 use crate::close::CloseCode;
 use crate::connection_state::{ConnectionEvent, ConnectionState, DialEnd};
 use crate::event::Event;
 use crate::limits::{DIAL_TARGETS_MAX, PROBE_LIMIT_MAX};
-use crate::link::establish::failure::HandshakeFailure;
+use crate::link::establish::failure::{AddressError, HandshakeFailure};
 use crate::link::establish::handshake::dial_side;
-use crate::link::establish::unproven::{Begun, Unproven};
-use crate::link::peer_state::Peer;
+use crate::link::establish::unproven::{HandshakeStart, Unadmitted};
+use crate::link::peer_state::{Peer, Problem};
 use crate::link::quic::fallback::marks_dial;
 use crate::link::quic::spare_ports;
 use crate::lock::lock;
@@ -30,10 +30,15 @@ use crate::lock::lock;
 /// Dials `peer` and reports the outcome to its state machine.
 pub(crate) async fn dial(peer: Peer) {
     let Err(failure) = dial_targets(&peer).await else {
-        return peer.feed(ConnectionEvent::DialEnded(DialEnd::Linked));
+        peer.feed(ConnectionEvent::DialEnded(DialEnd::Linked));
+        return;
     };
+
     let reason = failure.to_string();
-    lock(&peer.state.history).problem = Some(reason.clone());
+    lock(&peer.state.history).problem = Some(Problem {
+        text: reason.clone(),
+        tls_alert: failure.tls_alert(),
+    });
     report_refusal(&peer, &failure);
     let end = DialEnd::Failed(failure.dial_error());
     peer.feed(ConnectionEvent::DialEnded(end));
@@ -50,7 +55,7 @@ fn report_refusal(peer: &Peer, failure: &HandshakeFailure) {
         (HandshakeFailure::Refused(refusal), Some(address)) => peer.was_refused(address, refusal),
         (HandshakeFailure::Certificate(refusal), Some(address)) => {
             let detail = refusal.to_string();
-            peer.state.note_refusal(false, refusal.label(), &detail);
+            peer.state.record_refusal(false, refusal.label(), &detail);
             let event = Event::certificate_refused(address, PeerRole::Acceptor, refusal);
             peer.local.events.raise(event);
         }
@@ -76,10 +81,11 @@ fn report_failure(peer: &Peer, reason: String) {
             code,
         },
         ConnectionState::Down { due } | ConnectionState::Grace { due } => {
-            let failed = &peer.state.counters.dials_failed;
-            let failed = failed.fetch_add(1, Ordering::Relaxed) + 1;
+            let counters = &peer.state.counters;
+            let failed = counters.dials_failed.fetch_add(1, Ordering::Relaxed) + 1;
             if is_logged(failed) {
-                let (node, peer) = (peer.local.node.get(), peer.id().get());
+                let node = peer.local.node.get();
+                let peer = peer.id().get();
                 let tried = address.map_or_else(String::new, |address| format!(" at {address}"));
                 tracing::warn!(
                     target: "quicraft::link", node, peer, failed,
@@ -102,32 +108,41 @@ fn report_failure(peer: &Peer, reason: String) {
 /// Tries to connect to each of the peer's addresses in turn, until a dial succeeds. Stops early if
 /// an incoming connection from the peer establishes the link first.
 async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
-    let link = || peer.state.usable().map(|link| link.id());
-    let before = link();
-    let listed = peer.local.roster.get(peer.id());
-    let listed = listed.map(|entry| entry.addresses).unwrap_or_default();
-    let none = |problem| HandshakeFailure::NoAddress(problem);
-    let (targets, mut failure) = match resolve(peer, &listed).await {
-        Ok(targets) => (targets, none("none is usable".to_owned())),
-        Err(problem) => (Vec::new(), none(problem)),
+    let previous_link = link_id(peer);
+    let listed = peer
+        .local
+        .roster
+        .get(peer.id())
+        .map(|entry| entry.addresses)
+        .unwrap_or_default();
+    let (targets, problem) = match resolve(peer, &listed).await {
+        Ok(targets) => (targets, AddressError::NoneUsable),
+        Err(error) => (Vec::new(), error),
     };
+    let mut failure = HandshakeFailure::NoAddress(problem);
+
     let suggested = lock(&peer.state.history).suggested.take();
-    if let Some(target) = suggested.filter(|suggested| !targets.contains(suggested))
+    if let Some(target) = suggested
+        && !targets.contains(&target)
         && dial_one(peer, target, listed.first()).await.is_ok()
     {
         return Ok(());
     }
-    let proven = lock(&peer.state.history).proven;
-    let last = proven.filter(|proven| !targets.contains(proven));
-    let count = targets.len();
-    for (number, target) in targets.into_iter().chain(last).enumerate() {
-        if link().is_some_and(|now| Some(now) != before) {
+
+    let last_resort = lock(&peer.state.history)
+        .authenticated_address
+        .filter(|address| !targets.contains(address));
+    for target in targets.into_iter().chain(last_resort) {
+        let link = link_id(peer);
+        if link.is_some() && link != previous_link {
             return Ok(());
         }
-        let is_last_resort = number == count;
+
+        let is_last_resort = Some(target) == last_resort;
         if is_last_resort && !failure.is_silence() {
             break;
         }
+
         lock(&peer.state.history).address = Some(target);
         match dial_one(peer, target, listed.first()).await {
             Ok(()) => return Ok(()),
@@ -140,6 +155,11 @@ async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
     Err(failure)
 }
 
+/// Returns the ID of the connection that is the link to `peer`, if that connection accepts calls.
+fn link_id(peer: &Peer) -> Option<ConnectionId> {
+    peer.state.usable().map(|link| link.id())
+}
+
 /// Dials one of the peer's addresses. `first` is the address that the roster listed first when
 /// dialling began. If the roster's first address changes, the TLS handshake is aborted because the
 /// peer has moved.
@@ -149,15 +169,21 @@ async fn dial_one(
     first: Option<&PeerAddress>,
 ) -> Result<(), HandshakeFailure> {
     let local = &peer.local;
-    let stops = || HandshakeFailure::NoAddress("this node is shutting down".to_owned());
     // After a power cut, every node dials every other. The permits keep this within what a node
     // accepts.
-    let _permit = local.dials.acquire().await.map_err(|_| stops())?;
-    let begun = Begun::now(local);
-    let handshakes = &peer.state.counters.handshakes;
-    handshakes.fetch_add(1, Ordering::Relaxed);
+    let _permit = local
+        .dials
+        .acquire()
+        .await
+        .map_err(|_| AddressError::ShuttingDown)?;
+    let started = HandshakeStart::now(local);
+    peer.state
+        .counters
+        .handshakes
+        .fetch_add(1, Ordering::Relaxed);
     let generation = lock(&peer.state.machine).next_generation();
-    let endpoint = endpoint_for(peer, target).ok_or_else(stops)?;
+
+    let endpoint = endpoint_for(peer, target).ok_or(AddressError::ShuttingDown)?;
     let failed = peer.state.counters.dials_failed.load(Ordering::Relaxed);
     local.fallbacks.set_marks(target, marks_dial(failed));
     let note = RefusalNote::for_address(target);
@@ -169,17 +195,20 @@ async fn dial_one(
             .map_err(|error| HandshakeFailure::in_tls(&error, &note))?,
         () = local.roster.moved(peer.id(), first) => return Err(HandshakeFailure::Outdated),
     };
+
     let handshake = async {
-        let unproven = Unproven::new(quic.clone(), begun)?;
-        dial_side(peer, unproven, generation).await
+        let unadmitted = Unadmitted::new(quic.clone(), started)?;
+        dial_side(peer, unadmitted, generation).await
     };
     // Each message has its own timeout. This one bounds the total.
     let limit = local.config.message_limit() * 3 + PROBE_LIMIT_MAX * 2;
-    let done = timeout(limit, handshake).await;
-    done.unwrap_or_else(|_| {
-        quic.close(CloseCode::HelloTimeout.varint(), b"");
-        Err(HandshakeFailure::NoAnswer)
-    })
+    match timeout(limit, handshake).await {
+        Ok(result) => result,
+        Err(_) => {
+            quic.close(CloseCode::HelloTimeout.varint(), b"");
+            Err(HandshakeFailure::NoAnswer)
+        }
+    }
 }
 
 /// Starts a TLS handshake with `target`. If this node rejects the certificate, `note` receives the reason.
@@ -188,51 +217,55 @@ pub(super) fn connect(
     endpoint: &quinn::Endpoint,
     target: SocketAddr,
     note: &RefusalNote,
-) -> Result<quinn::Connecting, HandshakeFailure> {
+) -> Result<quinn::Connecting, AddressError> {
     let cluster = peer.local.credentials.identity().cluster().clone();
     let name = quicraft_identity::server_name(&cluster, peer.id());
-    let client = peer.local.quic.client(note);
-    let client = client.map_err(|error| HandshakeFailure::NoAddress(error.0))?;
-    endpoint
-        .connect_with(client, target, &name.to_str())
-        .map_err(|error| HandshakeFailure::NoAddress(error.to_string()))
+    let client = peer.local.quic.client(note)?;
+    Ok(endpoint.connect_with(client, target, &name.to_str())?)
 }
 
 /// Returns the endpoint from which to dial `target`, or `None` if this node has stopped.
 fn endpoint_for(peer: &Peer, target: SocketAddr) -> Option<quinn::Endpoint> {
     let local = &peer.local;
     let failed = peer.state.counters.dials_failed.load(Ordering::Relaxed);
-    let is_due = spare_ports::is_due(failed, local.local_addr()?, target);
-    let ports = local.spare_ports.as_ref().filter(|_| is_due);
-    let spare = ports.and_then(|ports| ports.open(local));
-    spare.or_else(|| local.endpoint())
+    if spare_ports::is_due(failed, local.local_addr()?, target)
+        && let Some(ports) = &local.spare_ports
+        && let Some(spare) = ports.open(local)
+    {
+        return Some(spare);
+    }
+    local.endpoint()
 }
 
 /// Resolves a peer's addresses to socket addresses, in the order in which to dial them. Returns an
-/// error message if no usable address is found.
-async fn resolve(peer: &Peer, addresses: &[PeerAddress]) -> Result<Vec<SocketAddr>, String> {
-    let (peer, local, lookups) = (peer.id(), &peer.local, &peer.state.lookups);
-    let mut found = Vec::new();
-    let mut problem = "the roster has none".to_owned();
+/// error if no usable address is found.
+async fn resolve(peer: &Peer, addresses: &[PeerAddress]) -> Result<Vec<SocketAddr>, AddressError> {
+    let local = &peer.local;
+    let lookups = &peer.state.lookups;
     lookups.retain(addresses);
+
+    let mut found = Vec::new();
+    let mut problem = AddressError::NotListed;
     for address in addresses {
         match lookups.resolve(local, address).await {
             Ok(resolved) => found.extend(resolved),
-            Err(reason) => problem = reason,
+            Err(error) => problem = AddressError::Lookup(error),
         }
     }
-    let v6 = local.local_addr().is_some_and(|address| address.is_ipv6());
-    let order = dial_order(&found, v6, DIAL_TARGETS_MAX);
-    if order.is_empty() {
-        if !found.is_empty() {
-            local.events.raise(Event::FamilyMismatch { peer });
-            problem = "the socket is IPv4 and the peer has only IPv6 addresses; \
-                       bind the socket to [::]"
-                .to_owned();
-        }
+    if found.is_empty() {
         return Err(problem);
     }
-    local.found(peer, Learned::Resolved, order.iter().copied());
+
+    let socket_is_v6 = local.local_addr().is_some_and(|address| address.is_ipv6());
+    let order = dial_order(&found, socket_is_v6, DIAL_TARGETS_MAX);
+    if order.is_empty() {
+        local
+            .events
+            .raise(Event::FamilyMismatch { peer: peer.id() });
+        return Err(AddressError::FamilyMismatch);
+    }
+
+    local.found(peer.id(), Learned::Resolved, order.iter().copied());
     Ok(order)
 }
 

@@ -7,14 +7,16 @@
 use std::time::Duration;
 
 use quicraft_identity::{CertificateRefusal, NodeId, RefusalNote};
-use quinn::{ConnectionError, TransportErrorCode};
+use quinn::{ConnectError, ConnectionError, TransportErrorCode};
 
 use crate::admission::AdmissionRefusal;
 use crate::close::{CloseClass, CloseCode};
 use crate::connection_state::DialError;
 use crate::frame::HandshakeError;
 use crate::limits::{FORGEABLE_RETRY, RETRY_AFTER};
-use crate::link::quic::ending::{close_code, describe};
+use crate::link::lookups::LookupError;
+use crate::link::quic::config::QuicSetupError;
+use crate::link::quic::ending::{close_code, describe, tls_alert};
 
 /// The prefix of a close reason that requests a retry delay in milliseconds.
 const RETRY_AFTER_TEXT: &str = "retry_after_ms=";
@@ -49,10 +51,12 @@ pub(crate) enum HandshakeFailure {
         /// `true` if TLS or QUIC rejected the connection, or `false` if the connection was merely
         /// lost.
         refused: bool,
+        /// The TLS alert that ended the connection, if any.
+        tls_alert: Option<u8>,
     },
     /// There was no address to dial, or the dial could not be started.
     #[error("no address: {0}")]
-    NoAddress(String),
+    NoAddress(#[from] AddressError),
     #[error(
         "no answer; the node is down or at another address, or its packets are being dropped: the \
          path must carry UDP with 1,200 bytes of payload"
@@ -60,6 +64,25 @@ pub(crate) enum HandshakeFailure {
     NoAnswer,
     #[error("the peer's addresses in the roster have changed")]
     Outdated,
+}
+
+/// The reason there is no address to dial, or a dial could not be started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error("the roster has none")]
+    NotListed,
+    #[error(transparent)]
+    Lookup(LookupError),
+    #[error("the socket is IPv4 and the peer has only IPv6 addresses; bind the socket to [::]")]
+    FamilyMismatch,
+    #[error("none is usable")]
+    NoneUsable,
+    #[error("this node is shutting down")]
+    ShuttingDown,
+    #[error(transparent)]
+    Setup(#[from] QuicSetupError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
 }
 
 /// A handshake message that cannot be decoded is refused with `BAD_HELLO`.
@@ -80,8 +103,11 @@ impl HandshakeFailure {
             }
             _ => return DialError::Retry,
         };
+        if code == CloseCode::Superseded {
+            return DialError::Superseded;
+        }
+
         match code.class() {
-            _ if code == CloseCode::Superseded => DialError::Superseded,
             CloseClass::Retry => DialError::Retry,
             CloseClass::Fatal if matches!(self, Self::ByPeer { .. }) => DialError::Fatal(code),
             // A local refusal is never fatal, because another node may use this address later.
@@ -93,6 +119,14 @@ impl HandshakeFailure {
     /// because there was no address to dial.
     pub(crate) const fn is_silence(&self) -> bool {
         matches!(self, Self::NoAddress(_) | Self::NoAnswer)
+    }
+
+    /// Returns the TLS alert that ended the handshake, unless this node rejected a certificate.
+    pub(crate) const fn tls_alert(&self) -> Option<u8> {
+        match self {
+            Self::Lost { tls_alert, .. } => *tls_alert,
+            _ => None,
+        }
     }
 
     /// Returns this failure, but turns a fatal close code into a retryable failure if an attacker
@@ -108,7 +142,7 @@ impl HandshakeFailure {
     fn unless_forged_before(self, confirmed: bool) -> Self {
         match self {
             Self::ByPeer { code, .. } if code.class() == CloseClass::Fatal && !confirmed => {
-                Self::forged(format!(
+                Self::forgeable(format!(
                     "closed by the peer: {code}, before TLS was confirmed"
                 ))
             }
@@ -133,13 +167,20 @@ impl HandshakeFailure {
 
     /// Creates a failure that carries only a description.
     pub(crate) const fn lost(text: String) -> Self {
-        let refused = false;
-        Self::Lost { text, refused }
+        Self::Lost {
+            text,
+            refused: false,
+            tls_alert: None,
+        }
     }
 
-    const fn forged(text: String) -> Self {
-        let refused = true;
-        Self::Lost { text, refused }
+    /// Creates the failure for a refusal that anyone on the network path could have sent.
+    const fn forgeable(text: String) -> Self {
+        Self::Lost {
+            text,
+            refused: true,
+            tls_alert: None,
+        }
     }
 
     /// Creates the failure for a handshake stream that could not be read or written. If the
@@ -158,10 +199,11 @@ impl HandshakeFailure {
         if let Some(refusal) = note.refusal() {
             return Self::Certificate(refusal.clone());
         }
+
         let required = TransportErrorCode::crypto(CERTIFICATE_REQUIRED);
         match error {
             // Protocol rule C3: Initial packets can carry a close code, and their keys are public.
-            ConnectionError::ApplicationClosed(_) => Self::forged(describe(error)),
+            ConnectionError::ApplicationClosed(_) => Self::forgeable(describe(error)),
             // TLS rejects a dialer without a certificate before calling the verifier, so there is
             // no note.
             ConnectionError::TransportError(refused) if refused.code == required => {
@@ -171,12 +213,15 @@ impl HandshakeFailure {
         }
     }
 
+    /// Creates the failure for a connection that has ended with `error`.
     pub(crate) fn ended(error: &ConnectionError) -> Self {
-        if let (Some(code), ConnectionError::ApplicationClosed(close)) = (close_code(error), error)
+        if let ConnectionError::ApplicationClosed(close) = error
+            && let Some(code) = close_code(error)
         {
             let retry_after = asked_wait(&close.reason);
             return Self::ByPeer { code, retry_after };
         }
+
         let refused = match error {
             // A node at its handshake limit sends the first of these codes. A node that stops
             // during TLS sends the second, because application codes are not allowed yet (RFC 9000,
@@ -191,6 +236,7 @@ impl HandshakeFailure {
         Self::Lost {
             text: describe(error),
             refused,
+            tls_alert: tls_alert(error),
         }
     }
 }
@@ -203,12 +249,12 @@ pub(crate) fn wait_text(wait: Duration) -> String {
 /// Parses the retry delay that a peer requested in its close reason. Returns `RETRY_AFTER` if the
 /// text holds no delay, and never returns more than `FORGEABLE_RETRY`.
 pub(crate) fn asked_wait(text: &[u8]) -> Duration {
-    let asked = std::str::from_utf8(text)
+    let requested = std::str::from_utf8(text)
         .ok()
         .and_then(|text| text.strip_prefix(RETRY_AFTER_TEXT))
         .and_then(|text| text.parse().ok())
         .map(Duration::from_millis);
-    asked.map_or(RETRY_AFTER, |wait| wait.min(FORGEABLE_RETRY))
+    requested.map_or(RETRY_AFTER, |wait| wait.min(FORGEABLE_RETRY))
 }
 
 pub(crate) fn refusal(code: CloseCode, detail: impl Into<String>) -> HandshakeFailure {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::adopt::{adopt, start};
 use super::failure::{HandshakeFailure, refusal, wait_text};
-use super::unproven::Unproven;
+use super::unproven::Unadmitted;
 use super::{Finally, probe};
 use crate::admission::{Candidate, Learned, Rank};
 use crate::close::{CloseClass, CloseCode};
@@ -59,27 +59,31 @@ fn introduce(peer: &Peer, generation: u64, version: u16) -> Introduction {
 /// corresponding close code.
 pub(crate) async fn dial_side(
     peer: &Peer,
-    unproven: Unproven,
+    unadmitted: Unadmitted,
     generation: u64,
 ) -> Result<(), HandshakeFailure> {
-    let quic = unproven.quic.clone();
-    let responder = unproven.certificate.identity().node();
+    let quic = unadmitted.quic.clone();
+    let responder = unadmitted.certificate.identity().node();
     let mut stream = None;
-    let result = dial_messages(peer, unproven, generation, &mut stream).await;
-    let result = result.map_err(|failure| failure.unless_forged(&quic));
+    let result = dial_messages(peer, unadmitted, generation, &mut stream)
+        .await
+        .map_err(|failure| failure.unless_forged(&quic));
     close_refused(&quic, &result, stream);
     result.map_err(|failure| failure.unless_misdialled(peer.id(), responder))
 }
 
+/// Exchanges the messages of an outgoing handshake. After a failure, the stream is left in `held`, so
+/// that the caller can close the connection before the stream ends.
 async fn dial_messages(
     peer: &Peer,
-    unproven: Unproven,
+    unadmitted: Unadmitted,
     generation: u64,
     held: &mut Option<MessageStream>,
 ) -> Result<(), HandshakeFailure> {
     let local = &peer.local;
-    let quic = unproven.quic.clone();
+    let quic = unadmitted.quic.clone();
     let stream = held.insert(MessageStream::new(local, &quic, quic.open_bi()).await?);
+
     let hello = Hello {
         version_min: local.versions.min(),
         version_max: local.versions.max(),
@@ -93,14 +97,17 @@ async fn dial_messages(
     let welcome = stream
         .read(HandshakeMessage::Welcome, Welcome::decode, PROBE_LIMIT_MAX)
         .await?;
-    let (theirs, versions) = (&welcome.introduction, (welcome.version, welcome.version));
-    let screened = unproven.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
+
+    let theirs = &welcome.introduction;
+    let versions = (welcome.version, welcome.version);
+    let screened = unadmitted.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
     local.check_before_probe(theirs, screened.version)?;
     let candidate = candidate(local, theirs, generation, true);
     probe::judge(peer, &candidate).await?;
     local.check_lineage(theirs, screened.version)?;
+
     // Protocol rule H6: the dialer adopts the connection on `Welcome`, the acceptor on `Confirm`.
-    let adopted = adopt(peer, unproven, screened, candidate, theirs, true)?;
+    let adopted = adopt(peer, unadmitted, screened, candidate, theirs, true)?;
     if let Err(error) = stream.write(Confirm::new(generation).encode()).await {
         adopted.link.close(CloseCode::ProtocolError);
         return Err(error);
@@ -116,19 +123,21 @@ async fn dial_messages(
 /// peer, the connection is closed with the corresponding close code.
 pub(crate) async fn accept_side(
     local: &Arc<LocalNode>,
-    unproven: Unproven,
+    unadmitted: Unadmitted,
 ) -> Result<(), HandshakeFailure> {
-    let quic = unproven.quic.clone();
-    let certified = unproven.certificate.identity().node();
+    let quic = unadmitted.quic.clone();
+    let certified = unadmitted.certificate.identity().node();
     let mut stream = None;
-    let result = accept_messages(local, unproven, &mut stream).await;
+    let result = accept_messages(local, unadmitted, &mut stream).await;
+
     match (&result, local.known_peer(certified)) {
         (Err(HandshakeFailure::Refused(refusal)), Some(peer)) => {
             peer.was_refused(quic.remote_address(), refusal);
         }
         (Err(HandshakeFailure::Refused(refusal)), None) => {
-            let events = &local.events;
-            events.refused(certified, quic.remote_address(), refusal);
+            local
+                .events
+                .refused(certified, quic.remote_address(), refusal);
         }
         // This node admitted the peer, but the peer then refused this node.
         (Err(HandshakeFailure::ByPeer { code, .. }), Some(peer)) => peer.refused_us(*code),
@@ -138,34 +147,45 @@ pub(crate) async fn accept_side(
     result
 }
 
+/// Exchanges the messages of an incoming handshake. `held` is used as in [`dial_messages`].
 async fn accept_messages(
     local: &Arc<LocalNode>,
-    unproven: Unproven,
+    unadmitted: Unadmitted,
     held: &mut Option<MessageStream>,
 ) -> Result<(), HandshakeFailure> {
-    let quic = unproven.quic.clone();
+    let quic = unadmitted.quic.clone();
     let stream = held.insert(MessageStream::new(local, &quic, quic.accept_bi()).await?);
     let hello = stream
         .read(HandshakeMessage::Hello, Hello::decode, Duration::ZERO)
         .await?;
-    let (theirs, versions) = (&hello.introduction, (hello.version_min, hello.version_max));
-    let screened = unproven.screen(local, theirs, hello.to, None, versions);
-    let screened = screened.inspect_err(|refusal| {
-        let has_other_uid = ![0, local.cluster_uid()].contains(&theirs.cluster_uid);
-        if refusal.code == CloseCode::WrongCluster && has_other_uid && hello.to == local.node {
-            let dialer = unproven.certificate.identity().node();
-            local.expected_by.record(dialer, theirs.cluster_uid);
+
+    let theirs = &hello.introduction;
+    let versions = (hello.version_min, hello.version_max);
+    let screened = match unadmitted.screen(local, theirs, hello.to, None, versions) {
+        Ok(screened) => screened,
+        Err(refusal) => {
+            let has_other_uid =
+                theirs.cluster_uid != 0 && theirs.cluster_uid != local.cluster_uid();
+            if refusal.code == CloseCode::WrongCluster && has_other_uid && hello.to == local.node {
+                let dialer = unadmitted.certificate.identity().node();
+                local.expected_by.record(dialer, theirs.cluster_uid);
+            }
+            return Err(refusal.into());
         }
-    })?;
+    };
     local.check_before_probe(theirs, screened.version)?;
+
     let peer = local.peer(screened.proven.node());
     let generation = theirs.generation;
-    let handshakes = &peer.state.counters.handshakes;
-    handshakes.fetch_add(1, Ordering::Relaxed);
+    peer.state
+        .counters
+        .handshakes
+        .fetch_add(1, Ordering::Relaxed);
     // Tell the state machine that an incoming handshake is in progress until this function returns.
     peer.feed(ConnectionEvent::Approached);
     let _ended = Finally(|| peer.feed(ConnectionEvent::Receded));
     lock(&peer.state.machine).observe(theirs.boot, generation);
+
     let candidate = candidate(local, theirs, generation, false);
     tokio::select! {
         judged = probe::judge(&peer, &candidate) => judged?,
@@ -173,6 +193,7 @@ async fn accept_messages(
         error = quic.closed() => return Err(HandshakeFailure::ended(&error)),
     }
     local.check_lineage(theirs, screened.version)?;
+
     let welcome = Welcome {
         // Protocol rule V3: the highest version that both sides support.
         version: screened.version,
@@ -187,7 +208,8 @@ async fn accept_messages(
         let detail = "the Confirm does not match the Hello";
         return Err(refusal(CloseCode::BadHello, detail));
     }
-    let adopted = adopt(&peer, unproven, screened, candidate, theirs, false)?;
+
+    let adopted = adopt(&peer, unadmitted, screened, candidate, theirs, false)?;
     local.found(peer.id(), Learned::Linked, [quic.remote_address()]);
     if let Some(stream) = held.take() {
         start(adopted, stream.send, stream.recv);
@@ -201,7 +223,8 @@ fn candidate(
     generation: u64,
     dialled: bool,
 ) -> Candidate {
-    let dialer_is_smaller = dialled == (local.node < theirs.from);
+    let is_smaller = local.node < theirs.from;
+    let dialer_is_smaller = if dialled { is_smaller } else { !is_smaller };
     Candidate {
         connection: local.next_connection(),
         boot: theirs.boot,
@@ -250,15 +273,15 @@ impl MessageStream {
         opened: impl Future<Output = Result<(SendStream, RecvStream), ConnectionError>>,
     ) -> Result<Self, HandshakeFailure> {
         let limit = local.config.message_limit();
-        let opened = timeout(limit, opened).await;
-        let (send, recv) = opened
-            .map_err(|_| {
-                refusal(
-                    CloseCode::HelloTimeout,
-                    "no stream was opened for the Hello in time",
-                )
-            })?
-            .map_err(|error| HandshakeFailure::ended(&error))?;
+        let (send, recv) = match timeout(limit, opened).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return Err(HandshakeFailure::ended(&error)),
+            Err(_) => {
+                let detail = "no stream was opened for the Hello in time";
+                return Err(refusal(CloseCode::HelloTimeout, detail));
+            }
+        };
+
         drop(send.set_priority(CONTROL_PRIORITY));
         Ok(Self {
             quic: quic.clone(),
@@ -269,10 +292,14 @@ impl MessageStream {
     }
 
     async fn write(&mut self, message: BytesMut) -> Result<(), HandshakeFailure> {
-        let written = timeout(self.limit, self.send.write_all(&message)).await;
-        let late = "a handshake message could not be sent";
-        let written = written.map_err(|_| refusal(CloseCode::HelloTimeout, late))?;
-        written.map_err(|error| HandshakeFailure::broken(&self.quic, &error))
+        match timeout(self.limit, self.send.write_all(&message)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(error)) => Err(HandshakeFailure::broken(&self.quic, &error)),
+            Err(_) => Err(refusal(
+                CloseCode::HelloTimeout,
+                "a handshake message could not be sent",
+            )),
+        }
     }
 
     /// Reads one message. The prefix is read first, so that the length is validated before the rest
@@ -281,7 +308,7 @@ impl MessageStream {
         &mut self,
         message: HandshakeMessage,
         decode: impl FnOnce(&[u8]) -> Result<T, HandshakeError>,
-        longer: Duration,
+        extra_time: Duration,
     ) -> Result<T, HandshakeFailure> {
         let broken = |error| HandshakeFailure::broken(&self.quic, &error);
         let reading = async {
@@ -291,8 +318,13 @@ impl MessageStream {
             self.recv.read_exact(&mut fields).await.map_err(broken)?;
             Ok(decode(&fields)?)
         };
-        let late = "a handshake message did not arrive in time";
-        let read = timeout(self.limit + longer, reading).await;
-        read.unwrap_or_else(|_| Err(refusal(CloseCode::HelloTimeout, late)))
+
+        match timeout(self.limit + extra_time, reading).await {
+            Ok(result) => result,
+            Err(_) => Err(refusal(
+                CloseCode::HelloTimeout,
+                "a handshake message did not arrive in time",
+            )),
+        }
     }
 }

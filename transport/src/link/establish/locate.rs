@@ -36,6 +36,7 @@ impl Peer {
     pub async fn is_at(&self, addresses: &[PeerAddress]) -> Option<bool> {
         let linked = self.state.usable()?.quic.remote_address();
         let linked = SocketAddr::new(linked.ip().to_canonical(), linked.port());
+
         let mut targets = Vec::new();
         for address in addresses {
             let resolved = look_up(&self.local, address.clone()).await;
@@ -44,26 +45,37 @@ impl Peer {
         if targets.contains(&linked) {
             return Some(true);
         }
+
         for target in targets.into_iter().take(crate::limits::DIAL_TARGETS_MAX) {
             if self.responds_at(target).await == Some(true) {
                 return Some(true);
             }
         }
+
         // A peer that has stopped in the meantime says nothing about its address.
-        self.is_linked().then_some(false)
+        if !self.is_linked() {
+            return None;
+        }
+        Some(false)
     }
 
     /// Returns whether the node at `target` is this peer, or `None` if no node responds there.
     async fn responds_at(&self, target: SocketAddr) -> Option<bool> {
         let local = &self.local;
         let _permit = local.dials.acquire().await.ok()?;
-        let checks = &self.state.counters.address_checks;
-        let marks = marks_dial(checks.fetch_add(1, Ordering::Relaxed));
-        local.fallbacks.set_marks(target, marks);
+        let checks = self
+            .state
+            .counters
+            .address_checks
+            .fetch_add(1, Ordering::Relaxed);
+        local.fallbacks.set_marks(target, marks_dial(checks));
+
         let note = RefusalNote::for_address(target);
         let connecting = connect(self, &local.endpoint()?, target, &note).ok()?;
-        let connected = timeout(local.config.tls_limit(), connecting).await;
-        let quic = connected.ok()?.ok()?;
+        let Ok(Ok(quic)) = timeout(local.config.tls_limit(), connecting).await else {
+            return None;
+        };
+
         let certificate = peer_certificate(&quic);
         // This code tells the peer that the existing link stays in use.
         quic.close(CloseCode::Superseded.varint(), b"");

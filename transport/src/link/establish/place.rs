@@ -13,29 +13,29 @@ use crate::lock::lock;
 
 /// An occupied handshake slot. It is released by `give_back` or when the last reference is dropped.
 #[derive(Debug)]
-pub(crate) struct TakenPlace {
-    places: Arc<Mutex<Places>>,
-    place: Mutex<Option<Place>>,
+pub(crate) struct HandshakeSlot {
+    slots: Arc<Mutex<Places>>,
+    slot: Mutex<Option<Place>>,
 }
 
-impl TakenPlace {
-    pub(crate) fn new(places: &Arc<Mutex<Places>>, place: Place) -> Arc<Self> {
+impl HandshakeSlot {
+    pub(crate) fn new(slots: &Arc<Mutex<Places>>, slot: Place) -> Arc<Self> {
         Arc::new(Self {
-            places: Arc::clone(places),
-            place: Mutex::new(Some(place)),
+            slots: Arc::clone(slots),
+            slot: Mutex::new(Some(slot)),
         })
     }
 
     /// Releases the slot. Called once the peer has presented a valid certificate, because the limit
     /// is only for unauthenticated peers.
     pub(crate) fn give_back(&self) {
-        if let Some(place) = lock(&self.place).take() {
-            lock(&self.places).give_back(place);
+        if let Some(slot) = lock(&self.slot).take() {
+            lock(&self.slots).give_back(slot);
         }
     }
 }
 
-impl Drop for TakenPlace {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         self.give_back();
     }
@@ -48,21 +48,21 @@ impl Drop for TakenPlace {
 /// (RFC 9000, 10.2). A peer can stretch that delay to nine round trips. If the slot were released
 /// earlier, the limit would not cover recently failed connections, and a sustained flood could use
 /// more memory.
-pub(crate) struct PlacedTls {
+pub(crate) struct TlsWithSlot {
     tls: Arc<QuicServerConfig>,
-    _place: Arc<TakenPlace>,
+    _slot: Arc<HandshakeSlot>,
 }
 
-impl PlacedTls {
-    pub(crate) fn new(tls: Arc<QuicServerConfig>, place: &Arc<TakenPlace>) -> Arc<Self> {
+impl TlsWithSlot {
+    pub(crate) fn new(tls: Arc<QuicServerConfig>, slot: &Arc<HandshakeSlot>) -> Arc<Self> {
         Arc::new(Self {
             tls,
-            _place: Arc::clone(place),
+            _slot: Arc::clone(slot),
         })
     }
 }
 
-impl ServerConfig for PlacedTls {
+impl ServerConfig for TlsWithSlot {
     fn initial_keys(
         &self,
         version: u32,

@@ -38,6 +38,7 @@ pub(crate) async fn judge(peer: &Peer, candidate: &Candidate) -> Result<(), Admi
             Verdict::Refuse(refusal) => return Err(refusal),
             Verdict::Probe { incumbents } => incumbents,
         };
+
         let mut running = RunningProbe {
             peer,
             outcome: ProbeOutcome::Answered,
@@ -61,23 +62,25 @@ struct RunningProbe<'a> {
 
 impl Drop for RunningProbe<'_> {
     fn drop(&mut self) {
-        let outcome = self.outcome;
         self.peer
-            .step(|machine, now| machine.probe_ended(outcome, now, random()));
+            .step(|machine, now| machine.probe_ended(self.outcome, now, random()));
     }
 }
 
 /// Pings a peer process on each of the given connections. The probe succeeds if any ping gets a
 /// response.
 async fn probe(peer: &Peer, incumbents: &[ConnectionId]) -> ProbeOutcome {
-    let asked = incumbents
+    let mut pings: FuturesUnordered<_> = incumbents
         .iter()
-        .filter_map(|id| peer.state.connection(*id));
-    let pings: FuturesUnordered<_> = asked.map(ping).collect();
-    match pings.any(std::future::ready).await {
-        true => ProbeOutcome::Answered,
-        false => ProbeOutcome::Silent,
+        .filter_map(|id| peer.state.connection(*id))
+        .map(ping)
+        .collect();
+    while let Some(responded) = pings.next().await {
+        if responded {
+            return ProbeOutcome::Answered;
+        }
     }
+    ProbeOutcome::Silent
 }
 
 async fn ping(link: Arc<Connection>) -> bool {

@@ -12,15 +12,15 @@ use crate::link::node::LocalNode;
 use crate::link::quic::config;
 
 /// A connection that has completed TLS but has not yet passed the admission checks.
-pub(crate) struct Unproven {
+pub(crate) struct Unadmitted {
     pub(crate) quic: quinn::Connection,
     pub(crate) certificate: PeerCertificate,
-    pub(crate) begun: Begun,
+    pub(crate) started: HandshakeStart,
 }
 
 /// The time and the state of this node's credentials at the moment when a handshake started.
 #[derive(Clone, Copy)]
-pub(crate) struct Begun {
+pub(crate) struct HandshakeStart {
     pub(crate) at: Instant,
     /// The hash of this node's certificate when the handshake started. If the credentials are
     /// replaced during the handshake, the peer may receive the new certificate instead. The only
@@ -31,7 +31,7 @@ pub(crate) struct Begun {
     pub(crate) trust: TrustMark,
 }
 
-impl Begun {
+impl HandshakeStart {
     pub(crate) fn now(local: &LocalNode) -> Self {
         Self {
             at: Instant::now(),
@@ -41,15 +41,18 @@ impl Begun {
     }
 }
 
-impl Unproven {
+impl Unadmitted {
     /// Reads the peer's certificate, which TLS has verified.
-    pub(crate) fn new(quic: quinn::Connection, begun: Begun) -> Result<Self, HandshakeFailure> {
+    pub(crate) fn new(
+        quic: quinn::Connection,
+        started: HandshakeStart,
+    ) -> Result<Self, HandshakeFailure> {
         let certificate = config::peer_certificate(&quic)
             .map_err(|error| refusal(CloseCode::Untrusted, error.to_string()))?;
         Ok(Self {
             quic,
             certificate,
-            begun,
+            started,
         })
     }
 
@@ -72,8 +75,10 @@ impl Unproven {
             versions,
             introduction,
         };
+
         let standing = local.roster.standing(certified);
-        let screened = screen(&local.facts(versions.0), &facts, standing)?;
+        let (lowest_version, _) = versions;
+        let screened = screen(&local.facts(lowest_version), &facts, standing)?;
         local.check_version(screened.version)?;
         Ok(screened)
     }

@@ -8,7 +8,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::connection_state::ConnectionEvent;
 use crate::frame::FrameKind;
-use crate::link::connection::Connection;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 use crate::lock::lock;
@@ -21,9 +20,11 @@ pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
         changes.borrow_and_update();
         for node in local.roster.members() {
             if node != local.node {
+                // This creates the peer's state if necessary.
                 drop(local.peer(node));
             }
         }
+
         for peer in local.peers() {
             evict(&peer);
             let entry = local.roster.get(peer.id());
@@ -33,8 +34,9 @@ pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
                 peer.feed(ConnectionEvent::Changed);
             }
         }
+
         local.report_lowest_release();
-        local.note_versions();
+        local.update_lowest_version();
         if changes.changed().await.is_err() {
             return;
         }
@@ -46,17 +48,14 @@ pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
 fn evict(peer: &Peer) {
     // Protocol rule A9: a peer that is no longer admitted loses its connections.
     let standing = peer.local.roster.standing(peer.id());
-    let refused = |link: Arc<Connection>| {
-        let code = standing.refuses(link.handshake.certificate.key_hash())?;
-        link.tell_eviction(code, "the roster has changed".to_owned());
-        Some((link, code))
-    };
-    let evicted: Vec<_> = peer
-        .state
-        .adopted()
-        .into_iter()
-        .filter_map(refused)
-        .collect();
+    let mut evicted = Vec::new();
+    for link in peer.state.adopted() {
+        if let Some(code) = standing.refuses(link.handshake.certificate.key_hash()) {
+            link.report_eviction(code, "the roster has changed".to_owned());
+            evicted.push((link, code));
+        }
+    }
+
     // This closes all connections of a barred peer. The loop below closes those with the wrong key.
     peer.update_standing();
     for (link, code) in evicted {
@@ -69,15 +68,20 @@ fn evict(peer: &Peer) {
 pub(crate) async fn shut_down(local: &Arc<LocalNode>, deadline: Instant) -> (usize, usize) {
     local.start_closing();
     let peers = local.peers();
-    let links = peers.iter().filter_map(|peer| peer.state.link.load_full());
-    let links = links
-        .inspect(|link| link.control.tell(FrameKind::GoingAway))
-        .count();
+
+    let mut links = 0;
+    for peer in &peers {
+        if let Some(link) = peer.state.link.load_full() {
+            link.control.send_notice(FrameKind::GoingAway);
+            links += 1;
+        }
+    }
+
     // Draining connections can have calls in flight too.
-    let connections = peers
+    let connections: Vec<_> = peers
         .iter()
-        .flat_map(|peer| lock(&peer.state.connections).clone());
-    let connections: Vec<_> = connections.collect();
+        .flat_map(|peer| lock(&peer.state.connections).clone())
+        .collect();
     let mut calls_cut = 0;
     for connection in &connections {
         if timeout_at(deadline, connection.wait_idle()).await.is_err() {

@@ -34,7 +34,7 @@ use crate::lock::lock;
 pub(crate) struct Budget {
     total: u32,
     left: Arc<Semaphore>,
-    moved: Arc<LastProgress>,
+    progress: Arc<LastProgress>,
 }
 
 /// Bytes acquired from a budget, released on drop.
@@ -47,7 +47,7 @@ impl Budget {
         Self {
             total,
             left: Arc::new(Semaphore::new(total as usize)),
-            moved: Arc::new(LastProgress::new()),
+            progress: Arc::new(LastProgress::new()),
         }
     }
 
@@ -57,9 +57,9 @@ impl Budget {
     }
 
     /// Records that the peer has made progress on this lane, by consuming bytes or sending a
-    /// response. This restarts the timeout of `take_while_moving`.
-    pub(crate) fn note_movement(&self) {
-        self.moved.note();
+    /// response. This restarts the timeout of `take_while_progressing`.
+    pub(crate) fn record_progress(&self) {
+        self.progress.record();
     }
 
     /// Returns the number of bytes currently available.
@@ -101,10 +101,12 @@ impl Budget {
     /// Acquires the given number of bytes from the budget without waiting. Returns `None` if not
     /// enough bytes are available, or if other tasks are already waiting.
     pub(crate) fn try_take(&self, bytes: usize) -> Option<BudgetShare> {
-        let left = Arc::clone(&self.left);
-        left.try_acquire_many_owned(self.counted(bytes)).ok()
+        Arc::clone(&self.left)
+            .try_acquire_many_owned(self.counted(bytes))
+            .ok()
     }
 
+    /// Returns the number of permits that stand for `bytes`, which is at most the whole budget.
     fn counted(&self, bytes: usize) -> u32 {
         u32::try_from(bytes).unwrap_or(u32::MAX).min(self.total)
     }
@@ -118,34 +120,46 @@ impl Budget {
     /// # Cancel safety
     ///
     /// See [`Budget::take`].
-    pub(crate) async fn take_while_moving(
+    pub(crate) async fn take_while_progressing(
         &self,
         bytes: usize,
         limit: Duration,
     ) -> Option<BudgetShare> {
-        self.moved.wait(limit, self.take(bytes)).await
+        self.progress.wait(limit, self.take(bytes)).await
     }
 }
 
 /// The growth of one lane's [`Budget`].
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
-    /// The bytes added so far, and the time of the last check.
-    state: Mutex<(usize, Option<Instant>)>,
+    state: Mutex<GrowthState>,
+}
+
+#[derive(Debug, Default)]
+struct GrowthState {
+    /// The bytes added so far.
+    added: usize,
+    last_check: Option<Instant>,
 }
 
 impl Growth {
     /// Grows `budget` to the size that `wanted` returns, by at most [`BUDGET_GROWTH_BYTES_MAX`] in
     /// total. Does nothing if the last call was less than [`BUDGET_GROWTH_INTERVAL`] ago.
     pub(crate) fn apply(&self, budget: &Budget, wanted: impl FnOnce() -> usize) {
-        let (added, checked) = &mut *lock(&self.state);
-        if checked.is_some_and(|checked| checked.elapsed() < BUDGET_GROWTH_INTERVAL) {
+        let mut state = lock(&self.state);
+        if state
+            .last_check
+            .is_some_and(|at| at.elapsed() < BUDGET_GROWTH_INTERVAL)
+        {
             return;
         }
-        let growth = wanted().saturating_sub(budget.total());
-        let growth = growth.clamp(*added, BUDGET_GROWTH_BYTES_MAX);
-        budget.left.add_permits(growth - *added);
-        (*added, *checked) = (growth, Some(Instant::now()));
+
+        let growth = wanted()
+            .saturating_sub(budget.total())
+            .clamp(state.added, BUDGET_GROWTH_BYTES_MAX);
+        budget.left.add_permits(growth - state.added);
+        state.added = growth;
+        state.last_check = Some(Instant::now());
     }
 }
 
@@ -197,14 +211,14 @@ mod tests {
         let moving = async {
             for _ in 0..4 {
                 tokio::time::sleep(limit - ms).await;
-                budget.note_movement();
+                budget.record_progress();
             }
         };
-        let (waited, ()) = tokio::join!(budget.take_while_moving(1, limit), moving);
+        let (waited, ()) = tokio::join!(budget.take_while_progressing(1, limit), moving);
         assert!(waited.is_none());
         assert_eq!(start.elapsed(), (limit - ms) * 4 + limit);
         drop(held);
-        assert!(budget.take_while_moving(10, limit).await.is_some());
+        assert!(budget.take_while_progressing(10, limit).await.is_some());
     }
 
     #[test]

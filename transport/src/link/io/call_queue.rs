@@ -27,7 +27,7 @@ impl CallQueue {
     /// Queues a connection-level notice such as `Done`. If the queue is full, the notice is
     /// dropped. The peer then learns of the change through a timeout, or when the connection
     /// closes.
-    pub(crate) fn tell(&self, kind: FrameKind) {
+    pub(crate) fn send_notice(&self, kind: FrameKind) {
         drop(self.send_queue.offer(Frame::bare(kind, Lane::Control, 0)));
     }
 }

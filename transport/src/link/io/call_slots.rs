@@ -30,6 +30,13 @@ pub(crate) struct CallSlot {
     pub(crate) share: Option<BudgetShare>,
 }
 
+/// The error returned when there is no slot for a call.
+#[derive(Debug)]
+pub(crate) struct LimitReached {
+    pub(crate) limit: usize,
+    pub(crate) unit: &'static str,
+}
+
 impl CallSlots {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
@@ -42,25 +49,31 @@ impl CallSlots {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Returns a slot for a call of `group`, or the limit that has been reached and its unit.
-    pub(crate) fn acquire(
-        self: &Arc<Self>,
-        group: GroupId,
-    ) -> Result<CallSlot, (usize, &'static str)> {
+    /// Returns a slot for a call of `group`, or the limit that has been reached.
+    pub(crate) fn acquire(self: &Arc<Self>, group: GroupId) -> Result<CallSlot, LimitReached> {
         // Any 144 consecutive IDs get different buckets.
         let hash = group.get().wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let [bucket, ..] = hash.to_be_bytes();
+
         let total = self.total.fetch_add(1, Ordering::AcqRel);
         let of_group = self.of_groups[usize::from(bucket)].fetch_add(1, Ordering::AcqRel);
+        // If a limit has been reached, dropping the slot undoes the increments.
         let slot = CallSlot {
             slots: Arc::clone(self),
             bucket,
             share: None,
         };
+
         if total >= CALLS_IN_FLIGHT_MAX {
-            Err((CALLS_IN_FLIGHT_MAX, "calls"))
+            Err(LimitReached {
+                limit: CALLS_IN_FLIGHT_MAX,
+                unit: "calls",
+            })
         } else if of_group >= GROUP_CALLS_MAX {
-            Err((GROUP_CALLS_MAX, "calls of one group"))
+            Err(LimitReached {
+                limit: GROUP_CALLS_MAX,
+                unit: "calls of one group",
+            })
         } else {
             Ok(slot)
         }

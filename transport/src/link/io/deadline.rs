@@ -18,11 +18,11 @@ pub(crate) fn remaining_ms(deadline: Instant, now: Instant) -> u32 {
 /// header arrived.
 pub(crate) fn deadline(header: &FrameHeader, arrived: Instant) -> Instant {
     // Protocol rule L12: the timeout starts when the header arrives.
-    arrived
-        + match header.deadline_ms {
-            0 => CALL_DEADLINE_DEFAULT,
-            ms => Duration::from_millis(u64::from(ms)),
-        }
+    let timeout = match header.deadline_ms {
+        0 => CALL_DEADLINE_DEFAULT,
+        ms => Duration::from_millis(u64::from(ms)),
+    };
+    arrived + timeout
 }
 
 /// Waits until `time`, or forever if it is `None`.

@@ -24,18 +24,18 @@ impl LastProgress {
     }
 
     /// Records progress at the current time.
-    pub(crate) fn note(&self) {
-        self.note_in(Duration::ZERO);
+    pub(crate) fn record(&self) {
+        self.record_in(Duration::ZERO);
     }
 
     /// Records progress at a time `delay` from now, which postpones the timeouts.
-    pub(crate) fn note_in(&self, delay: Duration) {
+    pub(crate) fn record_in(&self, delay: Duration) {
         let since = self.start.elapsed().saturating_add(delay).as_nanos();
         let since = u64::try_from(since).unwrap_or(u64::MAX);
         self.last_ns.fetch_max(since, Ordering::AcqRel);
     }
 
-    /// Records progress at the current time, even if [`Self::note_in`] has recorded a later one.
+    /// Records progress at the current time, even if [`Self::record_in`] has recorded a later one.
     pub(crate) fn end_postponement(&self) {
         let since = u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.last_ns.store(since, Ordering::Release);
@@ -54,13 +54,13 @@ impl LastProgress {
     pub(crate) async fn wait<T>(
         &self,
         limit: Duration,
-        what: impl Future<Output = T>,
+        future: impl Future<Output = T>,
     ) -> Option<T> {
         let began = Instant::now();
-        let mut what = std::pin::pin!(what);
+        let mut future = std::pin::pin!(future);
         loop {
             let deadline = began.max(self.last()) + limit;
-            if let Ok(value) = timeout_at(deadline, what.as_mut()).await {
+            if let Ok(value) = timeout_at(deadline, future.as_mut()).await {
                 return Some(value);
             }
             // Keep waiting if there was progress in the meantime.
@@ -103,7 +103,7 @@ mod tests {
         let moving = async {
             for _ in 0..10 {
                 tokio::time::sleep(LIMIT - MS).await;
-                last_progress.note();
+                last_progress.record();
             }
             std::future::pending::<()>().await;
         };

@@ -14,7 +14,7 @@ use crate::limits::UNFINISHED_BYTES_MAX;
 #[derive(Debug, Default)]
 pub(crate) struct PartialFrames {
     bytes: AtomicUsize,
-    past: Notify,
+    exceeded: Notify,
 }
 
 impl PartialFrames {
@@ -23,7 +23,7 @@ impl PartialFrames {
     ///
     /// This method is cancel safe.
     pub(crate) async fn too_much(&self) {
-        self.past.notified().await;
+        self.exceeded.notified().await;
     }
 }
 
@@ -38,8 +38,10 @@ pub(crate) struct PartialFrame {
 impl PartialFrame {
     /// Creates a tracker for a stream of the given link, starting with no buffered bytes.
     pub(crate) fn new(link: &Arc<PartialFrames>) -> Self {
-        let link = Arc::clone(link);
-        Self { link, bytes: 0 }
+        Self {
+            link: Arc::clone(link),
+            bytes: 0,
+        }
     }
 
     /// Sets the number of bytes that this stream has buffered for an incomplete frame.
@@ -48,13 +50,14 @@ impl PartialFrame {
         if bytes == self.bytes {
             return;
         }
+
         // Wrapping arithmetic lets one addition handle decreases as well.
         let change = bytes.wrapping_sub(self.bytes);
         let before = self.link.bytes.fetch_add(change, Ordering::Relaxed);
         self.bytes = bytes;
         // Protocol rule L9: a correct peer has less than this in flight across all lanes.
         if before.wrapping_add(change) > UNFINISHED_BYTES_MAX {
-            self.link.past.notify_one();
+            self.link.exceeded.notify_one();
         }
     }
 }

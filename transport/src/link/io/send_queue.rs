@@ -52,10 +52,14 @@ pub(crate) struct Queued {
     _hold: Option<Hold>,
 }
 
-/// The permits that a queued response holds until it has been written. The first counts the call
-/// towards the limit on incoming calls. The second is present only for a large reply, and counts
-/// its bytes towards the limit on reply bytes in flight.
-pub(crate) type Hold = (OwnedSemaphorePermit, Option<Arc<BudgetShare>>);
+/// The permits that a queued response holds until it has been written.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    /// Counts the call towards the limit on incoming calls.
+    pub(crate) _call: OwnedSemaphorePermit,
+    /// For a large reply, counts its bytes towards the limit on reply bytes in flight.
+    pub(crate) _bytes: Option<Arc<BudgetShare>>,
+}
 
 /// The error returned when a send queue has reached one of its limits.
 #[derive(Debug)]
@@ -95,14 +99,20 @@ impl SendQueue {
 
     /// Adds a frame, or fails immediately if the queue is full.
     pub(crate) fn offer(&self, frame: Frame) -> Result<(), SendQueueFull> {
-        let full = |limit, unit| Err(SendQueueFull { limit, unit });
         let mut queue = lock(&self.queue);
         if queue.frames.len() >= self.frames_max {
-            return full(self.frames_max, "frames");
+            return Err(SendQueueFull {
+                limit: self.frames_max,
+                unit: "frames",
+            });
         }
         if queue.bytes + frame.body.len() > self.bytes_max {
-            return full(self.bytes_max, "bytes");
+            return Err(SendQueueFull {
+                limit: self.bytes_max,
+                unit: "bytes",
+            });
         }
+
         queue.push(frame, None);
         wake_writer(queue);
         Ok(())
@@ -153,7 +163,7 @@ impl SendQueue {
         next: impl Fn(usize) -> (Join, usize),
     ) -> bool {
         let waiting = poll_fn(|context| lock(&self.queue).poll_ready(context)).await;
-        let (joining, most) = next(waiting);
+        let (joining, frames_max) = next(waiting);
         // Let other tasks add frames to this write, which raises throughput under load. Yielding
         // has a cost, so skip it if no other task is likely to add one.
         match joining {
@@ -161,7 +171,8 @@ impl SendQueue {
             Join::Ready => yield_once().await,
             Join::All => yield_now().await,
         }
-        lock(&self.queue).take(most, batch);
+
+        lock(&self.queue).take(frames_max, batch);
         !batch.is_empty()
     }
 
@@ -184,7 +195,8 @@ impl SendQueue {
         mut depart: impl FnMut(&mut VecDeque<Queued>),
         is_crowded: impl Fn() -> bool,
     ) -> Result<(), WriteError> {
-        let (mut batch, mut turns) = (VecDeque::new(), Turns::default());
+        let mut batch = VecDeque::new();
+        let mut turns = Turns::default();
         while turns
             .during(stream, &is_crowded, self.gather(&mut batch, &next))
             .await
@@ -195,6 +207,7 @@ impl SendQueue {
                 let bytes = write_frames(stream, frames).await?;
                 counters.sent(lane, batch.len() as u64, bytes);
             }
+
             // The next write swaps this buffer with the queue's, so limit its capacity too.
             batch.clear();
             batch.shrink_to(KEPT_FRAMES);
@@ -206,8 +219,7 @@ impl SendQueue {
 impl Queue {
     fn push(&mut self, frame: Frame, hold: Option<Hold>) {
         self.bytes += frame.body.len();
-        let _hold = hold;
-        self.frames.push_back(Queued { frame, _hold });
+        self.frames.push_back(Queued { frame, _hold: hold });
     }
 
     /// Polls for the number of queued frames, which is 0 only if the queue is closed.
@@ -219,14 +231,15 @@ impl Queue {
         Poll::Pending
     }
 
-    fn take(&mut self, most: usize, batch: &mut VecDeque<Queued>) {
-        if batch.is_empty() && self.frames.len() <= most {
+    fn take(&mut self, frames_max: usize, batch: &mut VecDeque<Queued>) {
+        if batch.is_empty() && self.frames.len() <= frames_max {
             // Swap the buffers, so that no frames are moved while the lock is held.
             std::mem::swap(&mut self.frames, batch);
             self.bytes = 0;
             return;
         }
-        let taken = most.min(self.frames.len());
+
+        let taken = frames_max.min(self.frames.len());
         for queued in self.frames.drain(..taken) {
             self.bytes -= queued.frame.body.len();
             batch.push_back(queued);
@@ -252,8 +265,9 @@ pub(crate) async fn leaving(frames: Vec<Frame>) -> Vec<bytes::Bytes> {
         send_queue.push(frame, None);
     }
     let mut batch = VecDeque::new();
-    let all = |_| (Join::All, usize::MAX);
-    send_queue.gather(&mut batch, all).await;
+    send_queue
+        .gather(&mut batch, |_| (Join::All, usize::MAX))
+        .await;
     crate::link::io::stream::gather(batch.iter().map(|queued| &queued.frame))
 }
 

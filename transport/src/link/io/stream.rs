@@ -10,8 +10,7 @@ use quinn::{ReadError, RecvStream, SendStream, WriteError};
 use crate::close::StreamCode;
 use crate::frame::{Frame, FrameAssembler, FrameError, FrameHeader};
 use crate::limits::READ_CHUNK_BYTES_MAX;
-use crate::link::io::partial_frames::PartialFrame;
-use crate::link::io::partial_frames::PartialFrames;
+use crate::link::io::partial_frames::{PartialFrame, PartialFrames};
 
 /// The size in bytes of the largest frame body that is copied before writing. Small bodies and
 /// their headers are copied into one buffer, so that many frames become a single chunk. Below 4
@@ -94,15 +93,16 @@ impl FrameReader {
     ///
     /// This method is cancel safe. Any bytes read stay buffered in the reader.
     pub(crate) async fn step(&mut self) -> Result<Step, FrameReadError> {
-        let mut grew = false;
+        let mut has_read = false;
         loop {
             if let Some(frame) = self.assembler.next_frame()? {
                 self.partial_frames.set(0);
                 return Ok(Step::Frame(frame));
             }
+
             let read = self.stream.read_chunk(READ_CHUNK_BYTES_MAX, true);
             // A frame that has fully arrived is one step, however many packets carried it.
-            let chunk = if grew {
+            let chunk = if has_read {
                 match read.now_or_never() {
                     Some(chunk) => chunk?,
                     None => return Ok(Step::Piece),
@@ -114,7 +114,7 @@ impl FrameReader {
             if !self.push(chunk)? {
                 return Ok(Step::End);
             }
-            grew = true;
+            has_read = true;
         }
     }
 
@@ -129,10 +129,11 @@ impl FrameReader {
         frames: &mut VecDeque<Frame>,
     ) -> Result<bool, FrameReadError> {
         // An earlier read may have left complete frames in the buffer.
-        self.take_whole(frames)?;
+        self.take_complete(frames)?;
         if !frames.is_empty() {
             return Ok(true);
         }
+
         let mut chunks = [const { Bytes::new() }; BATCH_CHUNKS];
         let Some(count) = self.stream.read_chunks(&mut chunks).await? else {
             self.assembler.finish()?;
@@ -142,11 +143,11 @@ impl FrameReader {
             self.taken += chunk.len() as u64;
             self.assembler.push(std::mem::take(chunk));
         }
-        self.take_whole(frames)?;
+        self.take_complete(frames)?;
         Ok(true)
     }
 
-    fn take_whole(&mut self, frames: &mut VecDeque<Frame>) -> Result<(), FrameError> {
+    fn take_complete(&mut self, frames: &mut VecDeque<Frame>) -> Result<(), FrameError> {
         while let Some(frame) = self.assembler.next_frame()? {
             frames.push_back(frame);
         }
@@ -162,14 +163,13 @@ impl FrameReader {
     /// Buffers a chunk that was read from the stream. Returns `false` if `chunk` is `None`, which
     /// marks the end of the stream.
     fn push(&mut self, chunk: Option<quinn::Chunk>) -> Result<bool, FrameError> {
-        match chunk {
-            Some(chunk) => {
-                self.taken += chunk.bytes.len() as u64;
-                self.assembler.push(chunk.bytes);
-                Ok(true)
-            }
-            None => self.assembler.finish().map(|()| false),
-        }
+        let Some(chunk) = chunk else {
+            self.assembler.finish()?;
+            return Ok(false);
+        };
+        self.taken += chunk.bytes.len() as u64;
+        self.assembler.push(chunk.bytes);
+        Ok(true)
     }
 
     /// Returns the next frame, or `None` if the peer finished the stream on a frame boundary.
@@ -215,15 +215,19 @@ pub(crate) async fn write_frames<'a>(
 /// Encodes frames into a list of byte chunks to write. Headers and small bodies are copied into
 /// shared chunks. Each large body becomes its own chunk without being copied.
 pub(crate) fn gather<'a>(frames: impl Iterator<Item = &'a Frame> + Clone) -> Vec<Bytes> {
-    let small = |frame: &Frame| frame.body.len() <= COPY_BYTES_MAX;
-    let joined = frames.clone().map(|frame| {
-        frame.header.encoded_bytes() + if small(frame) { frame.body.len() } else { 0 }
-    });
-    let mut buffer = BytesMut::with_capacity(joined.sum());
+    let mut copied_bytes = 0;
+    for frame in frames.clone() {
+        copied_bytes += frame.header.encoded_bytes();
+        if frame.body.len() <= COPY_BYTES_MAX {
+            copied_bytes += frame.body.len();
+        }
+    }
+
+    let mut buffer = BytesMut::with_capacity(copied_bytes);
     let mut chunks = Vec::with_capacity(1);
     for frame in frames {
         frame.header.encode(&mut buffer);
-        if small(frame) {
+        if frame.body.len() <= COPY_BYTES_MAX {
             buffer.extend_from_slice(&frame.body);
         } else {
             chunks.push(buffer.split().freeze());
@@ -236,18 +240,18 @@ pub(crate) fn gather<'a>(frames: impl Iterator<Item = &'a Frame> + Clone) -> Vec
     chunks
 }
 
-/// A wrapper that resets a send stream when dropped, unless the `whole` field is `true`.
+/// A wrapper that resets a send stream when dropped, unless the `finish_on_drop` field is `true`.
 #[derive(Debug)]
 pub(crate) struct WriteStream {
     pub(crate) stream: SendStream,
     /// Whether to finish the stream gracefully on drop instead of resetting it. This must be
     /// `false` while a frame is partly written, or if the calls on the stream have been abandoned.
-    pub(crate) whole: bool,
+    pub(crate) finish_on_drop: bool,
 }
 
 impl Drop for WriteStream {
     fn drop(&mut self) {
-        if !self.whole {
+        if !self.finish_on_drop {
             // Resetting fails harmlessly if the stream has already ended.
             drop(self.stream.reset(StreamCode::Cancelled.varint()));
         }

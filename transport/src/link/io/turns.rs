@@ -40,7 +40,7 @@ impl Turns {
     ) -> T {
         let mut future = pin!(future);
         loop {
-            let is_over = self.until.is_none_or(|it| it <= Instant::now());
+            let is_over = self.until.is_none_or(|until| until <= Instant::now());
             if is_over && (self.is_raised || is_crowded()) {
                 self.is_raised = !self.is_raised;
                 self.until = Some(Instant::now() + TURN);
@@ -54,6 +54,7 @@ impl Turns {
             } else if is_over {
                 self.until = None;
             }
+
             let Some(until) = self.until else {
                 return future.await;
             };

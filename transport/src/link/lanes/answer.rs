@@ -1,6 +1,7 @@
 //! Dispatches an incoming call: finds its service, enforces its deadline, catches panics, and
 //! reports unreadable frames to the peer.
 
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::service::CallContext;
 use crate::{GroupId, Refusal, RefusalCode};
 
 /// A response that is either ready or still being computed.
-pub(crate) enum Answer<Later> {
+pub(crate) enum Response<Later> {
     Ready(Frame),
     Later(Later),
 }
@@ -27,7 +28,7 @@ pub(crate) enum Answer<Later> {
 /// Builds the context that a service receives for the call with this header.
 pub(crate) fn context(link: &Connection, header: &FrameHeader, deadline: Instant) -> CallContext {
     CallContext {
-        from: link.handshake.proven,
+        from: link.handshake.node,
         group: header.group,
         method: header.method,
         deadline,
@@ -43,8 +44,8 @@ pub(crate) fn deadline_passed() -> Refusal {
 
 /// Builds the response frame for the call with this header.
 #[inline]
-pub(crate) fn answer_frame(header: &FrameHeader, answer: Result<Bytes, Refusal>) -> Frame {
-    let (kind, method, body) = match answer {
+pub(crate) fn response_frame(header: &FrameHeader, result: Result<Bytes, Refusal>) -> Frame {
+    let (kind, method, body) = match result {
         Ok(body) => (FrameKind::Reply, header.method, body),
         Err(Refusal { code, text }) => (FrameKind::Refusal, code.to_wire(), text.into()),
     };
@@ -52,14 +53,14 @@ pub(crate) fn answer_frame(header: &FrameHeader, answer: Result<Bytes, Refusal>)
 }
 
 /// Returns whether a frame is a response on the Call lane.
-pub(crate) fn answers_call(frame: &Frame) -> bool {
-    let answers = matches!(frame.header.kind, FrameKind::Reply | FrameKind::Refusal);
-    answers && frame.header.lane == Lane::Call
+pub(crate) fn is_call_response(frame: &Frame) -> bool {
+    let is_response = matches!(frame.header.kind, FrameKind::Reply | FrameKind::Refusal);
+    is_response && frame.header.lane == Lane::Call
 }
 
 /// Extracts the reply or refusal from a response frame.
 #[inline]
-pub(crate) fn answer_in(frame: Frame) -> Result<Bytes, Refusal> {
+pub(crate) fn parse_response(frame: Frame) -> Result<Bytes, Refusal> {
     match frame.header.kind {
         FrameKind::Refusal => Err(Refusal::from_wire(frame.header.method, &frame.body)),
         _ => Ok(frame.body),
@@ -69,13 +70,17 @@ pub(crate) fn answer_in(frame: Frame) -> Result<Bytes, Refusal> {
 /// Returns a response frame unchanged if its body is at most `limit` bytes. Otherwise returns a
 /// `TooLarge` refusal in its place, because the peer would end the stream on receiving an oversized
 /// response. The `message` closure builds the refusal text from the body size.
-pub(crate) fn fitting(frame: Frame, limit: usize, message: impl FnOnce(usize) -> String) -> Frame {
+pub(crate) fn limit_response(
+    frame: Frame,
+    limit: usize,
+    message: impl FnOnce(usize) -> String,
+) -> Frame {
     let size = frame.body.len();
     if size <= limit {
         return frame;
     }
     let refusal = Refusal::new(RefusalCode::TooLarge, message(size));
-    answer_frame(&frame.header, Err(refusal))
+    response_frame(&frame.header, Err(refusal))
 }
 
 /// Returns the refusal for an oversized frame, or `None` for any other error.
@@ -85,14 +90,14 @@ pub(crate) fn too_large(error: &FrameError) -> Option<Frame> {
         return None;
     };
     let refusal = Refusal::new(RefusalCode::TooLarge, error.to_string());
-    Some(answer_frame(header, Err(refusal)))
+    Some(response_frame(header, Err(refusal)))
 }
 
 /// Builds the `Busy` refusal for a call from a peer that has too many calls in progress. `running`
 /// is the number of those calls.
 pub(crate) fn busy(header: &FrameHeader, running: usize) -> Frame {
     let text = format!("{running} calls from this peer are already running");
-    answer_frame(header, Err(Refusal::new(RefusalCode::Busy, text)))
+    response_frame(header, Err(Refusal::new(RefusalCode::Busy, text)))
 }
 
 pub(crate) fn unknown_group(group: GroupId) -> Refusal {
@@ -114,9 +119,10 @@ pub(crate) fn unregistered_during(group: GroupId) -> Refusal {
 }
 
 pub(crate) fn panicked(link: &Connection, header: &FrameHeader) -> Refusal {
-    let (peer, group) = (link.peer.id(), header.group);
-    let events = &link.peer.local.events;
-    events.raise(Event::HandlerPanicked { peer, group });
+    link.peer.local.events.raise(Event::HandlerPanicked {
+        peer: link.peer.id(),
+        group: header.group,
+    });
     Refusal::new(
         // Protocol rule R3: the call may have run.
         RefusalCode::HandlerPanicked,
@@ -127,44 +133,51 @@ pub(crate) fn panicked(link: &Connection, header: &FrameHeader) -> Refusal {
 /// Passes an incoming call to its service and polls the handler once. If the handler is already
 /// done, this returns the response directly, which avoids a task and a timer. Otherwise, this
 /// returns a future that runs the handler until it completes or the deadline passes.
-pub(crate) fn answer(
+pub(crate) fn dispatch(
     link: &Arc<Connection>,
     frame: Frame,
     deadline: Instant,
-) -> Answer<impl Future<Output = Frame> + Send + use<>> {
+) -> Response<impl Future<Output = Frame> + Send + use<>> {
     let header = frame.header;
     let Some(service) = link.peer.local.service(header.group) else {
-        return Answer::Ready(answer_frame(&header, Err(unknown_group(header.group))));
+        return Response::Ready(response_frame(&header, Err(unknown_group(header.group))));
     };
+
     let context = context(link, &header, deadline);
     link.counters().served(header.lane);
     // Include `service.call` itself, so that a panic before the first await is also caught.
-    let first = catch_unwind(AssertUnwindSafe(|| {
+    let first_poll = catch_unwind(AssertUnwindSafe(|| {
         let mut handler = service.call(context, frame.body);
-        (&mut handler).now_or_never().ok_or(handler)
+        match (&mut handler).now_or_never() {
+            Some(result) => ControlFlow::Break(result),
+            None => ControlFlow::Continue(handler),
+        }
     }));
-    let handler = match first {
-        Ok(Ok(answer)) => return Answer::Ready(answer_frame(&header, answer)),
-        Ok(Err(handler)) => AssertUnwindSafe(handler).catch_unwind(),
-        Err(_) => return Answer::Ready(answer_frame(&header, Err(panicked(link, &header)))),
+    let handler = match first_poll {
+        Ok(ControlFlow::Break(result)) => return Response::Ready(response_frame(&header, result)),
+        Ok(ControlFlow::Continue(handler)) => AssertUnwindSafe(handler).catch_unwind(),
+        Err(_panic) => {
+            return Response::Ready(response_frame(&header, Err(panicked(link, &header))));
+        }
     };
-    let (link, serving) = (Arc::clone(link), link.serving.token());
-    Answer::Later(async move {
+
+    let link = Arc::clone(link);
+    let serving = link.serving.token();
+    Response::Later(async move {
         let _serving = serving;
-        let answer = match timeout_at(deadline, handler).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(panicked(&link, &header)),
-            Err(_) => Err(deadline_passed()),
+        let result = match timeout_at(deadline, handler).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_panic)) => Err(panicked(&link, &header)),
+            Err(_elapsed) => Err(deadline_passed()),
         };
-        answer_frame(&header, answer)
+        response_frame(&header, result)
     })
 }
 
 /// Writes a final frame and finishes the stream.
 async fn end_with(link: &Connection, send: &mut SendStream, frame: Frame) {
-    let (lane, frames) = (frame.header.lane, [frame]);
-    let written = link.write(send, lane, &frames);
-    if let Ok(Ok(())) = timeout(HELLO_LIMIT, written).await {
+    let lane = frame.header.lane;
+    if let Ok(Ok(())) = timeout(HELLO_LIMIT, link.write(send, lane, &[frame])).await {
         drop(send.finish());
     }
 }

@@ -29,7 +29,7 @@ use crate::link::io::call_queue::{CallQueue, LINK_ENDED};
 use crate::link::io::deadline::deadline;
 use crate::link::io::send_queue::Join;
 use crate::link::io::stream::{FrameReadError, FrameReader};
-use crate::link::lanes::answer::{Answer, answer, answer_in, busy, fitting};
+use crate::link::lanes::answer::{Response, busy, dispatch, limit_response, parse_response};
 use crate::link::lanes::queued_call::queued_call;
 use crate::link::request::Request;
 
@@ -40,10 +40,14 @@ pub(crate) async fn call(
     deadline: Instant,
 ) -> Result<Bytes, Failure> {
     link.counters().called(Lane::Control);
-    let (size, limit) = (request.body.len(), CONTROL_BODY_BYTES_MAX);
-    if size > limit {
-        return Err(Failure::TooLarge { size, limit });
+    let size = request.body.len();
+    if size > CONTROL_BODY_BYTES_MAX {
+        return Err(Failure::TooLarge {
+            size,
+            limit: CONTROL_BODY_BYTES_MAX,
+        });
     }
+
     let frame = request.into_frame(Lane::Control, 0);
     queued_call(link, &link.control, frame, deadline, None).await
 }
@@ -51,8 +55,8 @@ pub(crate) async fn call(
 /// Pings the peer. Returns whether it responded before the deadline.
 pub(crate) async fn ping(link: &Connection, deadline: Instant) -> bool {
     let frame = Frame::bare(FrameKind::Ping, Lane::Control, 0);
-    let answer = queued_call(link, &link.control, frame, deadline, None).await;
-    matches!(answer, Ok(_) | Err(Failure::Refused(_)))
+    let result = queued_call(link, &link.control, frame, deadline, None).await;
+    matches!(result, Ok(_) | Err(Failure::Refused(_)))
 }
 
 /// Writes queued frames until the link ends.
@@ -61,14 +65,12 @@ pub(crate) async fn write_loop(link: Arc<Connection>, mut stream: SendStream) {
         send_queue,
         pending,
     } = &link.control;
-    let depart = |frames: &mut VecDeque<_>| pending.depart(frames);
-    let next = |_| (Join::Ready, CONTROL_WRITE_FRAMES_MAX);
     let writing = send_queue.write(
         link.counters(),
         Lane::Control,
         &mut stream,
-        next,
-        depart,
+        |_| (Join::Ready, CONTROL_WRITE_FRAMES_MAX),
+        |frames| pending.depart(frames),
         || false,
     );
     let written = tokio::select! {
@@ -76,6 +78,7 @@ pub(crate) async fn write_loop(link: Arc<Connection>, mut stream: SendStream) {
         // The connection owns the send queue, so waiting on an idle queue would leak both.
         _ = link.quic.closed() => return,
     };
+
     if let Err(error) = written {
         let peer = link.peer.id().get();
         tracing::debug!(target: "quicraft::link", peer, %error, "a Control write failed");
@@ -97,63 +100,75 @@ pub(crate) async fn read_loop(link: Arc<Connection>, stream: quinn::RecvStream) 
             read = reader.batch(&mut frames) => read,
             Some(_) = handlers.join_next() => continue,
         };
+
         // Protocol rule L2: anything that ends the Control lane also ends the link.
-        let taken = take_all(&link, &mut frames, &mut handlers);
-        let broken = taken.err().or_else(|| match read {
-            Ok(true) => None,
-            Err(FrameReadError::Frame(FrameError::TooLarge { .. })) => {
-                Some(CloseCode::FrameTooLarge)
-            }
-            // A closed connection is handled by `watch_end`. Any other stream error means that the
-            // peer reset the stream, which violates the protocol.
-            Err(FrameReadError::Stream(_)) if link.quic.close_reason().is_some() => None,
-            Ok(false) | Err(_) => Some(CloseCode::ProtocolError),
-        });
-        if let Some(code) = broken {
+        let outcome = match handle_all(&link, &mut frames, &mut handlers) {
+            Ok(()) => check_read(&link, &read),
+            Err(code) => Err(code),
+        };
+        if let Err(code) = outcome {
             link.close(code);
         }
+
         if link.quic.close_reason().is_some() {
-            return link.control.pending.end(LINK_ENDED);
+            link.control.pending.end(LINK_ENDED);
+            return;
         }
     }
 }
 
-fn take_all(
+/// Returns the code with which to close the link if `read` shows that the peer has violated the
+/// protocol.
+fn check_read(link: &Connection, read: &Result<bool, FrameReadError>) -> Result<(), CloseCode> {
+    match read {
+        Ok(true) => Ok(()),
+        Err(FrameReadError::Frame(FrameError::TooLarge { .. })) => Err(CloseCode::FrameTooLarge),
+        // A closed connection is handled by `watch_end`. Any other stream error means that the peer
+        // reset the stream, which violates the protocol.
+        Err(FrameReadError::Stream(_)) if link.quic.close_reason().is_some() => Ok(()),
+        Ok(false) | Err(_) => Err(CloseCode::ProtocolError),
+    }
+}
+
+fn handle_all(
     link: &Arc<Connection>,
     frames: &mut VecDeque<Frame>,
     handlers: &mut JoinSet<()>,
 ) -> Result<(), CloseCode> {
     link.counters().received_all(Lane::Control, frames.iter());
     for frame in frames.drain(..) {
-        take(link, frame, handlers)?;
-        check_answers(link)?;
+        handle(link, frame, handlers)?;
+        check_backlog(link)?;
     }
     Ok(())
 }
 
 /// Returns an `OVERLOADED` error if too many responses are queued for sending, which means that the
 /// peer is not reading them.
-fn check_answers(link: &Connection) -> Result<(), CloseCode> {
+fn check_backlog(link: &Connection) -> Result<(), CloseCode> {
     let (frames, bytes) = link.control.send_queue.waiting();
-    if frames <= CONTROL_QUEUE_FRAMES_MAX + CONTROL_ANSWERS_MAX && bytes <= CONTROL_ANSWER_BYTES_MAX
-    {
-        Ok(())
-    } else {
-        Err(CloseCode::Overloaded)
+    if frames > CONTROL_QUEUE_FRAMES_MAX + CONTROL_ANSWERS_MAX || bytes > CONTROL_ANSWER_BYTES_MAX {
+        return Err(CloseCode::Overloaded);
     }
+    Ok(())
 }
 
 /// Handles one incoming frame.
-fn take(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) -> Result<(), CloseCode> {
+fn handle(
+    link: &Arc<Connection>,
+    frame: Frame,
+    handlers: &mut JoinSet<()>,
+) -> Result<(), CloseCode> {
     let id = frame.header.id;
     if frame.header.lane != Lane::Control {
         return Err(CloseCode::ProtocolError);
     }
+
     match frame.header.kind {
         FrameKind::Call => serve(link, frame, handlers),
         FrameKind::Reply | FrameKind::Refusal | FrameKind::Pong => {
-            let answer = (id, answer_in(frame));
-            link.control.pending.settle(std::iter::once(answer));
+            let response = (id, parse_response(frame));
+            link.control.pending.settle(std::iter::once(response));
         }
         FrameKind::Ping => {
             link.counters().probes.fetch_add(1, Ordering::Relaxed);
@@ -172,24 +187,26 @@ fn take(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) -> Res
 /// Handles a call inline if its response is immediately ready, and otherwise in a new task.
 fn serve(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) {
     if handlers.len() >= CONTROL_HANDLERS_MAX {
-        return reply(link, busy(&frame.header, CONTROL_HANDLERS_MAX));
+        reply(link, busy(&frame.header, CONTROL_HANDLERS_MAX));
+        return;
     }
+
     let deadline = deadline(&frame.header, Instant::now());
-    match answer(link, frame, deadline) {
-        Answer::Ready(frame) => reply(link, frame),
-        Answer::Later(answer) => {
+    match dispatch(link, frame, deadline) {
+        Response::Ready(frame) => reply(link, frame),
+        Response::Later(response) => {
             let link = Arc::clone(link);
-            handlers.spawn(async move { reply(&link, answer.await) });
+            handlers.spawn(async move { reply(&link, response.await) });
         }
     }
 }
 
 /// Queues a response, even if the send queue is full. The queue still cannot grow without bound,
-/// because `check_answers` fails once too many responses are queued.
+/// because `check_backlog` fails once too many responses are queued.
 fn reply(link: &Connection, frame: Frame) {
     // A reply above the lane's size limit would make the peer close the link.
     let limit = CONTROL_BODY_BYTES_MAX;
-    let frame = fitting(frame, limit, |size| {
+    let frame = limit_response(frame, limit, |size| {
         format!("the reply has {size} bytes, but the Control lane allows {limit}")
     });
     link.control.send_queue.push(frame, None);

@@ -12,7 +12,7 @@ use crate::link::connection::Connection;
 use crate::link::failure::Failure;
 use crate::link::io::call_queue::CallQueue;
 use crate::link::io::call_slots::CallSlot;
-use crate::link::io::pending_calls::{NoPlace, Outcome, outcome_of};
+use crate::link::io::pending_calls::{BeginError, Outcome, outcome_of};
 use crate::link::io::send_queue::SendQueue;
 
 /// Queues a call for sending, and waits for its response until the deadline. A call on the Call lane
@@ -29,18 +29,23 @@ pub(crate) fn queued_call<'a>(
 ) -> impl Future<Output = Result<Bytes, Failure>> {
     let lane = frame.header.lane;
     let begin = move |waker: &Waker| {
-        let begun = queue.pending.begin(waker, deadline, counted);
-        let pending_call = begun.map_err(|none| match none {
-            NoPlace::Full => link.lane_full(lane, CALLS_WAITING_MAX, "calls"),
-            NoPlace::Ended(reason) => link.cut(&reason),
-        })?;
+        let pending_call = queue
+            .pending
+            .begin(waker, deadline, counted)
+            .map_err(|error| match error {
+                BeginError::Full => link.lane_full(lane, CALLS_WAITING_MAX, "calls"),
+                BeginError::Ended(reason) => link.cut(&reason),
+            })?;
         frame.header.id = pending_call.id();
-        let queued = queue.send_queue.offer(frame);
-        queued.map_err(|full| link.lane_full(lane, full.limit, full.unit))?;
+        queue
+            .send_queue
+            .offer(frame)
+            .map_err(|full| link.lane_full(lane, full.limit, full.unit))?;
         Ok(pending_call)
     };
+
     outcome_of(begin).map(|outcome| match outcome? {
-        Outcome::Answered(answer) => answer.map_err(Failure::Refused),
+        Outcome::Answered(result) => result.map_err(Failure::Refused),
         Outcome::Late => Err(Failure::Timeout),
         Outcome::Cut(reason) => Err(link.cut(&reason)),
     })

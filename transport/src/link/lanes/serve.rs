@@ -17,7 +17,8 @@ use crate::link::quic::config::StreamGrant;
 
 /// Accepts the streams that the peer opens, until the link ends.
 pub(crate) async fn accept_streams(link: Arc<Connection>) {
-    let (mut streams, mut grant) = (JoinSet::new(), StreamGrant::first());
+    let mut streams = JoinSet::new();
+    let mut grant = StreamGrant::first();
     loop {
         tokio::select! {
             accepted = link.quic.accept_bi() => match accepted {
@@ -47,10 +48,12 @@ async fn serve_stream(link: Arc<Connection>, mut send: SendStream, recv: RecvStr
         Ok(Err(error)) => return refuse_unreadable(&link, &mut send, &mut reader, error).await,
         Err(_) => return reader.stop(StreamCode::Malformed),
     };
-    let is_part = (header.kind, header.lane) == (FrameKind::Part, Lane::Append);
+
+    let is_part = header.kind == FrameKind::Part && header.lane == Lane::Append;
     if header.kind != FrameKind::Call && !is_part {
         return reader.stop(StreamCode::Malformed);
     }
+
     match header.lane {
         Lane::Append => append::receiver::serve(link, header, reader, send).await,
         Lane::Call => call::server::serve(link, header, reader, send).await,

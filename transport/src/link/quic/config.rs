@@ -12,9 +12,11 @@
 use std::sync::Arc;
 
 use bytes::Buf;
-use quicraft_identity::{CertificateRefusal, CredentialStore, PeerCertificate, RefusalNote};
+use quicraft_identity::{
+    CertificateRefusal, CredentialStore, PeerCertificate, RefusalNote, TlsError,
+};
 use quinn::VarInt;
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn::rustls::pki_types::CertificateDer;
 
 use crate::config::{Congestion, TransportConfig};
@@ -24,7 +26,7 @@ use crate::limits::{
     LINK_WINDOW_BYTES, LINK_WINDOW_BYTES_MAX, RESET_INTERVAL, STREAM_WINDOW_BYTES,
     STREAMS_GRANTED_FIRST, STREAMS_MAX, UNPROVEN_WINDOW_BYTES,
 };
-use crate::link::establish::place::{PlacedTls, TakenPlace};
+use crate::link::establish::place::{HandshakeSlot, TlsWithSlot};
 use crate::link::quic::congestion::AdaptiveFactory;
 
 /// The maximum bytes of Initial packets that quinn buffers for one handshake. A ClientHello with a
@@ -54,9 +56,10 @@ pub(crate) fn peer_certificate(
 pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool, version: u16) {
     // Protocol rule T5: the limits for an authenticated peer.
     grant_streams(quic, dialled, STREAMS_GRANTED_FIRST);
-    let window = match has_large_window(version) {
-        true => LINK_WINDOW_BYTES_MAX,
-        false => LINK_WINDOW_BYTES,
+    let window = if has_large_window(version) {
+        LINK_WINDOW_BYTES_MAX
+    } else {
+        LINK_WINDOW_BYTES
     };
     quic.set_receive_window(varint(window));
     quic.set_send_window(window as u64);
@@ -65,8 +68,8 @@ pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool, version: u16
 /// Sets the number of streams that an authenticated peer may have open. The Control stream, which
 /// the dialling node opens, is allowed in addition to this number.
 fn grant_streams(quic: &quinn::Connection, dialled: bool, streams: usize) {
-    let control = usize::from(!dialled);
-    quic.set_max_concurrent_bi_streams(varint(streams + control));
+    let total = if dialled { streams } else { streams + 1 };
+    quic.set_max_concurrent_bi_streams(varint(total));
 }
 
 /// The number of streams that an authenticated peer may currently have open. The limit starts low
@@ -93,8 +96,11 @@ impl StreamGrant {
     /// Returns the next stream limit, given the number of streams that the peer has open. Returns
     /// `None` if the limit should stay unchanged.
     fn more(&self, open: usize) -> Option<usize> {
-        let near = open > self.0 / 2 && self.0 < STREAMS_MAX;
-        near.then_some((self.0 * 4).min(STREAMS_MAX))
+        let Self(granted) = *self;
+        if open <= granted / 2 || granted >= STREAMS_MAX {
+            return None;
+        }
+        Some((granted * 4).min(STREAMS_MAX))
     }
 }
 
@@ -108,13 +114,12 @@ pub(crate) fn link_id(quic: &quinn::Connection) -> u128 {
 }
 
 /// An error from building quinn's TLS configuration.
-#[derive(Debug)]
-pub(crate) struct QuicSetupError(pub(crate) String);
-
-impl<E: std::error::Error> From<E> for QuicSetupError {
-    fn from(error: E) -> Self {
-        Self(format!("cannot set up TLS for QUIC: {error}"))
-    }
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QuicSetupError {
+    #[error("cannot set up TLS for QUIC: {0}")]
+    Tls(#[from] TlsError),
+    #[error("cannot set up TLS for QUIC: {0}")]
+    CipherSuite(#[from] NoInitialCipherSuite),
 }
 
 /// The number of packets that may be received before an acknowledgement is sent immediately instead
@@ -146,12 +151,15 @@ fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConf
         .initial_rtt(config.initial_rtt)
         .packet_threshold(REORDERED_PACKETS_MAX)
         .allow_spin(false);
+
     let mut discovery = quinn::MtuDiscoveryConfig::default();
     discovery.upper_bound(config.datagram_bytes_max);
     transport.mtu_discovery_config(Some(discovery));
+
     let mut acknowledging = quinn::AckFrequencyConfig::default();
     acknowledging.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_PACKETS_MAX));
     transport.ack_frequency_config(Some(acknowledging));
+
     match config.congestion {
         #[expect(deprecated, reason = "the former name must keep working")]
         Congestion::Adaptive | Congestion::Cubic => {
@@ -184,6 +192,7 @@ impl QuicSetup {
         // Report configuration errors now rather than when the first peer connects.
         quicraft_identity::client_config(credentials)?;
         quicraft_identity::server_config(credentials)?;
+
         let note = RefusalNote::new();
         let mut accepting = quinn::ServerConfig::with_crypto(server_tls(credentials, &note)?);
         // Protocol rule T5: an unauthenticated peer gets one stream and 64 KiB.
@@ -223,10 +232,10 @@ impl QuicSetup {
     pub(crate) fn server(
         &self,
         note: &RefusalNote,
-        place: &Arc<TakenPlace>,
+        slot: &Arc<HandshakeSlot>,
     ) -> Result<Arc<quinn::ServerConfig>, QuicSetupError> {
         let mut server = self.accepting.clone();
-        server.crypto = PlacedTls::new(server_tls(&self.credentials, note)?, place);
+        server.crypto = TlsWithSlot::new(server_tls(&self.credentials, note)?, slot);
         Ok(Arc::new(server))
     }
 }
@@ -251,14 +260,18 @@ pub(crate) fn endpoint_config(
 ) -> quinn::EndpointConfig {
     // Protocol rule T7: both keys are derived from the persisted secret.
     let reset = ResetKey(incarnation.key("quicraft 2026-11 stateless reset"));
-    let ids = incarnation.key("quicraft 2026-11 connection ids");
-    let ids = ids.as_slice().get_u64();
+    let id_key = incarnation
+        .key("quicraft 2026-11 connection ids")
+        .as_slice()
+        .get_u64();
+
     let mut endpoint = quinn::EndpointConfig::new(Arc::new(reset));
     endpoint
-        .cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(ids)))
+        .cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(id_key)))
         // Protocol rule T1: only QUIC version 1 is supported.
         .supported_versions(vec![1])
         .min_reset_interval(RESET_INTERVAL);
+
     // The largest payload that this node accepts, which bounds the peer's path MTU discovery. With
     // quinn's default of 1,472, a larger `datagram_bytes_max` would have no effect. The call fails
     // only below 1,200.

@@ -30,6 +30,18 @@ pub(crate) fn close_code(error: &ConnectionError) -> Option<CloseCode> {
     }
 }
 
+/// Returns the TLS alert with which either side ended a connection, if any.
+pub(crate) fn tls_alert(error: &ConnectionError) -> Option<u8> {
+    let code = match error {
+        ConnectionError::TransportError(error) => error.code,
+        ConnectionError::ConnectionClosed(close) => close.error_code,
+        _ => return None,
+    };
+    // QUIC adds 0x100 to the number of an alert (RFC 9001, 4.8).
+    let alert = u64::from(code).checked_sub(0x100)?;
+    u8::try_from(alert).ok()
+}
+
 /// Describes which side ended a connection and why.
 pub(crate) fn describe(error: &ConnectionError) -> String {
     if let Some(code) = close_code(error) {
@@ -53,7 +65,42 @@ fn excerpt(text: &[u8]) -> String {
         return String::new();
     }
     let text = String::from_utf8_lossy(text);
-    let cut: String = text.chars().take(LIMIT).collect();
-    let ellipsis = if cut.len() < text.len() { "..." } else { "" };
-    format!(": {cut:?}{ellipsis}")
+    let truncated: String = text.chars().take(LIMIT).collect();
+    let ellipsis = if truncated.len() < text.len() {
+        "..."
+    } else {
+        ""
+    };
+    format!(": {truncated:?}{ellipsis}")
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quinn::{ConnectionClose, TransportErrorCode};
+
+    use super::*;
+
+    #[test]
+    fn only_crypto_errors_carry_a_tls_alert() {
+        let from_peer = |error_code| {
+            ConnectionError::ConnectionClosed(ConnectionClose {
+                error_code,
+                frame_type: None,
+                reason: Bytes::new(),
+            })
+        };
+        assert_eq!(
+            tls_alert(&from_peer(TransportErrorCode::crypto(44))),
+            Some(44)
+        );
+        assert_eq!(
+            tls_alert(&from_peer(TransportErrorCode::CONNECTION_REFUSED)),
+            None
+        );
+
+        let local = ConnectionError::TransportError(TransportErrorCode::crypto(48).into());
+        assert_eq!(tls_alert(&local), Some(48));
+        assert_eq!(tls_alert(&ConnectionError::TimedOut), None);
+    }
 }

@@ -111,10 +111,13 @@ impl Fallbacks {
     ) -> Option<Duration> {
         let address = canonical(address);
         let mut pauses = lock(&self.pauses);
-        if let Some(pause) = pauses.get_mut(&address).filter(|pause| pause.is_active) {
+        if let Some(pause) = pauses.get_mut(&address)
+            && pause.is_active
+        {
             pause.is_active = now < pause.until;
             return None;
         }
+
         if traffic.batched < BATCHED_MIN {
             return None;
         }
@@ -122,6 +125,7 @@ impl Fallbacks {
         if traffic.lost < traffic.batched - traffic.batched / 4 {
             return None;
         }
+
         let length = previous.map_or(BATCH_PAUSE_MIN, |previous| {
             BATCH_PAUSE_MAX.min(previous.length * BATCH_PAUSE_FACTOR)
         });
@@ -148,6 +152,7 @@ impl Fallbacks {
             unmarked.remove(&address);
             return;
         }
+
         if unmarked.len() == UNMARKED_MAX && !unmarked.contains(&address) {
             unmarked.pop_first();
         }

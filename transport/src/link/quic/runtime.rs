@@ -55,10 +55,9 @@ impl Runtime for JoiningRuntime {
     }
 
     fn spawn(&self, task: Task) {
-        let appended = Arc::clone(&self.appended);
         self.inner.spawn(Box::pin(Joined {
             task: Box::pin(self.owner.own_boxed("quinn", task)),
-            appended,
+            appended: Arc::clone(&self.appended),
             seen: 0,
             collecting: None,
             batching: SendBatching::default(),
@@ -92,8 +91,10 @@ impl Future for Joined {
         if appended != self.seen {
             let collecting = self.collecting.get_or_insert_with(batch::collect);
             ready!(Pin::new(collecting).poll(context));
-            (self.collecting, self.seen) = (None, appended);
+            self.collecting = None;
+            self.seen = appended;
         }
+
         let Self { task, batching, .. } = &mut *self;
         batching.poll(context, |context| task.as_mut().poll(context))
     }

@@ -25,16 +25,26 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// A socket, the runtime that drives it, and the event to raise if its buffers are too small.
-pub(crate) type OpenedSocket = (Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>, Option<Event>);
+/// A socket that is ready for quinn.
+pub(crate) struct OpenedSocket {
+    pub(crate) socket: Arc<dyn AsyncUdpSocket>,
+    /// The runtime that drives the socket.
+    pub(crate) runtime: Arc<dyn Runtime>,
+    /// The event to raise because the socket's buffers are too small, if they are.
+    pub(crate) buffer_warning: Option<Event>,
+}
 
 /// Enlarges the buffers of `socket`, and registers it with the current tokio runtime.
 pub(crate) fn open(socket: UdpSocket, config: &TransportConfig) -> io::Result<OpenedSocket> {
     let wanted = config.socket_buffer_bytes;
     let granted = enlarge_buffers(&socket, wanted)?;
-    let shortage = (granted < wanted).then_some(Event::SocketBufferSmall { wanted, granted });
+    let buffer_warning = (granted < wanted).then_some(Event::SocketBufferSmall { wanted, granted });
     let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime);
-    Ok((runtime.wrap_udp_socket(socket)?, runtime, shortage))
+    Ok(OpenedSocket {
+        socket: runtime.wrap_udp_socket(socket)?,
+        runtime,
+        buffer_warning,
+    })
 }
 
 /// Asks the kernel for send and receive buffers of `wanted` bytes each. Returns the size of the
@@ -45,6 +55,7 @@ fn enlarge_buffers(socket: &UdpSocket, wanted: usize) -> io::Result<usize> {
     socket.set_recv_buffer_size(wanted)?;
     socket.set_send_buffer_size(wanted)?;
     // Linux doubles the requested size to allow for its bookkeeping, and reports the doubled value.
-    let doubled = if cfg!(target_os = "linux") { 2 } else { 1 };
-    Ok(socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / doubled)
+    let factor = if cfg!(target_os = "linux") { 2 } else { 1 };
+    let reported = socket.recv_buffer_size()?.min(socket.send_buffer_size()?);
+    Ok(reported / factor)
 }

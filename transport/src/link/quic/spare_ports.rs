@@ -36,22 +36,24 @@ impl SparePorts {
     pub(crate) fn open(&self, local: &LocalNode) -> Option<Endpoint> {
         let mut address = local.local_addr()?;
         address.set_port(0);
-        let opened = socket::open(socket::bind(address).ok()?, &local.config);
-        let (socket, driver, _) = opened.ok()?;
+        let socket = socket::bind(address).ok()?;
+        let opened = socket::open(socket, &local.config).ok()?;
         let capped = Arc::new(CappedSocket::new(
-            socket,
+            opened.socket,
             &local.config,
             Arc::clone(&local.fallbacks),
             local.tasks.token(),
         ));
         local.sockets.add(&capped);
+
         let config = endpoint_config(&lock(&local.incarnation), &local.config);
         let runtime = Arc::new(JoiningRuntime::new(
-            driver,
+            opened.runtime,
             Arc::clone(&local.appended),
             local.task_owner.clone(),
         ));
         let endpoint = Endpoint::new_with_abstract_socket(config, None, capped, runtime).ok()?;
+
         let mut endpoints = lock(&self.0);
         endpoints.retain(|endpoint| endpoint.open_connections() > 0);
         endpoints.push(endpoint.clone());
@@ -72,7 +74,9 @@ mod tests {
     fn every_fourth_dial_to_another_host_uses_a_spare_port() {
         let due = |target: &str| -> Vec<u32> {
             let (own, target) = ("10.0.0.1:7000".parse().unwrap(), target.parse().unwrap());
-            (0..9).filter(|&it| is_due(it, own, target)).collect()
+            (0..9)
+                .filter(|&failed| is_due(failed, own, target))
+                .collect()
         };
         assert_eq!(due("10.0.0.2:7000"), [3, 7]);
         assert!(due("10.0.0.1:7001").is_empty());

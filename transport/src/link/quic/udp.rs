@@ -52,9 +52,10 @@ impl CappedSocket {
         fallbacks: Arc<Fallbacks>,
         held: TaskTrackerToken,
     ) -> Self {
-        let segments_max = match config.segmentation_offload {
-            true => UDP_PAYLOAD_BYTES_MAX / usize::from(config.datagram_bytes_max),
-            false => 1,
+        let segments_max = if config.segmentation_offload {
+            UDP_PAYLOAD_BYTES_MAX / usize::from(config.datagram_bytes_max)
+        } else {
+            1
         };
         Self {
             open: ArcSwapOption::from_pointee(OpenSocket { inner, held }),
@@ -69,26 +70,26 @@ impl CappedSocket {
     fn send_plainly(&self, socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> io::Result<()> {
         let destination = transmit.destination;
         let marks = !is_handshake(transmit.contents) || self.fallbacks.marks(destination);
+        let ecn = if marks { transmit.ecn } else { None };
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());
-        transmit
-            .contents
-            .chunks(size.max(1))
-            .try_for_each(|contents| {
-                let single = Transmit {
-                    destination,
-                    ecn: transmit.ecn.filter(|_| marks),
-                    contents,
-                    segment_size: None,
-                    src_ip: transmit.src_ip,
-                };
-                send_batch::try_send(socket, &single)
-            })
+
+        for contents in transmit.contents.chunks(size.max(1)) {
+            let single = Transmit {
+                destination,
+                ecn,
+                contents,
+                segment_size: None,
+                src_ip: transmit.src_ip,
+            };
+            send_batch::try_send(socket, &single)?;
+        }
+        Ok(())
     }
 
-    /// Calls `ask` on the underlying socket, or returns `closed` if the socket has been closed.
-    fn ask<T>(&self, closed: T, ask: impl FnOnce(&dyn AsyncUdpSocket) -> T) -> T {
+    /// Calls `operation` on the underlying socket, or returns `closed` if the socket has been closed.
+    fn with_socket<T>(&self, closed: T, operation: impl FnOnce(&dyn AsyncUdpSocket) -> T) -> T {
         match &*self.open.load() {
-            Some(open) => ask(&*open.inner),
+            Some(open) => operation(&*open.inner),
             None => closed,
         }
     }
@@ -112,6 +113,7 @@ impl AsyncUdpSocket for CappedSocket {
             _held: open.held.clone(),
         });
         let slot = Arc::new(Mutex::new(poller));
+
         let mut pollers = lock(&self.pollers);
         if pollers.len() == pollers.capacity() {
             pollers.retain(|poller| poller.strong_count() > 0);
@@ -122,7 +124,7 @@ impl AsyncUdpSocket for CappedSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let is_plain = is_handshake(transmit.contents)
-            || transmit.segment_size.is_some() && !self.fallbacks.batches(transmit.destination);
+            || (transmit.segment_size.is_some() && !self.fallbacks.batches(transmit.destination));
         match &*self.open.load() {
             Some(open) if is_plain => self.send_plainly(open, transmit),
             Some(open) => send_batch::try_send(open, transmit),
@@ -136,9 +138,12 @@ impl AsyncUdpSocket for CappedSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let most = READ_MESSAGES_MAX.min(buffers.len()).min(meta.len());
-        let (buffers, meta) = (&mut buffers[..most], &mut meta[..most]);
-        let count = ready!(self.ask(Poll::Pending, |socket| socket.poll_recv(cx, buffers, meta)))?;
+        let limit = READ_MESSAGES_MAX.min(buffers.len()).min(meta.len());
+        let buffers = &mut buffers[..limit];
+        let meta = &mut meta[..limit];
+        let count =
+            ready!(self.with_socket(Poll::Pending, |socket| socket.poll_recv(cx, buffers, meta)))?;
+
         for (buffer, meta) in buffers.iter().zip(meta).take(count) {
             if meta.len > 0 && is_handshake(buffer) {
                 self.fallbacks.set_marks(meta.addr, meta.ecn.is_some());
@@ -149,22 +154,22 @@ impl AsyncUdpSocket for CappedSocket {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         let closed = Err(io::ErrorKind::NotConnected.into());
-        self.ask(closed, |socket| socket.local_addr())
+        self.with_socket(closed, |socket| socket.local_addr())
     }
 
     fn max_transmit_segments(&self) -> usize {
         // Query this every time, because it drops to 1 if the network card rejects segmentation
         // offload.
-        let most = self.ask(1, |socket| socket.max_transmit_segments());
-        most.min(self.segments_max).max(1)
+        let limit = self.with_socket(1, |socket| socket.max_transmit_segments());
+        limit.min(self.segments_max).max(1)
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.ask(1, |socket| socket.max_receive_segments())
+        self.with_socket(1, |socket| socket.max_receive_segments())
     }
 
     fn may_fragment(&self) -> bool {
-        self.ask(true, |socket| socket.may_fragment())
+        self.with_socket(true, |socket| socket.may_fragment())
     }
 }
 
@@ -217,7 +222,11 @@ impl Sockets {
     pub(crate) async fn close(&self, endpoints: Vec<quinn::Endpoint>) {
         let idle = join_all(endpoints.iter().map(quinn::Endpoint::wait_idle));
         drop(timeout(LAST_PACKETS_LIMIT, idle).await);
-        for socket in lock(&self.0).drain(..).filter_map(|it| it.upgrade()) {
+
+        for socket in lock(&self.0)
+            .drain(..)
+            .filter_map(|socket| socket.upgrade())
+        {
             socket.close();
         }
     }

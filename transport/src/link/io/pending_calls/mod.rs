@@ -23,11 +23,11 @@ use crate::lock::lock;
 
 /// The number of low bits of a call ID that hold the call's slot index. The remaining 48 bits hold
 /// a call counter, which is large enough for the lifetime of any connection.
-const PLACE_BITS: u32 = CALLS_WAITING_MAX.trailing_zeros();
-const PLACE_MASK: u64 = CALLS_WAITING_MAX as u64 - 1;
+const INDEX_BITS: u32 = CALLS_WAITING_MAX.trailing_zeros();
+const INDEX_MASK: u64 = CALLS_WAITING_MAX as u64 - 1;
 
 /// The maximum number of slots that stay allocated while the table is empty.
-const KEPT_PLACES: usize = 1_024;
+const KEPT_SLOTS: usize = 1_024;
 
 /// The outcome of a pending call.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(crate) enum Outcome {
 
 /// The reason a call cannot be added to the table.
 #[derive(Debug)]
-pub(crate) enum NoPlace {
+pub(crate) enum BeginError {
     /// [`CALLS_WAITING_MAX`] calls are already pending.
     Full,
     /// The lane has ended, for the given reason.
@@ -59,22 +59,22 @@ pub(crate) struct PendingCalls {
 
 #[derive(Debug, Default)]
 struct Table {
-    places: Vec<Place>,
+    slots: Vec<Slot>,
     free: Vec<usize>,
     /// The number of IDs issued so far.
-    given: u64,
+    issued: u64,
     /// The time at which the task that times out calls (`sweep`) will next wake up.
     sweep_at: Option<Instant>,
     ended: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct Slot {
     /// The call's ID, or 0 if the slot is free.
     id: u64,
     deadline: Instant,
     /// Whether the peer may be running the call.
-    under_way: bool,
+    may_be_running: bool,
     /// The waker of the calling task.
     waker: Option<Waker>,
     /// The call's outcome, until the caller collects it.
@@ -94,18 +94,17 @@ impl PendingCalls {
         waker: &Waker,
         deadline: Instant,
         counted: Option<(CallSlot, &'a SendQueue)>,
-    ) -> Result<PendingCall<'a>, NoPlace> {
+    ) -> Result<PendingCall<'a>, BeginError> {
         let (lane_slot, cancels) = counted.unzip();
-        let (id, earlier) = {
-            let mut table = lock(&self.table);
-            let id = table.begin(waker, deadline, lane_slot)?;
-            let earlier = table.sweep_at.is_none_or(|at| deadline < at);
-            if earlier {
-                table.sweep_at = Some(deadline);
-            }
-            (id, earlier)
-        };
-        if earlier {
+        let mut table = lock(&self.table);
+        let id = table.begin(waker, deadline, lane_slot)?;
+        let is_earliest = table.sweep_at.is_none_or(|at| deadline < at);
+        if is_earliest {
+            table.sweep_at = Some(deadline);
+        }
+        drop(table);
+
+        if is_earliest {
             self.earlier.notify_one();
         }
         Ok(PendingCall {
@@ -125,23 +124,24 @@ impl PendingCalls {
             if !matches!(frame.header.kind, FrameKind::Call | FrameKind::Ping) {
                 return true;
             }
-            let Some(place) = table.pending(frame.header.id) else {
+            let Some(slot) = table.pending(frame.header.id) else {
                 return false;
             };
-            place.under_way = place.deadline > now;
-            frame.header.deadline_ms = remaining_ms(place.deadline, now);
-            place.under_way
+            slot.may_be_running = slot.deadline > now;
+            frame.header.deadline_ms = remaining_ms(slot.deadline, now);
+            slot.may_be_running
         });
     }
 
     /// Delivers responses to their callers. A response that matches no pending call is dropped.
-    pub(crate) fn settle(&self, answers: impl Iterator<Item = (u64, Result<Bytes, Refusal>)>) {
-        let mut woken = Vec::with_capacity(answers.size_hint().0);
+    pub(crate) fn settle(&self, responses: impl Iterator<Item = (u64, Result<Bytes, Refusal>)>) {
+        let (count, _) = responses.size_hint();
+        let mut woken = Vec::with_capacity(count);
         {
             let mut table = lock(&self.table);
-            for (id, answer) in answers {
-                if let Some(place) = table.pending(id) {
-                    woken.extend(place.settle(Outcome::Answered(answer)));
+            for (id, response) in responses {
+                if let Some(slot) = table.pending(id) {
+                    woken.extend(slot.settle(Outcome::Answered(response)));
                 }
             }
         }
@@ -152,8 +152,10 @@ impl PendingCalls {
     /// Fails the calls that have been sent. Calls that are still queued are unaffected.
     pub(crate) fn cut(&self, reason: &str) {
         let reason = Arc::from(reason);
-        let cut = || Outcome::Cut(Arc::clone(&reason));
-        self.settle_all(|place| place.under_way.then(cut));
+        self.settle_all(|slot| {
+            slot.may_be_running
+                .then(|| Outcome::Cut(Arc::clone(&reason)))
+        });
     }
 
     /// Fails all pending and future calls.
@@ -166,13 +168,13 @@ impl PendingCalls {
     }
 
     /// Completes every pending call for which `outcome` returns a value.
-    fn settle_all(&self, outcome: impl Fn(&Place) -> Option<Outcome>) {
+    fn settle_all(&self, outcome: impl Fn(&Slot) -> Option<Outcome>) {
         let mut woken = Vec::new();
         {
             let mut table = lock(&self.table);
-            for place in table.places.iter_mut().filter(|place| place.waits()) {
-                if let Some(outcome) = outcome(place) {
-                    woken.extend(place.settle(outcome));
+            for slot in table.slots.iter_mut().filter(|slot| slot.is_pending()) {
+                if let Some(outcome) = outcome(slot) {
+                    woken.extend(slot.settle(outcome));
                 }
             }
         }
@@ -193,10 +195,14 @@ impl PendingCalls {
 
     /// Times out the calls whose deadlines have passed, and returns the next deadline.
     fn expire(&self, now: Instant) -> Option<Instant> {
-        self.settle_all(|place| (place.deadline <= now).then_some(Outcome::Late));
+        self.settle_all(|slot| (slot.deadline <= now).then_some(Outcome::Late));
         let mut table = lock(&self.table);
-        let pending = table.places.iter().filter(|place| place.waits());
-        let next = pending.map(|place| place.deadline).min();
+        let next = table
+            .slots
+            .iter()
+            .filter(|slot| slot.is_pending())
+            .map(|slot| slot.deadline)
+            .min();
         table.sweep_at = next;
         next
     }
@@ -208,73 +214,81 @@ impl Table {
         waker: &Waker,
         deadline: Instant,
         lane_slot: Option<CallSlot>,
-    ) -> Result<u64, NoPlace> {
+    ) -> Result<u64, BeginError> {
         if let Some(reason) = &self.ended {
-            return Err(NoPlace::Ended(Arc::clone(reason)));
+            return Err(BeginError::Ended(Arc::clone(reason)));
         }
-        let place = match self.free.pop() {
-            Some(place) => place,
-            None if self.places.len() == CALLS_WAITING_MAX => return Err(NoPlace::Full),
-            None => self.places.len(),
+
+        let index = match self.free.pop() {
+            Some(index) => index,
+            None if self.slots.len() == CALLS_WAITING_MAX => return Err(BeginError::Full),
+            None => self.slots.len(),
         };
-        self.given += 1;
-        let id = self.given << PLACE_BITS | place as u64;
-        let taken = Place {
+        self.issued += 1;
+        let id = (self.issued << INDEX_BITS) | index as u64;
+
+        let taken = Slot {
             id,
             deadline,
-            under_way: false,
+            may_be_running: false,
             waker: Some(waker.clone()),
             outcome: None,
             lane_slot,
         };
-        match self.places.get_mut(place) {
+        match self.slots.get_mut(index) {
             Some(free) => *free = taken,
-            None => self.places.push(taken),
+            None => self.slots.push(taken),
         }
         Ok(id)
     }
 
-    fn place(&mut self, id: u64) -> Option<&mut Place> {
-        self.places
-            .get_mut(place_of(id))
+    fn slot(&mut self, id: u64) -> Option<&mut Slot> {
+        self.slots
+            .get_mut(index_of(id))
             .filter(|found| found.id == id)
     }
 
-    fn pending(&mut self, id: u64) -> Option<&mut Place> {
-        self.place(id).filter(|place| place.waits())
+    fn pending(&mut self, id: u64) -> Option<&mut Slot> {
+        self.slot(id).filter(|slot| slot.is_pending())
     }
 
     /// Frees a call's slot. Returns whether the peer may still be running the call.
-    fn give_up(&mut self, id: u64) -> bool {
-        let Some(place) = self.place(id) else {
+    fn release(&mut self, id: u64) -> bool {
+        let Some(slot) = self.slot(id) else {
             return false;
         };
-        let under_way = place.under_way;
-        (place.id, place.waker, place.outcome) = (0, None, None);
-        place.lane_slot = None;
-        self.free.push(place_of(id));
-        if self.free.len() == self.places.len() && self.places.len() > KEPT_PLACES {
+        let may_be_running = slot.may_be_running;
+        slot.id = 0;
+        slot.waker = None;
+        slot.outcome = None;
+        slot.lane_slot = None;
+        self.free.push(index_of(id));
+
+        if self.free.len() == self.slots.len() && self.slots.len() > KEPT_SLOTS {
             // Free the memory that a burst allocated.
-            (self.places, self.free) = (Vec::new(), Vec::new());
+            self.slots = Vec::new();
+            self.free = Vec::new();
         }
-        under_way
+        may_be_running
     }
 }
 
 /// Returns the slot index encoded in an ID.
-fn place_of(id: u64) -> usize {
+fn index_of(id: u64) -> usize {
     // The masked value always fits in a `usize`.
-    usize::try_from(id & PLACE_MASK).unwrap_or(usize::MAX)
+    usize::try_from(id & INDEX_MASK).unwrap_or(usize::MAX)
 }
 
-impl Place {
-    const fn waits(&self) -> bool {
+impl Slot {
+    const fn is_pending(&self) -> bool {
         self.id != 0 && self.outcome.is_none()
     }
 
     fn settle(&mut self, outcome: Outcome) -> Option<Waker> {
         // A call that timed out may still be running on the peer.
-        self.under_way &= matches!(outcome, Outcome::Late);
+        if !matches!(outcome, Outcome::Late) {
+            self.may_be_running = false;
+        }
         self.outcome = Some(outcome);
         self.lane_slot = None;
         self.waker.take()
@@ -284,8 +298,8 @@ impl Place {
         if let Some(outcome) = self.outcome.take() {
             return Poll::Ready(outcome);
         }
-        if let Some(known) = &mut self.waker {
-            known.clone_from(context.waker());
+        if let Some(waker) = &mut self.waker {
+            waker.clone_from(context.waker());
         }
         Poll::Pending
     }
@@ -310,17 +324,21 @@ pub(crate) struct PendingCall<'a> {
 pub(crate) fn outcome_of<'a, E>(
     begin: impl FnOnce(&Waker) -> Result<PendingCall<'a>, E>,
 ) -> impl Future<Output = Result<Outcome, E>> {
-    let (mut begin, mut pending_call) = (Some(begin), None);
-    poll_fn(move |context| match (begin.take(), &mut pending_call) {
-        (Some(begin), pending_call) => match begin(context.waker()) {
-            Ok(begun) => {
-                *pending_call = Some(begun);
-                Poll::Pending
+    let mut begin = Some(begin);
+    let mut pending_call: Option<PendingCall<'a>> = None;
+    poll_fn(move |context| {
+        if let Some(begin) = begin.take() {
+            match begin(context.waker()) {
+                Ok(begun) => pending_call = Some(begun),
+                Err(error) => return Poll::Ready(Err(error)),
             }
-            Err(error) => Poll::Ready(Err(error)),
-        },
-        (None, Some(pending_call)) => pending_call.poll(context).map(Ok),
-        (None, None) => Poll::Pending,
+            return Poll::Pending;
+        }
+
+        match &mut pending_call {
+            Some(pending_call) => pending_call.poll(context).map(Ok),
+            None => Poll::Pending,
+        }
     })
 }
 
@@ -331,21 +349,22 @@ impl PendingCall<'_> {
 
     /// Polls for the call's outcome, and frees the slot once it is ready.
     fn poll(&mut self, context: &Context<'_>) -> Poll<Outcome> {
-        let (outcome, under_way) = {
+        let (outcome, may_be_running) = {
             let mut table = lock(&self.pending.table);
             // The slot belongs to this guard until the guard frees it.
-            match table.place(self.id).map(|place| place.poll(context)) {
-                Some(Poll::Ready(outcome)) => (outcome, table.give_up(self.id)),
+            match table.slot(self.id).map(|slot| slot.poll(context)) {
+                Some(Poll::Ready(outcome)) => (outcome, table.release(self.id)),
                 Some(Poll::Pending) | None => return Poll::Pending,
             }
         };
-        self.gave_up(under_way);
+        self.after_release(may_be_running);
         Poll::Ready(outcome)
     }
 
-    fn gave_up(&mut self, under_way: bool) {
+    /// Marks this guard's slot as freed, and cancels the call if the peer may still be running it.
+    fn after_release(&mut self, may_be_running: bool) {
         let id = std::mem::take(&mut self.id);
-        if let (true, Some(cancels)) = (under_way, self.cancels) {
+        if may_be_running && let Some(cancels) = self.cancels {
             // There is at most one `Cancel` per sent call, so the limit on calls also bounds these
             // frames.
             cancels.push(Frame::bare(FrameKind::Cancel, Lane::Call, id), None);
@@ -356,8 +375,8 @@ impl PendingCall<'_> {
 impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
         if self.id != 0 {
-            let under_way = lock(&self.pending.table).give_up(self.id);
-            self.gave_up(under_way);
+            let may_be_running = lock(&self.pending.table).release(self.id);
+            self.after_release(may_be_running);
         }
     }
 }

@@ -57,7 +57,7 @@ async fn stale_response_does_not_complete_a_newer_call() {
     drop(old);
     let newer = pending.begin(Waker::noop(), later(), None).unwrap();
     let id = newer.id();
-    assert_eq!(place_of(old_id), place_of(id), "the slot is reused");
+    assert_eq!(index_of(old_id), index_of(id), "the slot is reused");
     settle(&pending, old_id, "old");
     settle(&pending, id + 1, "for another slot");
     settle(&pending, 0, "for no call");
@@ -160,7 +160,7 @@ async fn cut_fails_sent_calls_and_end_fails_all_calls() {
     let refused = pending
         .begin(Waker::noop(), later(), None)
         .map(|pending_call| pending_call.id());
-    assert!(matches!(&refused, Err(NoPlace::Ended(reason)) if &**reason == "the link"));
+    assert!(matches!(&refused, Err(BeginError::Ended(reason)) if &**reason == "the link"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -168,10 +168,10 @@ async fn table_rejects_calls_above_the_limit() {
     let pending = PendingCalls::default();
     let begin = || pending.begin(Waker::noop(), later(), None);
     let mut tickets: Vec<_> = (0..CALLS_WAITING_MAX).map(|_| begin().unwrap()).collect();
-    assert!(matches!(begin(), Err(NoPlace::Full)));
+    assert!(matches!(begin(), Err(BeginError::Full)));
     tickets.pop();
     tickets.push(begin().unwrap());
     drop(tickets);
-    assert_eq!(lock(&pending.table).places.capacity(), 0, "memory is freed");
+    assert_eq!(lock(&pending.table).slots.capacity(), 0, "memory is freed");
     assert!(begin().is_ok());
 }

@@ -69,22 +69,29 @@ type Shares = [Option<BudgetShare>; 2];
 #[derive(Debug)]
 pub(super) struct SentParts {
     pub(super) size: usize,
-    _whole: BudgetShare,
+    /// The request's share of the link's budget for large requests.
+    _share: BudgetShare,
     unread: Mutex<Unread>,
 }
 
 #[derive(Debug, Default)]
 struct Unread {
-    /// The offset in the stream at which each part ends, and the part's shares of the budgets.
-    parts: VecDeque<(u64, Shares)>,
+    parts: VecDeque<UnreadPart>,
     has_last: bool,
 }
 
+#[derive(Debug)]
+struct UnreadPart {
+    /// The offset in the stream at which the part ends.
+    end: u64,
+    _shares: Shares,
+}
+
 impl SentParts {
-    pub(super) fn new(size: usize, whole: BudgetShare) -> Self {
+    pub(super) fn new(size: usize, share: BudgetShare) -> Self {
         Self {
             size,
-            _whole: whole,
+            _share: share,
             unread: Mutex::default(),
         }
     }
@@ -92,14 +99,17 @@ impl SentParts {
     /// Holds `shares` until the peer has read the stream up to the offset `end`.
     pub(super) fn push(&self, end: u64, shares: Shares, is_last: bool) {
         let mut unread = lock(&self.unread);
-        unread.parts.push_back((end, shares));
+        unread.parts.push_back(UnreadPart {
+            end,
+            _shares: shares,
+        });
         unread.has_last = is_last;
     }
 
     /// Releases the parts up to the offset `taken`. Returns whether that included the last part.
     pub(super) fn release(&self, taken: u64) -> bool {
         let mut unread = lock(&self.unread);
-        let count = unread.parts.partition_point(|(end, _)| *end <= taken);
+        let count = unread.parts.partition_point(|part| part.end <= taken);
         unread.parts.drain(..count);
         count > 0 && unread.has_last && unread.parts.is_empty()
     }
@@ -122,9 +132,11 @@ impl ReceivedParts {
     pub(super) fn push(&mut self, part: &[u8], limit: &Arc<Semaphore>) -> Result<(), Refusal> {
         let bytes = u32::try_from(part.len()).unwrap_or(u32::MAX);
         // A correct peer gets here only if it has just abandoned another stream, so it may retry.
-        let permit = Arc::clone(limit).try_acquire_many_owned(bytes);
-        let text = "the large requests on this link exceed replicated_entry_bytes_max";
-        let permit = permit.map_err(|_| Refusal::new(RefusalCode::Busy, text))?;
+        let Ok(permit) = Arc::clone(limit).try_acquire_many_owned(bytes) else {
+            let text = "the large requests on this link exceed replicated_entry_bytes_max";
+            return Err(Refusal::new(RefusalCode::Busy, text));
+        };
+
         match &mut self.permit {
             Some(held) => held.merge(permit),
             None => self.permit = Some(permit),

@@ -71,9 +71,10 @@ impl ReceiveProgress {
     }
 
     /// Records that a request is complete. This is cheap for a request that arrived in one piece.
-    pub(crate) fn whole(&self, taken: u64) {
+    pub(crate) fn complete(&self, taken: u64) {
         self.0.send_if_modified(|arrived| {
-            if arrived.since.take().is_some() {
+            if arrived.since.is_some() {
+                arrived.since = None;
                 arrived.taken = taken;
             }
             // No wakeup is needed, because the next scheduled check sees the change.
@@ -87,9 +88,8 @@ impl Reports {
     /// from the stream.
     ///
     /// A report is due after a `Part` frame, or when three conditions hold. The current request has
-    /// been arriving for at
-    /// least [`REPORT_INTERVAL`], the previous report is at least that old, and more bytes have
-    /// arrived since that report.
+    /// been arriving for at least [`REPORT_INTERVAL`], the previous report is at least that old, and
+    /// more bytes have arrived since that report.
     ///
     /// This method is cancel safe.
     pub(crate) async fn due(&mut self) -> u64 {
@@ -98,11 +98,18 @@ impl Reports {
                 Some(next) => tokio::select! {
                     biased;
                     () = sleep_until(next) => {}
-                    true = self.arrived.wait_for(|it| it.part_end > self.reported).map(|it| it.is_ok()) => {}
+                    // This branch is disabled if the reader is gone.
+                    true = self
+                        .arrived
+                        .wait_for(|arrived| arrived.part_end > self.reported)
+                        .map(|result| result.is_ok()) => {}
                 },
-                None if self.arrived.changed().await.is_ok() => {}
-                // The reader is gone, so nothing more will arrive.
-                None => std::future::pending().await,
+                None => {
+                    if self.arrived.changed().await.is_err() {
+                        // The reader is gone, so nothing more will arrive.
+                        std::future::pending::<()>().await;
+                    }
+                }
             }
             if let Some(taken) = self.check() {
                 return taken;
@@ -113,7 +120,9 @@ impl Reports {
     /// Records that a response was written, which makes a report for the completed request
     /// redundant.
     pub(crate) fn answered(&mut self) {
-        self.slow &= self.arrived.borrow().since.is_some();
+        if self.arrived.borrow().since.is_none() {
+            self.slow = false;
+        }
     }
 
     /// Returns the offset to report now, if any, and schedules the next check.
@@ -129,7 +138,12 @@ impl Reports {
         // limit.
         let due = slow || self.slow || part_end > self.reported;
         self.slow = slow;
-        self.next = since.map(|since| if due { now } else { since } + REPORT_INTERVAL);
+        self.next = match since {
+            Some(_) if due => Some(now + REPORT_INTERVAL),
+            Some(since) => Some(since + REPORT_INTERVAL),
+            None => None,
+        };
+
         if !due || taken <= self.reported {
             return None;
         }
@@ -160,7 +174,7 @@ mod tests {
             }
             // Nothing arrives for a while.
             tokio::time::sleep(2_000 * MS).await;
-            arrival.whole(130);
+            arrival.complete(130);
             std::future::pending::<()>().await;
         };
         let mut seen = Vec::new();
@@ -189,14 +203,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_completed_within_the_interval_are_not_reported() {
         let (arrival, mut reports) = arrival();
-        arrival.whole(10);
+        arrival.complete(10);
         assert!(reports.due().now_or_never().is_none());
         for request in 1..=20 {
             arrival.piece(request * 100);
             assert!(reports.due().now_or_never().is_none());
             advance(REPORT_INTERVAL - MS).await;
             assert!(reports.due().now_or_never().is_none());
-            arrival.whole(request * 100 + 50);
+            arrival.complete(request * 100 + 50);
         }
         advance(REPORT_INTERVAL * 4).await;
         assert!(reports.due().now_or_never().is_none());
@@ -207,7 +221,7 @@ mod tests {
         let (arrival, mut reports) = arrival();
         arrival.piece(10);
         assert_eq!(reports.due().await, 10);
-        arrival.whole(20);
+        arrival.complete(20);
         reports.answered();
         let after = tokio::time::timeout(REPORT_INTERVAL * 4, reports.due()).await;
         assert!(after.is_err(), "{after:?}");

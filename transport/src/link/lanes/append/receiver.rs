@@ -24,8 +24,10 @@ use crate::limits::SESSION_REQUESTS_MAX;
 use crate::link::connection::Connection;
 use crate::link::io::deadline::deadline;
 use crate::link::io::stream::{FrameReadError, FrameReader, Step};
-use crate::link::lanes::answer::{answer_frame, context, fitting, panicked, unknown_group};
-use crate::link::lanes::answer::{report_unreadable, stop_code, unregistered_during};
+use crate::link::lanes::answer::{
+    context, limit_response, panicked, report_unreadable, response_frame, stop_code, unknown_group,
+    unregistered_during,
+};
 use crate::link::lanes::append::parts::ReceivedParts;
 use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
 use crate::lock::lock;
@@ -48,8 +50,24 @@ struct Shared {
     unreadable: OnceLock<FrameError>,
     /// The response to a request that has ended the requests without reaching the service.
     refusal: OnceLock<Refusal>,
-    /// The IDs of the unanswered requests that were larger than a frame, and their permits.
-    large: Mutex<VecDeque<(u64, OwnedSemaphorePermit)>>,
+    /// The unanswered requests that were larger than a frame.
+    large: Mutex<VecDeque<LargeRequest>>,
+}
+
+struct LargeRequest {
+    id: u64,
+    /// Counts the request's bytes towards the link's limit on large requests.
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The step that follows the write of a batch of responses.
+enum AfterWrite<'a> {
+    /// Wait for further responses.
+    Continue,
+    /// Finish the stream, because the service has ended its responses or has refused a request.
+    Finish,
+    /// Report the invalid frame that has ended the requests.
+    Report(&'a FrameError),
 }
 
 /// Serves one append stream from its first request to its end.
@@ -64,7 +82,10 @@ pub(crate) async fn serve(
         Ok(opened) => opened,
         Err(refusal) => return refuse(&link, send, &header, refusal).await,
     };
-    let (replies, reports, shared) = (&mut opened.replies, &mut opened.reports, &opened.shared);
+    let replies = &mut opened.replies;
+    let reports = &mut opened.reports;
+    let shared = &opened.shared;
+
     // Create these futures once, because doing so takes a lock.
     let mut stopped = pin!(send.stopped());
     let mut unregistered = pin!(opened.unregistered.cancelled());
@@ -84,49 +105,59 @@ pub(crate) async fn serve(
                 continue;
             }
         };
+
         // Batch all other ready responses into the same write.
         let mut frames = Vec::with_capacity(1);
         let mut next = Some(reply);
-        let mut end = None;
+        let mut after_write = AfterWrite::Continue;
         while let Some(reply) = next.take() {
-            let answer = match reply {
-                Some(Ok(answer)) => answer,
-                Some(Err(_)) => Err(panicked(&link, &header)),
+            let result = match reply {
+                Some(Ok(result)) => result,
+                Some(Err(_panic)) => Err(panicked(&link, &header)),
                 None => match shared.refusal.get() {
                     Some(refusal) => Err(refusal.clone()),
                     None => {
-                        end = Some(shared.unreadable.get());
+                        after_write = match shared.unreadable.get() {
+                            Some(error) => AfterWrite::Report(error),
+                            None => AfterWrite::Finish,
+                        };
                         break;
                     }
                 },
             };
-            if answer.is_err() {
-                end = Some(None);
+            if result.is_err() {
+                after_write = AfterWrite::Finish;
             } else if frames.len() + 1 < SESSION_REQUESTS_MAX {
                 next = replies.next().now_or_never();
             }
-            frames.push(answer_frame(&header, answer));
+            frames.push(response_frame(&header, result));
             header.id += 1;
         }
-        lock(&shared.large).retain(|(id, _)| *id >= header.id);
+
+        lock(&shared.large).retain(|request| request.id >= header.id);
         if !write(&link, &mut send, frames).await {
             return;
         }
-        match end {
-            None => reports.answered(),
+
+        match after_write {
+            AfterWrite::Continue => reports.answered(),
             // Report the frame error after the responses to the valid requests (L11).
-            Some(Some(error)) => return report_unreadable(&link, &mut send, error).await,
-            // Finishing fails harmlessly if the caller has stopped the stream.
-            Some(None) => return drop(send.finish()),
+            AfterWrite::Report(error) => return report_unreadable(&link, &mut send, error).await,
+            AfterWrite::Finish => {
+                // Finishing fails harmlessly if the caller has stopped the stream.
+                drop(send.finish());
+                return;
+            }
         }
     }
+
     drop(opened.replies);
     refuse(&link, send, &header, unregistered_during(header.group)).await;
 }
 
 /// Refuses the request with this `header`, and ends the stream.
 async fn refuse(link: &Connection, mut send: SendStream, header: &FrameHeader, refusal: Refusal) {
-    write(link, &mut send, vec![answer_frame(header, Err(refusal))]).await;
+    write(link, &mut send, vec![response_frame(header, Err(refusal))]).await;
     drop(send.finish());
 }
 
@@ -140,6 +171,7 @@ fn open(
         reader.stop(StreamCode::Cancelled);
         return Err(unknown_group(header.group));
     };
+
     let context = context(link, &header, deadline(&header, Instant::now()));
     let (arrival, reports) = arrival();
     let shared = Arc::default();
@@ -150,10 +182,15 @@ fn open(
         arrival,
         shared: Arc::clone(&shared),
     });
+
     let opened = std::panic::catch_unwind(AssertUnwindSafe(|| {
         service.append_stream(context, requests)
     }));
-    let replies = opened.unwrap_or_else(|_| Err(panicked(link, &header)))?;
+    let replies = match opened {
+        Ok(result) => result?,
+        Err(_panic) => return Err(panicked(link, &header)),
+    };
+
     Ok(Opened {
         replies: AssertUnwindSafe(replies).catch_unwind(),
         reports,
@@ -191,6 +228,7 @@ impl Incoming {
             if !is_part && !parts.has_begun() {
                 break frame.body;
             }
+
             if let Err(refusal) = parts.push(&frame.body, &self.link.large_received) {
                 self.reader.stop(StreamCode::TooLarge);
                 self.shared.refusal.get_or_init(|| refusal);
@@ -198,12 +236,18 @@ impl Incoming {
             }
             if !is_part {
                 let (body, permit) = parts.finish();
-                lock(&self.shared.large).extend(permit.map(|it| (self.expected.id, it)));
+                if let Some(permit) = permit {
+                    lock(&self.shared.large).push_back(LargeRequest {
+                        id: self.expected.id,
+                        _permit: permit,
+                    });
+                }
                 break body;
             }
             self.arrival.part(self.reader.taken());
         };
-        self.arrival.whole(self.reader.taken());
+
+        self.arrival.complete(self.reader.taken());
         self.expected.id += 1;
         batch::note_work();
         self.link.counters().served(Lane::Append);
@@ -224,6 +268,7 @@ impl Incoming {
                 Ok(Step::End) | Err(FrameReadError::Stream(_)) => return None,
             }
         };
+
         self.link.counters().received_frame(&frame);
         if !follows(&self.expected, &frame.header, self.link.handshake.version) {
             self.reader.stop(StreamCode::Malformed);
@@ -233,29 +278,38 @@ impl Incoming {
     }
 }
 
+/// Returns whether the frame with the header `found` belongs to the `expected` request.
 fn follows(expected: &FrameHeader, found: &FrameHeader, version: u16) -> bool {
-    (found.kind == FrameKind::Call || found.kind == FrameKind::Part && has_parts(version))
+    let is_request = match found.kind {
+        FrameKind::Call => true,
+        FrameKind::Part => has_parts(version),
+        _ => false,
+    };
+    is_request
         && found.lane == Lane::Append
-        && (found.group, found.method, found.id) == (expected.group, expected.method, expected.id)
+        && found.group == expected.group
+        && found.method == expected.method
+        && found.id == expected.id
 }
 
 /// Writes responses and returns whether the stream can continue. A response above the caller's size
 /// limit is replaced with a refusal, which ends the stream.
 async fn write(link: &Connection, send: &mut SendStream, mut frames: Vec<Frame>) -> bool {
     let limit = link.handshake.frame_bytes_max;
-    let large = frames.iter().position(|frame| frame.body.len() > limit);
-    if let Some(index) = large {
-        let refused = frames.drain(index..).next();
-        let message =
-            |size| format!("a response of {size} bytes is over the caller's limit of {limit}");
-        frames.extend(refused.map(|frame| fitting(frame, limit, message)));
+    let oversized = frames.iter().position(|frame| frame.body.len() > limit);
+    if let Some(index) = oversized {
+        let frame = frames.swap_remove(index);
+        frames.truncate(index);
+        frames.push(limit_response(frame, limit, |size| {
+            format!("a response of {size} bytes is over the caller's limit of {limit}")
+        }));
     }
     if frames.is_empty() {
         return true;
     }
-    let appended = &link.peer.local.appended;
-    appended.fetch_add(1, Ordering::Relaxed);
+
+    link.peer.local.appended.fetch_add(1, Ordering::Relaxed);
     batch::note_work();
     let written = link.write(send, Lane::Append, &frames).await;
-    written.is_ok() && large.is_none()
+    written.is_ok() && oversized.is_none()
 }

@@ -31,7 +31,7 @@ use crate::link::failure::Failure;
 use crate::link::io::budget::{Budget, BudgetShare};
 use crate::link::io::last_progress::LastProgress;
 use crate::link::io::stream::{FrameReader, Step, WriteStream};
-use crate::link::lanes::answer::answer_in;
+use crate::link::lanes::answer::parse_response;
 use crate::link::lanes::append::parts::{SentParts, extra_time};
 use crate::link::peer_state::Peer;
 use crate::link::request::Request;
@@ -43,7 +43,7 @@ struct Session {
     peer: Peer,
     group: GroupId,
     stall_limit: Duration,
-    moved: Arc<LastProgress>,
+    progress: Arc<LastProgress>,
 }
 
 impl Session {
@@ -52,32 +52,35 @@ impl Session {
     }
 
     /// Records that the peer has made progress on this append stream, and thereby on the lane.
-    fn note_progress(&self, link: &Connection) {
-        self.moved.note();
-        link.append_budget.note_movement();
+    fn record_progress(&self, link: &Connection) {
+        self.progress.record();
+        link.append_budget.record_progress();
     }
 
     /// Releases the `parts` that the peer has read up to the offset `taken`. After the last part, the peer
     /// gets extra time to store the request.
     fn release_parts(&self, link: &Connection, parts: &SentParts, taken: u64) {
-        link.large_budget.note_movement();
+        link.large_budget.record_progress();
         if parts.release(taken) {
-            self.moved.note_in(extra_time(parts.size, self.stall_limit));
+            self.progress
+                .record_in(extra_time(parts.size, self.stall_limit));
         }
     }
 
     fn check_size(&self, size: usize, limit: usize) -> Result<(), CallError> {
-        match size > limit {
-            true => Err(self.failed(Failure::TooLarge { size, limit })),
-            false => Ok(()),
+        if size > limit {
+            return Err(self.failed(Failure::TooLarge { size, limit }));
         }
+        Ok(())
     }
 
     /// Waits for the given future to complete. Fails with a timeout if the append stream makes no
     /// progress for the duration `stall_limit`.
-    async fn wait<T>(&self, what: impl Future<Output = T>) -> Result<T, CallError> {
-        let waited = self.moved.wait(self.stall_limit, what).await;
-        waited.ok_or_else(|| self.failed(Failure::Timeout))
+    async fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, CallError> {
+        self.progress
+            .wait(self.stall_limit, future)
+            .await
+            .ok_or_else(|| self.failed(Failure::Timeout))
     }
 }
 
@@ -89,7 +92,7 @@ struct Ticket {
     sent_at: Instant,
     /// The receiving half of a newly opened QUIC stream. This is set only for the first request on
     /// that stream.
-    answers: Option<Answers>,
+    responses: Option<Responses>,
     in_flight: InFlight,
     /// Counts this request towards the limit on this append stream's requests.
     _slot: BudgetShare,
@@ -99,16 +102,22 @@ struct Ticket {
 /// The bytes that a request in flight holds.
 #[derive(Debug)]
 enum HeldBytes {
-    /// The shares of this append stream's budget, and of the budget of all append streams on the link.
-    Frame {
-        _shares: [BudgetShare; 2],
-    },
+    Frame { _shares: Shares },
     Parts(Box<SentParts>),
+}
+
+/// The shares of the two byte budgets that a request needs.
+#[derive(Debug)]
+struct Shares {
+    /// The share of this append stream's own budget.
+    stream: BudgetShare,
+    /// The share of the budget of all append streams on the link.
+    lane: BudgetShare,
 }
 
 /// The half of a stream on which responses arrive.
 #[derive(Debug)]
-struct Answers {
+struct Responses {
     reader: FrameReader,
     /// Bytes written to the stream so far, updated by the sender.
     offered: Arc<AtomicU64>,
@@ -116,11 +125,11 @@ struct Answers {
     taken: u64,
 }
 
-impl Answers {
+impl Responses {
     /// Records a progress report from the peer, and returns whether the reported offset has
     /// advanced. The offset is clamped to the number of bytes sent. A peer therefore cannot keep a
     /// stalled stream alive by repeating or inflating its offset.
-    fn take(&mut self, reported: u64) -> bool {
+    fn advance(&mut self, reported: u64) -> bool {
         let taken = reported.min(self.offered.load(Ordering::Acquire));
         let grew = taken > self.taken;
         self.taken = self.taken.max(taken);
@@ -162,7 +171,7 @@ pub struct AppendStreamReceiver {
     session: Session,
     tickets: mpsc::Receiver<Box<Ticket>>,
     current: Option<Box<Ticket>>,
-    answers: Option<Answers>,
+    responses: Option<Responses>,
     ended: bool,
 }
 
@@ -177,13 +186,13 @@ pub(crate) fn append_stream(
         peer,
         group,
         stall_limit,
-        moved: Arc::new(LastProgress::new()),
+        progress: Arc::new(LastProgress::new()),
     };
     let receiver = AppendStreamReceiver {
         session: session.clone(),
         tickets: receiver,
         current: None,
-        answers: None,
+        responses: None,
         ended: false,
     };
     let sender = AppendStreamSender {
@@ -228,25 +237,28 @@ impl AppendStreamSender {
             .check_size(size, self.session.peer.request_bytes_max())?;
         let slot = self.session.wait(self.window.take(1)).await?;
         let (in_flight, open) = self.connection().await?;
-        let link = &in_flight.0;
+        let link = &in_flight.link;
         link.counters().called(Lane::Append);
         if size > link.handshake.frame_bytes_max {
             drop(open);
             return Box::pin(self.send_parts(body, slot, in_flight)).await;
         }
-        let _shares = self.budget(link, size).await?;
+
+        let shares = self.budget(link, size).await?;
         if size > PART_BYTES {
             link.append_turns.record(size);
         }
-        let (mut open, answers) = match open {
+        let (mut open, responses) = match open {
             Some(open) => (open, None),
             None => {
-                let (open, answers) = self.open(link).await?;
-                (open, Some(answers))
+                let (open, responses) = self.open(link).await?;
+                (open, Some(responses))
             }
         };
-        self.expect_response(slot, HeldBytes::Frame { _shares }, in_flight, answers)?;
-        open.send.whole = false;
+
+        let bytes = HeldBytes::Frame { _shares: shares };
+        self.expect_response(slot, bytes, in_flight, responses)?;
+        open.send.finish_on_drop = false;
         let frame = self.frame(FrameKind::Call, body, &open);
         self.write(&mut open, frame).await?;
         self.finish(open);
@@ -269,32 +281,31 @@ impl AppendStreamSender {
     ) -> Result<(), CallError> {
         let other_slots = self.window.take(SESSION_REQUESTS_MAX - 1);
         slot.merge(self.session.wait(other_slots).await?);
-        let link = Arc::clone(&in_flight.0);
-        let parts = SentParts::new(body.len(), self.large_budget(&link, body.len()).await?);
+        let link = Arc::clone(&in_flight.link);
+        let share = self.large_budget(&link, body.len()).await?;
+        let parts = SentParts::new(body.len(), share);
         let turn = self.take_turn(&link, body.len()).await?;
-        let (mut open, mut answers) = self.open(&link).await?;
-        open.send.whole = false;
+
+        let (mut open, mut responses) = self.open(&link).await?;
+        open.send.finish_on_drop = false;
         let written = tokio::select! {
             biased;
-            failure = self.follow_parts(&link, &parts, &mut answers) => {
+            failure = self.follow_parts(&link, &parts, &mut responses) => {
                 return Err(self.session.failed(failure));
             }
             written = self.write_parts(&mut open, &parts, body, turn) => written,
         };
+
         // A peer that refuses the request also makes the write fail. The receiver then finds the refusal.
         let bytes = HeldBytes::Parts(Box::new(parts));
-        self.expect_response(slot, bytes, in_flight, Some(answers))?;
+        self.expect_response(slot, bytes, in_flight, Some(responses))?;
         written?;
         self.finish(open);
         Ok(())
     }
 
     /// Waits for the budgets of the next parts of a request that has `bytes_left` bytes left.
-    async fn take_turn(
-        &self,
-        link: &Connection,
-        bytes_left: usize,
-    ) -> Result<[BudgetShare; 2], CallError> {
+    async fn take_turn(&self, link: &Connection, bytes_left: usize) -> Result<Shares, CallError> {
         let parts = link.append_turns.parts(part_bytes(link), bytes_left);
         self.budget(link, parts * part_bytes(link)).await
     }
@@ -305,20 +316,22 @@ impl AppendStreamSender {
         open: &mut OpenStream,
         parts: &SentParts,
         mut body: Bytes,
-        mut turn: [BudgetShare; 2],
+        mut turn: Shares,
     ) -> Result<(), CallError> {
         let part_bytes = part_bytes(&open.link);
         while !body.is_empty() {
-            if turn[0].num_permits() == 0 {
+            if turn.stream.num_permits() == 0 {
                 turn = self.take_turn(&open.link, body.len()).await?;
             }
+
             let part = body.split_to(part_bytes.min(body.len()));
             let frame = self.frame(FrameKind::Part, part, open);
             let end = open.offered.load(Ordering::Acquire);
-            let shares = turn.each_mut().map(|share| share.split(part_bytes));
+            let shares = [turn.stream.split(part_bytes), turn.lane.split(part_bytes)];
             parts.push(end, shares, body.is_empty());
             self.write(open, frame).await?;
         }
+
         let frame = self.frame(FrameKind::Call, Bytes::new(), open);
         self.write(open, frame).await
     }
@@ -330,10 +343,10 @@ impl AppendStreamSender {
         &self,
         link: &Connection,
         parts: &SentParts,
-        answers: &mut Answers,
+        responses: &mut Responses,
     ) -> Failure {
         loop {
-            let frame = match answers.reader.step().await {
+            let frame = match responses.reader.step().await {
                 Ok(Step::Frame(frame)) => frame,
                 Ok(Step::Piece) => continue,
                 Ok(Step::End) => return link.cut(&"the peer ended the session"),
@@ -341,31 +354,31 @@ impl AppendStreamSender {
             };
             link.counters().received_frame(&frame);
             if frame.header.kind != FrameKind::Progress {
-                return match (frame.header.kind, answer_in(frame)) {
+                return match (frame.header.kind, parse_response(frame)) {
                     (FrameKind::Refusal, Err(refusal)) => Failure::Refused(refusal),
                     _ => link.cut(&"the peer answered out of order"),
                 };
             }
-            if answers.take(frame.header.id) {
-                self.session.note_progress(link);
-                self.session.release_parts(link, parts, answers.taken);
+            if responses.advance(frame.header.id) {
+                self.session.record_progress(link);
+                self.session.release_parts(link, parts, responses.taken);
             }
         }
     }
 
-    /// Makes the receiver expect a response to the current request. `answers` is the receiving half of
+    /// Makes the receiver expect a response to the current request. `responses` is the receiving half of
     /// the QUIC stream, if that stream is new.
     fn expect_response(
         &self,
         slot: BudgetShare,
         bytes: HeldBytes,
         in_flight: InFlight,
-        answers: Option<Answers>,
+        responses: Option<Responses>,
     ) -> Result<(), CallError> {
         let ticket = Ticket {
             id: self.next_id,
             sent_at: Instant::now(),
-            answers,
+            responses,
             in_flight,
             _slot: slot,
             bytes,
@@ -373,9 +386,10 @@ impl AppendStreamSender {
         // The channel has room for the whole window, so this fails only if the receiver was
         // dropped.
         if self.tickets.try_send(Box::new(ticket)).is_err() {
-            let end = LinkEnd::StreamOnly;
-            let reason = "the session's receiver is gone".to_owned();
-            return Err(self.session.failed(Failure::Cut { end, reason }));
+            return Err(self.session.failed(Failure::Cut {
+                end: LinkEnd::StreamOnly,
+                reason: "the session's receiver is gone".to_owned(),
+            }));
         }
         Ok(())
     }
@@ -395,27 +409,30 @@ impl AppendStreamSender {
         let link = &open.link;
         link.peer.local.appended.fetch_add(1, Ordering::Relaxed);
         batch::note_work();
-        let written = link.write(&mut open.send.stream, Lane::Append, &frame);
-        let written = self.session.wait(written).await?;
+
+        let writing = link.write(&mut open.send.stream, Lane::Append, &frame);
+        let written = self.session.wait(writing).await?;
         written.map_err(|error| self.session.failed(link.cut(&error)))
     }
 
     /// Keeps the stream for the next request, once the current one has been written. A stream that is
     /// dropped in the middle of a request is reset.
     fn finish(&mut self, mut open: OpenStream) {
-        open.send.whole = true;
+        open.send.finish_on_drop = true;
         self.stream = Some(open);
         self.next_id += 1;
     }
 
     /// Waits until the peer has room for a request of `size` bytes that is larger than a frame.
     async fn large_budget(&self, link: &Connection, size: usize) -> Result<BudgetShare, CallError> {
-        let (session, largest) = (&self.session, link.handshake.request_bytes_max);
+        let session = &self.session;
+        let largest = link.handshake.request_bytes_max;
         session.check_size(size, largest)?;
+
         let limit = session.stall_limit + extra_time(largest, session.stall_limit);
         tokio::select! {
             biased;
-            share = link.large_budget.take_while_moving(size, limit) => {
+            share = link.large_budget.take_while_progressing(size, limit) => {
                 share.ok_or_else(|| session.failed(Failure::Timeout))
             }
             error = link.quic.closed() => Err(session.failed(link.cut(&error))),
@@ -429,20 +446,23 @@ impl AppendStreamSender {
         // If the stream's connection is draining or closed, dropping the stream finishes it.
         // Requests in flight on it can still get their responses.
         if let Some(open) = self.stream.take()
-            && open.link.takes_calls()
+            && open.link.accepts_calls()
             && let Some(in_flight) = Arc::clone(&open.link).begin()
         {
             return Ok((in_flight, Some(open)));
         }
+
         // Requests on different streams can arrive in any order. A follower that received the later
         // append first would appear to its leader to have lost the earlier entries. So wait for all
         // outstanding responses. The current request already holds one slot.
         let others = self.window.borrow(SESSION_REQUESTS_MAX - 1);
         drop(self.session.wait(others).await?);
+
         let Session { peer, group, .. } = &self.session;
         let wait = peer.local.config.dial_limit;
         let deadline = Instant::now() + wait.min(self.session.stall_limit);
-        Ok((peer.begin(*group, deadline).await?, None))
+        let in_flight = peer.begin(*group, deadline).await?;
+        Ok((in_flight, None))
     }
 
     /// Waits until `size` more bytes may be in flight, and returns the permits for them. The wait
@@ -451,14 +471,17 @@ impl AppendStreamSender {
     /// The bytes are acquired first from this append stream's own budget, and then from the budget
     /// that all append streams on the link share. In this order, a stream that has reached its own
     /// limit does not hold up other streams.
-    async fn budget(&self, link: &Connection, size: usize) -> Result<[BudgetShare; 2], CallError> {
-        let (session, limit) = (&self.session, self.session.stall_limit);
+    async fn budget(&self, link: &Connection, size: usize) -> Result<Shares, CallError> {
+        let session = &self.session;
         let taken = async {
-            let own = session.wait(self.own_budget.take(size)).await?;
+            let stream = session.wait(self.own_budget.take(size)).await?;
             link.fit_budget(&link.append_budget, &link.append_growth, size);
-            let lane = link.append_budget.take_while_moving(size, limit).await;
-            let lane = lane.ok_or_else(|| session.failed(Failure::Timeout))?;
-            Ok([own, lane])
+            let lane = link
+                .append_budget
+                .take_while_progressing(size, session.stall_limit)
+                .await
+                .ok_or_else(|| session.failed(Failure::Timeout))?;
+            Ok(Shares { stream, lane })
         };
         tokio::select! {
             biased;
@@ -471,30 +494,35 @@ impl AppendStreamSender {
     ///
     /// Protocol rule L5: the peer waits only 2 s for the first header on a new stream. Acquiring
     /// byte budget can take longer than that, so the request must already hold its budget.
-    async fn open(&self, link: &Arc<Connection>) -> Result<(OpenStream, Answers), CallError> {
-        let failed = |failure| self.session.failed(failure);
+    async fn open(&self, link: &Arc<Connection>) -> Result<(OpenStream, Responses), CallError> {
         let Ok(slot) = Arc::clone(&link.append_streams).try_acquire_owned() else {
             let full = link.lane_full(Lane::Append, APPEND_STREAMS_MAX, "streams");
-            return Err(failed(full));
+            return Err(self.session.failed(full));
         };
+
         // The lane has a free slot, but the peer may take a while to grant the stream.
-        let opened = timeout(self.session.stall_limit, link.quic.open_bi()).await;
-        let opened = opened.map_err(|_| failed(Failure::Timeout))?;
-        let (stream, recv) = opened.map_err(|error| failed(link.cut(&error)))?;
+        let (stream, recv) = match timeout(self.session.stall_limit, link.quic.open_bi()).await {
+            Ok(Ok(halves)) => halves,
+            Ok(Err(error)) => return Err(self.session.failed(link.cut(&error))),
+            Err(_) => return Err(self.session.failed(Failure::Timeout)),
+        };
+
         let offered = Arc::new(AtomicU64::new(0));
-        let answers = Answers {
+        let responses = Responses {
             reader: link.reader(recv),
             offered: Arc::clone(&offered),
             taken: 0,
         };
-        let whole = true;
         let open = OpenStream {
-            send: WriteStream { stream, whole },
+            send: WriteStream {
+                stream,
+                finish_on_drop: true,
+            },
             offered,
             link: Arc::clone(link),
             _slot: slot,
         };
-        Ok((open, answers))
+        Ok((open, responses))
     }
 
     /// Closes the underlying QUIC stream if no request is in flight. The next request opens a new
@@ -525,7 +553,7 @@ impl Drop for AppendStreamSender {
             && let Some(open) = &mut self.stream
         {
             // The receiver is gone, so reset the stream to spare the peer the remaining work.
-            open.send.whole = false;
+            open.send.finish_on_drop = false;
         }
     }
 }
@@ -541,28 +569,32 @@ impl AppendStreamReceiver {
         if self.ended {
             return None;
         }
+
         if self.current.is_none() {
             self.current = self.tickets.recv().await;
-            let opened = self.current.as_mut();
-            if let Some(answers) = opened.and_then(|ticket| ticket.answers.take()) {
-                self.answers = Some(answers);
+            if let Some(ticket) = &mut self.current
+                && let Some(responses) = ticket.responses.take()
+            {
+                self.responses = Some(responses);
             }
         }
-        let (Some(ticket), Some(answers)) = (&self.current, &mut self.answers) else {
+        let (Some(ticket), Some(responses)) = (&self.current, &mut self.responses) else {
             self.ended = true;
             return None;
         };
-        let (link, moved) = (&ticket.in_flight.0, &self.session.moved);
-        let answer = loop {
+
+        let link = &ticket.in_flight.link;
+        let progress = &self.session.progress;
+        let result = loop {
             if let HeldBytes::Parts(parts) = &ticket.bytes {
-                self.session.release_parts(link, parts, answers.taken);
+                self.session.release_parts(link, parts, responses.taken);
             }
-            let deadline = ticket.sent_at.max(moved.last()) + self.session.stall_limit;
-            let frame = match timeout_at(deadline, answers.reader.step()).await {
+            let deadline = ticket.sent_at.max(progress.last()) + self.session.stall_limit;
+            let frame = match timeout_at(deadline, responses.reader.step()).await {
                 Ok(Ok(Step::Frame(frame))) => frame,
                 // Part of a large response has arrived, which counts as progress.
                 Ok(Ok(Step::Piece)) => {
-                    self.session.note_progress(link);
+                    self.session.record_progress(link);
                     continue;
                 }
                 Ok(Ok(Step::End)) => break Err(link.cut(&"the peer ended the session")),
@@ -571,24 +603,29 @@ impl AppendStreamReceiver {
             };
             link.counters().received_frame(&frame);
             match frame.header.kind {
-                FrameKind::Progress if answers.take(frame.header.id) => {
-                    self.session.note_progress(link)
+                FrameKind::Progress => {
+                    if responses.advance(frame.header.id) {
+                        self.session.record_progress(link);
+                    }
                 }
-                FrameKind::Progress => {}
-                FrameKind::Refusal => break answer_in(frame).map_err(Failure::Refused),
+                FrameKind::Refusal => break parse_response(frame).map_err(Failure::Refused),
                 FrameKind::Reply if frame.header.id == ticket.id => break Ok(frame.body),
                 _ => break Err(link.cut(&"the peer answered out of order")),
             }
         };
-        if answer.is_ok() {
-            moved.end_postponement();
-            link.append_budget.note_movement();
+
+        if result.is_ok() {
+            progress.end_postponement();
+            link.append_budget.record_progress();
             batch::note_work();
         }
         self.current = None;
-        Some(answer.map_err(|failure| {
-            self.ended = true;
-            self.session.failed(failure)
-        }))
+        match result {
+            Ok(body) => Some(Ok(body)),
+            Err(failure) => {
+                self.ended = true;
+                Some(Err(self.session.failed(failure)))
+            }
+        }
     }
 }

@@ -24,7 +24,7 @@ use crate::link::io::call_queue::LINK_ENDED;
 use crate::link::io::call_slots::CallSlot;
 use crate::link::io::deadline::remaining_ms;
 use crate::link::io::stream::write_frames;
-use crate::link::lanes::answer::{answer_in, answers_call};
+use crate::link::lanes::answer::{is_call_response, parse_response};
 use crate::link::lanes::call::state::CallStream;
 use crate::link::lanes::queued_call::queued_call;
 use crate::link::request::Request;
@@ -37,18 +37,24 @@ pub(crate) async fn call(
     deadline: Instant,
 ) -> Result<Bytes, Failure> {
     link.counters().called(Lane::Call);
-    let (size, limit) = (request.body.len(), link.handshake.frame_bytes_max);
+    let size = request.body.len();
+    let limit = link.handshake.frame_bytes_max;
     if size > limit {
         return Err(Failure::TooLarge { size, limit });
     }
-    let slot = link.calls.slots.acquire(request.group);
-    let mut slot = slot.map_err(|(limit, unit)| link.lane_full(Lane::Call, limit, unit))?;
+
+    let mut slot = link
+        .calls
+        .slots
+        .acquire(request.group)
+        .map_err(|full| link.lane_full(Lane::Call, full.limit, full.unit))?;
     if size <= CALL_SHARED_BYTES_MAX {
         slot.share = link.call_budget.try_take(size);
     }
     if slot.share.is_some() {
         return small_call(link, request, deadline, slot).await;
     }
+
     let call = queue_for_budget(Arc::clone(link), request, deadline, slot);
     let task = AbortOnDropHandle::new(link.peer.local.runtime.spawn(call));
     task.await.unwrap_or_else(|_| Err(link.cut(&LINK_ENDED)))
@@ -76,7 +82,8 @@ fn small_call(
     deadline: Instant,
     slot: CallSlot,
 ) -> impl Future<Output = Result<Bytes, Failure>> {
-    let (frame, shared) = (request.into_frame(Lane::Call, 0), &link.calls.shared);
+    let frame = request.into_frame(Lane::Call, 0);
+    let shared = &link.calls.shared;
     queued_call(
         link,
         shared,
@@ -98,8 +105,9 @@ async fn large_call(
     let _large = wait_for(link, &link.calls.large_budget, bytes, deadline).await?;
     let _share = wait_for(link, &link.call_budget, bytes, deadline).await?;
     let frame = request.into_frame(Lane::Call, 0);
-    let exchange = timeout_at(deadline, exchange(link, frame, deadline));
-    exchange.await.unwrap_or(Err(Failure::Timeout))
+    timeout_at(deadline, exchange(link, frame, deadline))
+        .await
+        .unwrap_or(Err(Failure::Timeout))
 }
 
 /// Acquires the given number of bytes from a budget. Fails with `LaneFull` if the bytes do not
@@ -110,9 +118,10 @@ async fn wait_for(
     bytes: usize,
     deadline: Instant,
 ) -> Result<BudgetShare, Failure> {
-    let share = timeout_at(deadline, budget.take(bytes)).await;
     // Report `LaneFull` rather than a timeout, so that the caller knows that nothing was sent.
-    share.map_err(|_| link.lane_full(Lane::Call, budget.total(), "bytes"))
+    timeout_at(deadline, budget.take(bytes))
+        .await
+        .map_err(|_| link.lane_full(Lane::Call, budget.total(), "bytes"))
 }
 
 /// Makes one call on a dedicated stream, taken from the pool or newly opened.
@@ -125,39 +134,48 @@ async fn exchange(
     let mut stream = match pooled {
         Some(stream) => stream,
         None => {
-            let opened = link.quic.open_bi().await;
-            let (send, recv) = opened.map_err(|error| link.cut(&error))?;
+            let (send, recv) = link
+                .quic
+                .open_bi()
+                .await
+                .map_err(|error| link.cut(&error))?;
             CallStream::new(send, link.reader(recv))
         }
     };
-    stream.send.whole = false;
+
+    stream.send.finish_on_drop = false;
     let id = stream.next_id;
     frame.header.id = id;
     frame.header.deadline_ms = remaining_ms(deadline, Instant::now());
-    let frame = [frame];
-    let written = link.write(&mut stream.send.stream, Lane::Call, &frame);
-    match written.await {
+    let frames = [frame];
+    match link
+        .write(&mut stream.send.stream, Lane::Call, &frames)
+        .await
+    {
         // The peer may have stopped the stream to refuse the call. Its response gives the reason.
         Ok(()) | Err(WriteError::Stopped(_)) => {}
         Err(error) => return Err(link.cut(&error)),
     }
+
     let reply = match stream.reader.next().await {
         Ok(Some(reply)) => reply,
         Ok(None) => return Err(link.cut(&"the peer ended the stream without an answer")),
         Err(error) => return Err(link.cut(&error)),
     };
     link.counters().received_frame(&reply);
-    if !answers_call(&reply) || reply.header.id != id {
+    if !is_call_response(&reply) || reply.header.id != id {
         return Err(link.cut(&"the peer answered another call on this stream"));
     }
-    let large = reply.body.len() > REPLY_FREE_BYTES_MAX;
+
+    let is_large = reply.body.len() > REPLY_FREE_BYTES_MAX;
     // Do not reuse the stream after a refusal, because the peer may have stopped it mid-body.
-    let body = answer_in(reply).map_err(Failure::Refused)?;
+    let body = parse_response(reply).map_err(Failure::Refused)?;
+
     let taken = [Frame::bare(FrameKind::Taken, Lane::Call, id)];
     let send = &mut stream.send.stream;
     // This write fails if the peer has already ended the stream, but the reply is still valid.
-    if !large || write_frames(send, taken.iter()).await.is_ok() {
-        stream.send.whole = true;
+    if !is_large || write_frames(send, taken.iter()).await.is_ok() {
+        stream.send.finish_on_drop = true;
         stream.next_id += 1;
         link.calls.give_back(stream);
     }

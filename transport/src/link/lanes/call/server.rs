@@ -24,10 +24,10 @@ use crate::limits::{
 use crate::link::connection::Connection;
 use crate::link::io::budget::BudgetShare;
 use crate::link::io::deadline::{deadline, passed};
-use crate::link::io::send_queue::{Join, SendQueue};
+use crate::link::io::send_queue::{Hold, Join, SendQueue};
 use crate::link::io::stream::{FrameReadError, FrameReader};
 use crate::link::lanes::answer::{
-    Answer, answer, answer_frame, busy, deadline_passed, fitting, stop_code, too_large,
+    Response, busy, deadline_passed, dispatch, limit_response, response_frame, stop_code, too_large,
 };
 
 /// The way in which a stream ends.
@@ -41,13 +41,28 @@ enum End {
     Refused(Frame, StreamCode),
 }
 
-/// A response that is ready to send. The tuple holds:
-///
-/// - The response frame.
-/// - The permit that counts the call towards the limit on incoming calls.
-/// - For a large reply, the permit that counts its bytes towards the limit on reply bytes in
-///   flight.
-type Answered = (Frame, OwnedSemaphorePermit, Option<BudgetShare>);
+/// A response that is ready to send.
+struct ReadyResponse {
+    frame: Frame,
+    /// Counts the call towards the limit on incoming calls.
+    permit: OwnedSemaphorePermit,
+    /// For a large reply, counts its bytes towards the limit on reply bytes in flight.
+    share: Option<BudgetShare>,
+}
+
+/// A large reply whose receipt the caller has not confirmed yet.
+struct UnconfirmedReply {
+    _share: Arc<BudgetShare>,
+    /// The deadline for the confirmation.
+    due: Instant,
+}
+
+/// A frame whose header has arrived, but which has not been handled yet.
+#[derive(Clone, Copy)]
+struct ArrivingFrame {
+    header: FrameHeader,
+    deadline: Instant,
+}
 
 /// Serves the calls of one stream, which begins with the header `first`.
 pub(crate) async fn serve(
@@ -60,8 +75,10 @@ pub(crate) async fn serve(
     let stopped = send.stopped();
     let end = {
         // Inline responses are already queued. Wait for more only if handler tasks are running.
-        let joining = || Join::all_if(!link.calls.running.is_empty());
-        let next = |_| (joining(), CALL_WRITE_FRAMES_MAX);
+        let next = |_| {
+            let join = Join::all_if(!link.calls.running.is_empty());
+            (join, CALL_WRITE_FRAMES_MAX)
+        };
         let is_crowded = || !is_large(&first) && link.has_many_append_streams();
         let writing = send_queue.write(
             link.counters(),
@@ -72,6 +89,7 @@ pub(crate) async fn serve(
             is_crowded,
         );
         tokio::pin!(writing);
+
         let mut calls = ServedCalls::new(&link, &send_queue);
         let end = tokio::select! {
             // Handle all calls that have arrived before writing any responses.
@@ -81,6 +99,7 @@ pub(crate) async fn serve(
             _ = stopped => End::Over,
         };
         drop(calls);
+
         if let End::Refused(frame, _) = &end {
             send_queue.push(Frame::clone(frame), None);
             send_queue.close();
@@ -89,6 +108,7 @@ pub(crate) async fn serve(
         }
         end
     };
+
     match end {
         End::Over => {}
         End::Broken(code) => {
@@ -106,19 +126,18 @@ pub(crate) async fn serve(
 struct ServedCalls<'a> {
     link: &'a Arc<Connection>,
     send_queue: &'a SendQueue,
-    tasks: JoinSet<Answered>,
+    tasks: JoinSet<ReadyResponse>,
     /// Calls whose responses are not ready yet.
     running: HashMap<u64, AbortHandle>,
-    /// The large replies whose receipt the caller has not confirmed yet, by call ID. Each entry
-    /// holds the reply's share of the byte budget and the deadline for the confirmation.
-    untaken: HashMap<u64, (Arc<BudgetShare>, Instant)>,
+    /// The large replies that still count against the reply budget, by call ID.
+    unconfirmed: HashMap<u64, UnconfirmedReply>,
     /// A permit that the read loop has waited for because too many incoming calls were unanswered.
     /// The next incoming call uses this permit.
     permit: Option<OwnedSemaphorePermit>,
     /// The time at which data last arrived.
     arrived: Instant,
-    /// The header and deadline of a partly received frame.
-    begun: Option<(FrameHeader, Instant)>,
+    /// The frame that has been partly received, if any.
+    begun: Option<ArrivingFrame>,
 }
 
 impl<'a> ServedCalls<'a> {
@@ -128,7 +147,7 @@ impl<'a> ServedCalls<'a> {
             send_queue,
             tasks: JoinSet::new(),
             running: HashMap::new(),
-            untaken: HashMap::new(),
+            unconfirmed: HashMap::new(),
             permit: None,
             arrived: Instant::now(),
             begun: None,
@@ -138,9 +157,11 @@ impl<'a> ServedCalls<'a> {
     /// Reads and handles calls until the stream ends or fails.
     async fn run(&mut self, reader: &mut FrameReader) -> End {
         let mut frames = VecDeque::new();
-        let (mut reading, mut unwritten) = (true, 0);
+        let mut reading = true;
+        // The stream offset at which this loop last yielded.
+        let mut yielded_at = 0;
         loop {
-            if let Err(end) = self.take_all(&mut frames) {
+            if let Err(end) = self.handle_all(&mut frames) {
                 return end;
             }
             if frames.is_empty() {
@@ -151,25 +172,29 @@ impl<'a> ServedCalls<'a> {
                     return pending().await;
                 }
             }
-            if reader.taken() - unwritten > 2 * READ_CHUNK_BYTES_MAX as u64 {
+
+            if reader.taken() - yielded_at > 2 * READ_CHUNK_BYTES_MAX as u64 {
                 // Yield so that a peer that sends continuously cannot starve the writer or other
                 // tasks.
-                unwritten = reader.taken();
+                yielded_at = reader.taken();
                 yield_now().await;
             }
+
             // A complete frame is only waiting for a permit, and its deadline is enforced on the
             // handler.
-            let arriving = self.begun.filter(|_| frames.is_empty());
-            let late = arriving.filter(|(header, _)| is_large(header));
-            let untaken = self.untaken.values().map(|(_, due)| *due).min();
-            let permits = &self.link.calls.answers;
+            let large_call = match self.begun {
+                Some(begun) if frames.is_empty() && is_large(&begun.header) => Some(begun),
+                _ => None,
+            };
+            let confirmation_due = self.unconfirmed.values().map(|reply| reply.due).min();
+            let permits = &self.link.calls.response_permits;
             tokio::select! {
                 biased;
                 // A task fails only if it was cancelled.
-                Some(done) = self.tasks.join_next() => if let Ok((frame, permit, share)) = done {
+                Some(done) = self.tasks.join_next() => if let Ok(response) = done {
                     // The call may have been cancelled after its task finished.
-                    if self.running.remove(&frame.header.id).is_some() {
-                        self.send(frame, permit, share);
+                    if self.running.remove(&response.frame.header.id).is_some() {
+                        self.send(response.frame, response.permit, response.share);
                     }
                 },
                 permit = Arc::clone(permits).acquire_owned(), if !frames.is_empty() => {
@@ -179,44 +204,54 @@ impl<'a> ServedCalls<'a> {
                     self.link.counters().received_all(Lane::Call, frames.iter());
                     self.arrived = Instant::now();
                     match read {
-                        Ok(goes_on) => reading = goes_on,
+                        Ok(is_open) => reading = is_open,
                         Err(FrameReadError::Stream(_)) => return End::Over,
                         Err(FrameReadError::Frame(error)) => {
                             // Handle the frames that arrived before the invalid one.
-                            return self.take_all(&mut frames).err().unwrap_or_else(|| unreadable(&error));
+                            return match self.handle_all(&mut frames) {
+                                Ok(()) => unreadable(&error),
+                                Err(end) => end,
+                            };
                         }
                     }
                 }
                 // The caller did not confirm receipt of a large reply in time.
-                () = passed(untaken) => return End::Broken(StreamCode::Cancelled),
+                () = passed(confirmation_due) => return End::Broken(StreamCode::Cancelled),
                 // Protocol rule L5: the deadline also applies to receiving the body of a large
                 // call.
-                () = passed(late.map(|(_, deadline)| deadline)) => if let Some((header, _)) = late {
-                    let refusal = answer_frame(&header, Err(deadline_passed()));
+                () = passed(large_call.map(|call| call.deadline)) => if let Some(call) = large_call {
+                    let refusal = response_frame(&call.header, Err(deadline_passed()));
                     return End::Refused(refusal, StreamCode::Cancelled);
                 }
             }
         }
     }
 
-    /// Returns the header and deadline of the partly received frame, if there is one.
-    fn arriving(&self, reader: &FrameReader) -> Option<(FrameHeader, Instant)> {
+    /// Returns the partly received frame, if there is one.
+    fn arriving(&self, reader: &FrameReader) -> Option<ArrivingFrame> {
         let header = reader.arriving()?;
-        let known = self.begun.filter(|(begun, _)| begun == header);
-        known.or_else(|| Some((*header, deadline(header, self.arrived))))
+        match self.begun {
+            Some(begun) if begun.header == *header => Some(begun),
+            _ => Some(ArrivingFrame {
+                header: *header,
+                deadline: deadline(header, self.arrived),
+            }),
+        }
     }
 
     /// Handles the received frames in order, removing them from `frames`. If the limit on
     /// unanswered incoming calls is reached, the next call and all frames after it are left in the
     /// queue.
-    fn take_all(&mut self, frames: &mut VecDeque<Frame>) -> Result<(), End> {
+    fn handle_all(&mut self, frames: &mut VecDeque<Frame>) -> Result<(), End> {
         while let Some(frame) = frames.front() {
             let id = frame.header.id;
             match (frame.header.kind, frame.header.lane) {
                 (FrameKind::Call, Lane::Call) => {
-                    let permits = Arc::clone(&self.link.calls.answers);
-                    let permit = self.permit.take();
-                    let permit = permit.or_else(|| permits.try_acquire_owned().ok());
+                    let permit = self.permit.take().or_else(|| {
+                        Arc::clone(&self.link.calls.response_permits)
+                            .try_acquire_owned()
+                            .ok()
+                    });
                     let Some(permit) = permit else { return Ok(()) };
                     if let Some(frame) = frames.pop_front() {
                         self.call(frame, permit)?;
@@ -229,7 +264,7 @@ impl<'a> ServedCalls<'a> {
                         task.abort();
                     }
                 }
-                (FrameKind::Taken, Lane::Call) => drop(self.untaken.remove(&id)),
+                (FrameKind::Taken, Lane::Call) => drop(self.unconfirmed.remove(&id)),
                 _ => return Err(End::Broken(StreamCode::Malformed)),
             }
             frames.pop_front();
@@ -239,22 +274,22 @@ impl<'a> ServedCalls<'a> {
 
     fn call(&mut self, frame: Frame, permit: OwnedSemaphorePermit) -> Result<(), End> {
         let header = frame.header;
-        if self.running.contains_key(&header.id) || self.untaken.contains_key(&header.id) {
+        if self.running.contains_key(&header.id) || self.unconfirmed.contains_key(&header.id) {
             return Err(End::Broken(StreamCode::Malformed));
         }
-        let begun = self.begun.take().filter(|(begun, _)| *begun == header);
-        let deadline = match begun {
-            Some((_, deadline)) => deadline,
-            None => deadline(&header, self.arrived),
+
+        let deadline = match self.begun.take() {
+            Some(begun) if begun.header == header => begun.deadline,
+            _ => deadline(&header, self.arrived),
         };
         if deadline <= self.arrived {
-            self.reply(answer_frame(&header, Err(deadline_passed())), permit);
+            self.reply(response_frame(&header, Err(deadline_passed())), permit);
         } else if self.link.calls.running.len() >= CALLS_IN_FLIGHT_MAX {
             self.reply(busy(&header, CALLS_IN_FLIGHT_MAX), permit);
         } else {
-            match answer(self.link, frame, deadline) {
-                Answer::Ready(frame) => self.reply(frame, permit),
-                Answer::Later(answer) => self.spawn(header.id, answer, permit),
+            match dispatch(self.link, frame, deadline) {
+                Response::Ready(frame) => self.reply(frame, permit),
+                Response::Later(response) => self.spawn(header.id, response, permit),
             }
         }
         Ok(())
@@ -263,10 +298,12 @@ impl<'a> ServedCalls<'a> {
     /// Queues a response that is ready. If a large reply has to wait for room in the reply byte
     /// budget, it waits in a separate task so that other calls are not delayed.
     fn reply(&mut self, frame: Frame, permit: OwnedSemaphorePermit) {
-        let frame = fitting_caller(self.link, frame);
+        let frame = limit_to_caller(self.link, frame);
         if !needs_budget(&frame) {
-            return self.send(frame, permit, None);
+            self.send(frame, permit, None);
+            return;
         }
+
         match self.link.reply_budget.take(frame.body.len()).now_or_never() {
             Some(share) => self.send(frame, permit, Some(share)),
             None => self.spawn(frame.header.id, ready(frame), permit),
@@ -281,16 +318,21 @@ impl<'a> ServedCalls<'a> {
         frame: impl Future<Output = Frame> + Send + 'static,
         permit: OwnedSemaphorePermit,
     ) {
-        let (link, running) = (Arc::clone(self.link), self.link.calls.running.token());
+        let link = Arc::clone(self.link);
+        let running = self.link.calls.running.token();
         let task = async move {
             let _running = running;
-            let frame = fitting_caller(&link, frame.await);
+            let frame = limit_to_caller(&link, frame.await);
             let share = if needs_budget(&frame) {
                 Some(link.reply_budget.take(frame.body.len()).await)
             } else {
                 None
             };
-            (frame, permit, share)
+            ReadyResponse {
+                frame,
+                permit,
+                share,
+            }
         };
         self.running.insert(id, self.tasks.spawn(task));
     }
@@ -299,12 +341,19 @@ impl<'a> ServedCalls<'a> {
         // The budget is released once the reply has been both written and confirmed.
         let share = share.map(Arc::new);
         if let Some(share) = &share {
-            let due = Instant::now() + REPLY_TAKEN_LIMIT;
-            let untaken = (Arc::clone(share), due);
-            self.untaken.insert(frame.header.id, untaken);
+            let reply = UnconfirmedReply {
+                _share: Arc::clone(share),
+                due: Instant::now() + REPLY_TAKEN_LIMIT,
+            };
+            self.unconfirmed.insert(frame.header.id, reply);
         }
+
+        let hold = Hold {
+            _call: permit,
+            _bytes: share,
+        };
         // No wakeup is needed, because this task polls the writer next.
-        self.send_queue.put(frame, Some((permit, share)));
+        self.send_queue.put(frame, Some(hold));
     }
 }
 
@@ -328,9 +377,9 @@ fn unreadable(error: &FrameError) -> End {
 
 /// Returns the reply unchanged if it is within the caller's size limit, and otherwise returns a
 /// `TooLarge` refusal. The caller would end the stream if it received an oversized reply.
-fn fitting_caller(link: &Connection, frame: Frame) -> Frame {
+fn limit_to_caller(link: &Connection, frame: Frame) -> Frame {
     let limit = link.handshake.frame_bytes_max;
-    fitting(frame, limit, |size| {
+    limit_response(frame, limit, |size| {
         format!("the reply has {size} bytes, but the caller accepts at most {limit}")
     })
 }

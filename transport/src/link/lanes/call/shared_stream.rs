@@ -18,7 +18,7 @@ use crate::link::connection::Connection;
 use crate::link::io::call_queue::{CallQueue, LINK_ENDED};
 use crate::link::io::send_queue::{Join, Queued, SendQueueFull};
 use crate::link::io::stream::FrameReader;
-use crate::link::lanes::answer::{answer_in, answers_call};
+use crate::link::lanes::answer::{is_call_response, parse_response};
 
 /// Returns the maximum number of frames per write, which is about a quarter of the calls in flight.
 ///
@@ -32,14 +32,17 @@ fn frames_of_write(in_flight: usize) -> usize {
 /// Delivers responses to their callers. Confirms receipt of each large reply, even if its caller is
 /// no longer waiting.
 fn settle(shared: &CallQueue, frames: &mut VecDeque<Frame>) -> Result<(), SendQueueFull> {
-    let large = |frame: &&Frame| frame.body.len() > REPLY_FREE_BYTES_MAX;
-    for frame in frames.iter().filter(large) {
-        let taken = Frame::bare(FrameKind::Taken, Lane::Call, frame.header.id);
-        shared.send_queue.offer(taken)?;
+    for frame in frames.iter() {
+        if frame.body.len() > REPLY_FREE_BYTES_MAX {
+            let taken = Frame::bare(FrameKind::Taken, Lane::Call, frame.header.id);
+            shared.send_queue.offer(taken)?;
+        }
     }
-    let answers = frames.drain(..);
-    let answers = answers.map(|frame| (frame.header.id, answer_in(frame)));
-    shared.pending.settle(answers);
+
+    let responses = frames
+        .drain(..)
+        .map(|frame| (frame.header.id, parse_response(frame)));
+    shared.pending.settle(responses);
     Ok(())
 }
 
@@ -72,30 +75,33 @@ async fn share(link: &Connection, send: &mut SendStream, reader: &mut FrameReade
         send_queue,
         pending,
     } = &link.calls.shared;
-    let mut opened = false;
+    let mut has_sent_call = false;
     // Skip obsolete frames. A stream must start with a call (L5), so drop any leading frames that
     // refer to calls on an earlier stream.
     let depart = |frames: &mut VecDeque<Queued>| {
         pending.depart(frames);
         frames.retain(|queued| {
-            opened |= queued.frame.header.kind == FrameKind::Call;
-            opened
+            if queued.frame.header.kind == FrameKind::Call {
+                has_sent_call = true;
+            }
+            has_sent_call
         });
     };
-    let next = |here| {
+    let next = |queued| {
         let in_flight = link.calls.slots.in_flight();
         // Wait for more frames if other calls are in flight, because their callers may soon call
         // again.
-        (Join::all_if(in_flight > here), frames_of_write(in_flight))
+        (Join::all_if(in_flight > queued), frames_of_write(in_flight))
     };
     let is_crowded = || link.has_many_append_streams();
+
     let writing = send_queue.write(link.counters(), Lane::Call, send, next, depart, is_crowded);
     tokio::select! {
-        reason = read_answers(link, reader) => reason,
+        reason = read_responses(link, reader) => reason,
         written = writing => match written {
             // The peer may have stopped the stream to refuse a call. Its response gives the reason.
             Err(WriteError::Stopped(_)) => {
-                let rest = timeout(HELLO_LIMIT, read_answers(link, reader));
+                let rest = timeout(HELLO_LIMIT, read_responses(link, reader));
                 rest.await.unwrap_or_else(|_| "the peer stopped the stream".to_owned())
             }
             Err(error) => error.to_string(),
@@ -105,12 +111,12 @@ async fn share(link: &Connection, send: &mut SendStream, reader: &mut FrameReade
 }
 
 /// Delivers responses until the stream ends, and returns the reason it ended.
-async fn read_answers(link: &Connection, reader: &mut FrameReader) -> String {
+async fn read_responses(link: &Connection, reader: &mut FrameReader) -> String {
     let mut frames = VecDeque::new();
     loop {
         let read = reader.batch(&mut frames).await;
         link.counters().received_all(Lane::Call, frames.iter());
-        if !frames.iter().all(answers_call) {
+        if !frames.iter().all(is_call_response) {
             return "the peer sent a frame that is not a response".to_owned();
         }
         if settle(&link.calls.shared, &mut frames).is_err() {

@@ -30,9 +30,11 @@ pub(crate) struct CallStream {
 
 impl CallStream {
     pub(crate) const fn new(stream: SendStream, reader: FrameReader) -> Self {
-        let whole = true;
         Self {
-            send: WriteStream { stream, whole },
+            send: WriteStream {
+                stream,
+                finish_on_drop: true,
+            },
             reader,
             next_id: 1,
         }
@@ -41,7 +43,7 @@ impl CallStream {
 
 impl Drop for CallStream {
     fn drop(&mut self) {
-        if !self.send.whole {
+        if !self.send.finish_on_drop {
             self.reader.stop(StreamCode::Cancelled);
         }
     }
@@ -60,7 +62,7 @@ pub(crate) struct Calls {
     /// room in the reply byte budget.
     pub(crate) running: TaskTracker,
     /// Permits for incoming calls, each held until the response has been written.
-    pub(crate) answers: Arc<Semaphore>,
+    pub(crate) response_permits: Arc<Semaphore>,
 }
 
 impl Calls {
@@ -71,7 +73,7 @@ impl Calls {
             idle: Mutex::default(),
             large_budget: Budget::new(LARGE_CALLS_BYTES_MAX),
             running: TaskTracker::new(),
-            answers: Arc::new(Semaphore::new(CALL_ANSWERS_MAX)),
+            response_permits: Arc::new(Semaphore::new(CALL_ANSWERS_MAX)),
         }
     }
 

@@ -23,10 +23,13 @@ impl Chunks {
     /// Returns a buffer with a capacity of at least `bytes`. A reused buffer still has its old
     /// contents.
     pub(crate) fn room(&mut self, bytes: usize) -> BytesMut {
-        match self.0.pop_front().map(Bytes::try_into_mut) {
-            Some(Ok(acknowledged)) if acknowledged.capacity() >= bytes => return acknowledged,
-            Some(Err(in_flight)) => self.0.push_front(in_flight),
-            _ => {}
+        if let Some(oldest) = self.0.pop_front() {
+            // The conversion succeeds only once quinn has dropped its reference to the chunk.
+            match oldest.try_into_mut() {
+                Ok(buffer) if buffer.capacity() >= bytes => return buffer,
+                Ok(_too_small) => {}
+                Err(in_flight) => self.0.push_front(in_flight),
+            }
         }
         BytesMut::with_capacity(bytes)
     }
@@ -67,6 +70,7 @@ impl<R: AsyncRead + Unpin> Stream for ReadChunks<R> {
             this.chunk = this.memory.room(SNAPSHOT_CHUNK_BYTES);
             this.chunk.clear();
         }
+
         while this.chunk.len() < SNAPSHOT_CHUNK_BYTES {
             let missing = SNAPSHOT_CHUNK_BYTES - this.chunk.len();
             let mut room = (&mut this.chunk).limit(missing);
@@ -85,6 +89,7 @@ impl<R: AsyncRead + Unpin> Stream for ReadChunks<R> {
                 }
             }
         }
+
         let chunk = std::mem::take(&mut this.chunk).freeze();
         this.memory.sent(&chunk);
         Poll::Ready(Some(Ok(chunk)))

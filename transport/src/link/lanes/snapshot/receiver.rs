@@ -24,7 +24,7 @@ use crate::link::connection::Connection;
 use crate::link::io::deadline::deadline;
 use crate::link::io::stream::FrameReader;
 use crate::link::lanes::answer::{
-    answer_frame, context, deadline_passed, panicked, refuse_unreadable, unknown_group,
+    context, deadline_passed, panicked, refuse_unreadable, response_frame, unknown_group,
     unregistered_during,
 };
 use crate::link::stats::Counters;
@@ -39,7 +39,7 @@ pub(crate) async fn serve(
     mut send: SendStream,
 ) {
     let deadline = deadline(&header, Instant::now());
-    let answer = match timeout_at(deadline, reader.next()).await {
+    let result = match timeout_at(deadline, reader.next()).await {
         Ok(Ok(Some(first))) => {
             link.counters().received_frame(&first);
             let context = context(&link, &header, deadline);
@@ -52,10 +52,10 @@ pub(crate) async fn serve(
             Some(Err(deadline_passed()))
         }
     };
-    let Some(answer) = answer else { return };
-    let answer = [answer_frame(&header, answer)];
-    let written = link.write(&mut send, Lane::Snapshot, &answer);
-    if written.await.is_ok() {
+    let Some(result) = result else { return };
+
+    let frames = [response_frame(&header, result)];
+    if link.write(&mut send, Lane::Snapshot, &frames).await.is_ok() {
         drop(send.finish());
     }
 }
@@ -63,7 +63,8 @@ pub(crate) async fn serve(
 /// Splits the body of a transfer's first frame into the transfer's length and the request body.
 /// Returns `None` if the body is too short to hold the length.
 pub(crate) fn split_head(mut body: Bytes) -> Option<(u64, Bytes)> {
-    (body.len() >= 8).then(|| (body.get_u64(), body))
+    let length = body.try_get_u64().ok()?;
+    Some((length, body))
 }
 
 /// Passes a snapshot transfer to its service and returns the service's response. While the service
@@ -84,27 +85,30 @@ async fn receive(
     let Some((service, unregistered)) = link.peer.local.service_for_stream(header.group) else {
         return Some(Err(unknown_group(header.group)));
     };
+
     link.counters().served(Lane::Snapshot);
     let progress = Arc::new(Progress::default());
     let reader = BodyReader::new(length, reader, &progress, &link.peer.state.counters);
     let body = SnapshotStreamBody::new(length, reader);
-    let handled = AssertUnwindSafe(async { service.snapshot_stream(context, head, body).await });
-    let mut handled = pin!(handled.catch_unwind());
+    let handler = AssertUnwindSafe(async { service.snapshot_stream(context, head, body).await });
+    let mut handler = pin!(handler.catch_unwind());
     let mut stopped = pin!(send.stopped());
     loop {
         tokio::select! {
             biased;
             () = unregistered.cancelled() => return Some(Err(unregistered_during(header.group))),
-            answer = &mut handled => {
-                return Some(answer.unwrap_or_else(|_| Err(panicked(link, &header))));
+            result = &mut handler => {
+                return Some(result.unwrap_or_else(|_| Err(panicked(link, &header))));
             }
             _ = &mut stopped => return None,
             () = progress.due.notified() => {}
             () = sleep(REPORT_INTERVAL) => {}
         }
+
         let stored = progress.stored.load(Ordering::Acquire);
         // After the last byte, the service is installing the snapshot, which counts as progress.
-        if progress.reported.swap(stored, Ordering::AcqRel) == stored && stored < length {
+        let reported = progress.reported.swap(stored, Ordering::AcqRel);
+        if reported == stored && stored < length {
             continue;
         }
         let report = [Frame::bare(FrameKind::Progress, Lane::Snapshot, stored)];
@@ -150,17 +154,21 @@ impl AsyncRead for BodyReader {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (room, before) = (buffer.remaining(), buffer.filled().len());
+        let room = buffer.remaining();
+        let filled_before = buffer.filled().len();
         ready!(Pin::new(&mut self.bytes).poll_read(cx, buffer)).map_err(io::Error::other)?;
-        let (taken, left) = (buffer.filled().len() - before, self.bytes.limit());
+
+        let taken = buffer.filled().len() - filled_before;
+        let left = self.bytes.limit();
         if taken == 0 && room > 0 && left > 0 {
             let text = format!("the sender ended with {left} bytes missing");
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, text)));
         }
+
         // Report progress once the service has consumed enough bytes.
         self.counters.received(Lane::Snapshot, 0, taken);
-        let stored = &self.progress.stored;
-        let stored = stored.fetch_add(taken as u64, Ordering::AcqRel) + taken as u64;
+        let taken = taken as u64;
+        let stored = self.progress.stored.fetch_add(taken, Ordering::AcqRel) + taken;
         let reported = self.progress.reported.load(Ordering::Acquire);
         if stored - reported >= SNAPSHOT_PROGRESS_BYTES || left == 0 {
             self.progress.due.notify_one();

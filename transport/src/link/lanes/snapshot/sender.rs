@@ -21,7 +21,7 @@ use crate::link::failure::Failure;
 use crate::link::io::budget::{Budget, BudgetShare};
 use crate::link::io::deadline::passed;
 use crate::link::io::stream::{FrameReader, WriteStream};
-use crate::link::lanes::answer::answer_in;
+use crate::link::lanes::answer::parse_response;
 use crate::link::request::Request;
 
 /// The source of a transfer's bytes.
@@ -49,9 +49,15 @@ struct FlowState {
     /// The time at which the receiver reported that it had stored the last byte. From then on, the
     /// receiver is installing the snapshot.
     installs_since: Option<Instant>,
-    /// One entry for each chunk that the receiver has not stored yet. An entry holds the chunk's
-    /// end offset and the chunk's share of the byte budget.
-    shares: Vec<(u64, BudgetShare)>,
+    /// The chunks that the receiver has not stored yet.
+    unstored: Vec<UnstoredChunk>,
+}
+
+#[derive(Debug)]
+struct UnstoredChunk {
+    /// The offset at which the chunk ends.
+    end: u64,
+    _share: BudgetShare,
 }
 
 impl Flow {
@@ -63,13 +69,12 @@ impl Flow {
             stored: 0,
             since,
             installs_since: since,
-            shares: Vec::new(),
+            unstored: Vec::new(),
         };
-        let state = watch::Sender::new(state);
         Self {
             length,
             budget,
-            state,
+            state: watch::Sender::new(state),
         }
     }
 
@@ -78,10 +83,16 @@ impl Flow {
     fn sent(&self, bytes: usize, share: BudgetShare) {
         self.state.send_if_modified(|state| {
             state.sent += bytes as u64;
-            state.shares.push((state.sent, share));
-            let waited = state.since.is_some();
-            state.since.get_or_insert_with(Instant::now);
-            !waited
+            state.unstored.push(UnstoredChunk {
+                end: state.sent,
+                _share: share,
+            });
+
+            let starts_timer = state.since.is_none();
+            if starts_timer {
+                state.since = Some(Instant::now());
+            }
+            starts_timer
         });
     }
 
@@ -92,23 +103,24 @@ impl Flow {
     /// counts as progress, because the receiver repeats the final offset while it installs the
     /// snapshot (L8).
     fn stored(&self, offset: u64) {
-        let moved = self.state.send_if_modified(|state| {
+        let advanced = self.state.send_if_modified(|state| {
             let offset = offset.min(state.sent);
-            let installs = state.stored == self.length;
-            if offset <= state.stored && !installs {
+            let was_installing = state.stored == self.length;
+            if offset <= state.stored && !was_installing {
                 return false;
             }
+
             state.stored = state.stored.max(offset);
-            state.shares.retain(|(end, _)| *end > offset);
-            let waits = state.stored < state.sent || state.stored == self.length;
-            state.since = waits.then(Instant::now);
-            if !installs && state.stored == self.length {
+            state.unstored.retain(|chunk| chunk.end > offset);
+            let receiver_has_work = state.stored < state.sent || state.stored == self.length;
+            state.since = receiver_has_work.then(Instant::now);
+            if !was_installing && state.stored == self.length {
                 state.installs_since = state.since;
             }
             true
         });
-        if moved {
-            self.budget.note_movement();
+        if advanced {
+            self.budget.record_progress();
         }
     }
 }
@@ -126,39 +138,50 @@ pub(crate) async fn snapshot_stream(
     // block transfers on other links. The wait has no timeout, because the transfers that hold the
     // slots have their own.
     let slots = async {
-        (
-            Arc::clone(&link.snapshot_streams).acquire_owned().await,
-            Arc::clone(&link.peer.local.snapshot_slots)
-                .acquire_owned()
-                .await,
-        )
+        let of_link = Arc::clone(&link.snapshot_streams).acquire_owned().await;
+        let of_node = Arc::clone(&link.peer.local.snapshot_slots)
+            .acquire_owned()
+            .await;
+        (of_link, of_node)
     };
-    let late = |_| Failure::Timeout;
     let permits = tokio::select! {
         biased;
         slots = slots => slots,
         error = link.quic.closed() => return Err(link.cut(&error)),
     };
-    let opened = timeout(stall_limit, link.quic.open_bi()).await;
-    let (stream, recv) = opened.map_err(late)?.map_err(|error| link.cut(&error))?;
-    let whole = false;
-    let mut send = WriteStream { stream, whole };
+
+    let (stream, recv) = timeout(stall_limit, link.quic.open_bi())
+        .await
+        .map_err(|_| Failure::Timeout)?
+        .map_err(|error| link.cut(&error))?;
+    let mut send = WriteStream {
+        stream,
+        finish_on_drop: false,
+    };
     let mut reader = link.reader(recv);
-    let head = [head_frame(request, length, stall_limit)];
-    let (size, limit) = (head[0].body.len(), link.handshake.frame_bytes_max);
+
+    let head = head_frame(request, length, stall_limit);
+    let size = head.body.len();
+    let limit = link.handshake.frame_bytes_max;
     if size > limit {
         return Err(Failure::TooLarge { size, limit });
     }
-    let written = link.write(&mut send.stream, Lane::Snapshot, &head);
-    let written = timeout(stall_limit, written).await.map_err(late)?;
-    written.map_err(|error| link.cut(&error))?;
+    timeout(
+        stall_limit,
+        link.write(&mut send.stream, Lane::Snapshot, &[head]),
+    )
+    .await
+    .map_err(|_| Failure::Timeout)?
+    .map_err(|error| link.cut(&error))?;
+
     let flow = Flow::new(length, link.snapshot_budget.clone());
     let writer = write_all(link, &flow, &mut send.stream, source, stall_limit);
-    let answer = read_answer(link, &flow, &mut reader);
+    let response = read_response(link, &flow, &mut reader);
     let watch = watch_progress(&flow, stall_limit, permits);
-    let body = drive(writer, answer, watch).await?;
+    let body = drive(writer, response, watch).await?;
+
     // The response has arrived, so the receiver either has all bytes or wants no more.
-    send.whole = true;
+    send.finish_on_drop = true;
     Ok(body)
 }
 
@@ -180,16 +203,16 @@ fn head_frame(request: Request, length: u64, limit: Duration) -> Frame {
 /// sending, so a needless poll could block the thread on that lock.
 async fn drive(
     writer: impl Future<Output = Result<(), Failure>> + Send,
-    answer: impl Future<Output = Result<Bytes, Failure>> + Send,
+    response: impl Future<Output = Result<Bytes, Failure>> + Send,
     watch: impl Future<Output = Failure> + Send,
 ) -> Result<Bytes, Failure> {
     let mut parts = FuturesUnordered::new();
-    parts.push(answer.map_ok(Some).boxed());
+    parts.push(response.map_ok(Some).boxed());
     parts.push(watch.map(Err).boxed());
     parts.push(writer.map_ok(|()| None).boxed());
     loop {
         match parts.next().await {
-            Some(Ok(Some(answer))) => return Ok(answer),
+            Some(Ok(Some(response))) => return Ok(response),
             // All bytes are written, but the response has not arrived yet.
             Some(Ok(None)) => {}
             Some(Err(failure)) => return Err(failure),
@@ -207,24 +230,30 @@ async fn write_all(
     stall_limit: Duration,
 ) -> Result<(), Failure> {
     let rate = &link.peer.local.snapshot_rate;
-    let (mut left, mut given) = (flow.length, Bytes::new());
+    let mut left = flow.length;
+    let mut unsent = Bytes::new();
     while left > 0 {
-        if given.is_empty() {
-            given = next_chunk(source, stall_limit).await?;
+        if unsent.is_empty() {
+            unsent = next_chunk(source, stall_limit).await?;
             // Do not send anything beyond the announced length.
-            given.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+            unsent.truncate(usize::try_from(left).unwrap_or(usize::MAX));
             continue;
         }
-        let chunk = given.split_to(given.len().min(rate.piece()));
+
+        let chunk = unsent.split_to(unsent.len().min(rate.piece()));
         let size = chunk.len();
         left -= size as u64;
         link.fit_budget(&flow.budget, &link.snapshot_growth, size);
         // Keep waiting for the budget as long as any transfer makes progress. Waiting for this
         // node's own rate limit never times out.
-        let share = flow.budget.take_while_moving(size, stall_limit).await;
-        let share = share.ok_or(Failure::Timeout)?;
+        let share = flow
+            .budget
+            .take_while_progressing(size, stall_limit)
+            .await
+            .ok_or(Failure::Timeout)?;
         rate.turn(size).await;
         flow.sent(size, share);
+
         match send.write_chunk(chunk).await {
             Ok(()) => link.counters().sent(Lane::Snapshot, 0, size),
             // The receiver wants no more bytes. Its response, read concurrently, gives the reason.
@@ -232,6 +261,7 @@ async fn write_all(
             Err(error) => return Err(link.cut(&error)),
         }
     }
+
     // Finishing fails harmlessly if the receiver has stopped the stream.
     drop(send.finish());
     Ok(())
@@ -249,7 +279,7 @@ async fn next_chunk(source: Source<'_>, stall_limit: Duration) -> Result<Bytes, 
     }
 }
 
-async fn read_answer(
+async fn read_response(
     link: &Connection,
     flow: &Flow,
     reader: &mut FrameReader,
@@ -264,7 +294,7 @@ async fn read_answer(
         match frame.header.kind {
             FrameKind::Progress => flow.stored(frame.header.id),
             FrameKind::Reply | FrameKind::Refusal => {
-                return answer_in(frame).map_err(Failure::Refused);
+                return parse_response(frame).map_err(Failure::Refused);
             }
             _ => return Err(link.cut(&"the peer sent an unexpected frame during a transfer")),
         }
@@ -280,12 +310,14 @@ async fn read_answer(
 /// are not released sooner, because they also limit how many snapshots a peer has received but not
 /// installed.
 async fn watch_progress(flow: &Flow, stall_limit: Duration, permits: impl Send) -> Failure {
-    let (mut permits, mut changes) = (Some(permits), flow.state.subscribe());
+    let mut permits = Some(permits);
+    let mut changes = flow.state.subscribe();
     loop {
-        let (since, installs_since) = {
-            let state = changes.borrow_and_update();
-            (state.since, state.installs_since)
-        };
+        let FlowState {
+            since,
+            installs_since,
+            ..
+        } = *changes.borrow_and_update();
         // After the last byte, every progress report from the peer triggers this check.
         if installs_since.is_some_and(|since| since.elapsed() >= stall_limit / 2) {
             drop(permits.take());

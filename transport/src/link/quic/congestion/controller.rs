@@ -70,7 +70,8 @@ impl Adaptive {
 
     fn update(&mut self, change: impl FnOnce(&mut Window)) {
         change(&mut self.window);
-        (self.bytes, self.is_paced) = (self.window.bytes(), self.window.is_paced());
+        self.bytes = self.window.bytes();
+        self.is_paced = self.window.is_paced();
     }
 
     /// Returns whether one packet may be sent although `window` is full.
@@ -83,6 +84,7 @@ impl Adaptive {
         let limit = window.max(self.in_flight_at_ack);
         let now = tokio::time::Instant::now().into_std();
         let silence = now.saturating_duration_since(self.last_sent);
+
         self.in_flight < limit.saturating_add(EXTRA_PACKETS_MAX * packet)
             && silence >= SILENCE_MIN
             && bytes_in(silence, self.window.rate()) >= SILENCE_PACKETS * packet
@@ -101,7 +103,9 @@ impl Controller for Adaptive {
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _: Option<u64>) {
-        (self.in_flight, self.in_flight_at_ack) = (in_flight, in_flight);
+        self.in_flight = in_flight;
+        self.in_flight_at_ack = in_flight;
+
         if let Some((sent, bytes)) = self.acknowledged.take() {
             let ack = Ack {
                 // quinn reads the clock once for a batch of datagrams. If its thread is preempted,
@@ -118,10 +122,11 @@ impl Controller for Adaptive {
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
         self.in_flight = self.in_flight.saturating_sub(lost);
-        self.update(|window| match persistent {
-            true => window.collapse(now),
-            false => window.lost(now, sent, lost),
-        });
+        if persistent {
+            self.update(|window| window.collapse(now));
+        } else {
+            self.update(|window| window.lost(now, sent, lost));
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
@@ -139,6 +144,7 @@ impl Controller for Adaptive {
         let after_a_packet = self
             .in_flight
             .saturating_add(self.window.packet_bytes() + 1);
+
         if after_a_packet > window && self.is_paced && self.may_exceed(window) {
             after_a_packet
         } else if after_a_send >= window {

@@ -56,6 +56,7 @@ impl Cubic {
         let until_plateau = ((self.plateau - self.reduced) / packet / C).cbrt();
         let elapsed = now.saturating_duration_since(self.reduced_at).as_secs_f64();
         let cubic = self.plateau + C * (elapsed - until_plateau).powi(3) * packet;
+
         let wanted = if slow_start { f64::MAX } else { cubic };
         let wanted = wanted.max(self.window + ALPHA * packet);
         self.window = wanted.min(self.window * GROWTH_MAX);
@@ -67,9 +68,11 @@ impl Cubic {
         if sent <= self.reduced_at {
             return false;
         }
+
         self.plateau = self.window;
         self.window = (self.window * BETA).max(window_min as f64).min(self.window);
-        (self.reduced, self.reduced_at) = (self.window, now);
+        self.reduced = self.window;
+        self.reduced_at = now;
         true
     }
 }

@@ -45,6 +45,7 @@ impl DeliveryRate {
         while self.marks.get(1).is_some_and(|mark| age(mark) >= interval) {
             self.marks.pop_front();
         }
+
         let spacing = interval / MARKS_PER_ROUND_TRIP;
         let is_due = self.marks.back().is_none_or(|mark| age(mark) >= spacing);
         if is_due && self.marks.len() < MARKS_MAX {
@@ -54,12 +55,16 @@ impl DeliveryRate {
                 delivered: self.delivered,
             });
         }
-        let start = self.marks.front().filter(|mark| age(mark) >= interval);
-        start.map_or(0, |start| {
-            // Acknowledgements that were delayed can arrive faster than the data was sent.
-            let elapsed = age(start).max(sent.saturating_duration_since(start.sent));
-            per_second(self.delivered - start.delivered, elapsed)
-        })
+
+        let Some(start) = self.marks.front() else {
+            return 0;
+        };
+        if age(start) < interval {
+            return 0;
+        }
+        // Acknowledgements that were delayed can arrive faster than the data was sent.
+        let elapsed = age(start).max(sent.saturating_duration_since(start.sent));
+        per_second(self.delivered - start.delivered, elapsed)
     }
 }
 

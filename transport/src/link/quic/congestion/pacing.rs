@@ -55,16 +55,17 @@ impl PacingGain {
                     // Make up for most of the shortfall, and begin with a small step. The pace can
                     // rise by more than the gain does, and would then overrun the path.
                     let needed = (window / 10 * 9).saturating_mul(self.gain) / used.max(1);
-                    let most = if self.gain < UNIT {
+                    let step_limit = if self.gain < UNIT {
                         UNIT
                     } else {
                         2 * self.gain
                     };
-                    self.gain = needed.clamp(self.gain, most.min(GAIN_MAX));
+                    self.gain = needed.clamp(self.gain, step_limit.min(GAIN_MAX));
                 }
             }
             Limit::DataOrPath => {
-                (self.gain, self.starved_rounds) = (GAIN_MIN.max(self.gain / 2), 0);
+                self.gain = GAIN_MIN.max(self.gain / 2);
+                self.starved_rounds = 0;
             }
             Limit::Other => {}
         }

@@ -67,7 +67,9 @@ impl Round {
         self.min_rtt = self.min_rtt.min(rtt);
         self.rtt_sum = self.rtt_sum.saturating_add(rtt);
         self.acks = self.acks.saturating_add(1);
-        self.limited_acks = self.limited_acks.saturating_add(limited.into());
+        if limited {
+            self.limited_acks = self.limited_acks.saturating_add(1);
+        }
     }
 
     /// Returns whether the window held the sender back at any time.
@@ -136,8 +138,9 @@ impl Path {
         if !self.is_paced() {
             return QUEUE_UNPACED;
         }
-        let burst = u64::from(UNACKNOWLEDGED_PACKETS_MAX + 1) * self.packet_bytes;
-        let burst = Duration::from_micros(burst * 1_000_000 / self.rate().max(1));
+
+        let burst_bytes = u64::from(UNACKNOWLEDGED_PACKETS_MAX + 1) * self.packet_bytes;
+        let burst = Duration::from_micros(burst_bytes * 1_000_000 / self.rate().max(1));
         (QUEUE_PACED + burst.min(BURST_MAX)).max(self.base_rtt() / QUEUE_DIVISOR)
     }
 

@@ -51,7 +51,7 @@ impl SlowStart {
     }
 
     pub(super) fn window(&self) -> u64 {
-        let cautious = self.suspicion.and_then(|it| it.window);
+        let cautious = self.suspicion.and_then(|suspicion| suspicion.window);
         cautious.unwrap_or(self.window)
     }
 
@@ -60,12 +60,17 @@ impl SlowStart {
         let allowed = path.queue_target().max(path.base_rtt() / 8);
         let queued = path.queue_in(ack.rtt()) > allowed + path.jitter();
         let is_late = queued && ack.in_flight >= initial_window / 2;
-        self.late = is_late.then(|| Late {
-            since: self.late.map_or(ack.now, |late| late.since),
-            acks: self.late.map_or(1, |late| late.acks.saturating_add(1)),
+        if !is_late {
+            self.late = None;
+            return false;
+        }
+
+        let late = self.late.get_or_insert(Late {
+            since: ack.now,
+            acks: 0,
         });
-        let lasts = |late: Late| late.acks >= LATE_ACKS_MIN && ack.now >= late.since + allowed;
-        self.late.is_some_and(lasts)
+        late.acks = late.acks.saturating_add(1);
+        late.acks >= LATE_ACKS_MIN && ack.now >= late.since + allowed
     }
 
     /// Grows the window by the acknowledged bytes, if the sender needs more room.
@@ -78,24 +83,31 @@ impl SlowStart {
         let is_needed = self.window < path.capacity().saturating_mul(2);
         let in_flight = ack.in_flight.saturating_add(ack.bytes);
         let is_used = ack.limited && in_flight >= self.window / 2;
-        let growth = match is_used && is_needed {
-            false => 0,
-            true if self.window < DOUBLING_WINDOW_MAX => ack.bytes,
-            true => ack.bytes / 4,
+        let growth = if !is_used || !is_needed {
+            0
+        } else if self.window < DOUBLING_WINDOW_MAX {
+            ack.bytes
+        } else {
+            ack.bytes / 4
         };
+
         let has_queue = path.is_paced() && path.queue_in(ack.rtt()) > path.queue_target() / 2;
-        self.suspicion = (has_queue && is_used).then(|| {
-            let Suspicion { since, window } = self.suspicion.unwrap_or(Suspicion {
-                since: ack.now,
-                window: Some(in_flight),
-            });
-            let is_recent = ack.now.saturating_duration_since(since) < path.base_rtt();
-            let window = window.filter(|_| is_recent);
-            let window = window.map(|window| window.saturating_add(growth / CAUTION));
-            Suspicion { since, window }
-        });
-        if self.suspicion.is_none_or(|it| it.window.is_none()) {
+        if !has_queue || !is_used {
+            self.suspicion = None;
             self.window = self.window.saturating_add(growth);
+            return;
+        }
+
+        let suspicion = self.suspicion.get_or_insert(Suspicion {
+            since: ack.now,
+            window: Some(in_flight),
+        });
+        if ack.now.saturating_duration_since(suspicion.since) >= path.base_rtt() {
+            suspicion.window = None;
+        }
+        match &mut suspicion.window {
+            Some(cautious) => *cautious = cautious.saturating_add(growth / CAUTION),
+            None => self.window = self.window.saturating_add(growth),
         }
     }
 }

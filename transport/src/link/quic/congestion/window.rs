@@ -192,9 +192,10 @@ impl Window {
     /// Returns the window from which quinn should derive its pacing rate, given the real `window`.
     pub(super) fn for_pacing(&self, window: u64) -> u64 {
         let paced = self.pacing.apply(window);
-        match self.is_in_slow_start() {
-            true => paced.max(window),
-            false => paced,
+        if self.is_in_slow_start() {
+            paced.max(window)
+        } else {
+            paced
         }
     }
 
@@ -214,11 +215,14 @@ impl Window {
         self.round.record(rtt, ack.bytes, ack.limited);
         let in_flight = ack.in_flight.saturating_add(ack.bytes);
         self.round.peak_in_flight = self.round.peak_in_flight.max(in_flight);
+
         self.slow_start(ack, rtt);
+
         let elapsed = ack.now.saturating_duration_since(self.round.start);
         if ack.sent >= self.round.start && elapsed >= INTERVAL_MIN {
             self.end_round(ack.now, per_second(self.round.delivered, elapsed));
-            (self.round, self.round_window) = (Round::new(ack.now), self.bytes());
+            self.round = Round::new(ack.now);
+            self.round_window = self.bytes();
         }
     }
 
@@ -228,8 +232,12 @@ impl Window {
         if self.reduced_at.is_some_and(|reduced_at| sent <= reduced_at) {
             return;
         }
+
         self.round.lost = self.round.lost.saturating_add(bytes);
-        self.round.marked |= bytes == 0;
+        if bytes == 0 {
+            self.round.marked = true;
+        }
+
         let minimum = self.minimum();
         if let Phase::Competing(cubic) = &mut self.phase
             && cubic.reduce(now, sent, minimum)
@@ -242,7 +250,8 @@ impl Window {
     /// congestion.
     pub(super) fn collapse(&mut self, now: Instant) {
         self.path.reset_rate(0);
-        (self.round, self.drain) = (Round::new(now), Drain::Idle(now));
+        self.round = Round::new(now);
+        self.drain = Drain::Idle(now);
         self.phase = Phase::SlowStart(SlowStart::new(self.minimum()));
     }
 
@@ -250,10 +259,12 @@ impl Window {
     /// path, every loss counts, because switches have queues that are too short to measure.
     fn is_overloaded(&self) -> bool {
         let round = &self.round;
-        let free =
-            round.delivered / DELIVERED_PER_LOST + LOST_PACKETS_FREE * self.path.packet_bytes;
-        let free = if self.is_paced() { free } else { 0 };
-        round.was_limited() && (round.marked || round.lost > free)
+        let tolerated = if self.is_paced() {
+            round.delivered / DELIVERED_PER_LOST + LOST_PACKETS_FREE * self.path.packet_bytes
+        } else {
+            0
+        };
+        round.was_limited() && (round.marked || round.lost > tolerated)
     }
 
     /// Grows the window until the round trip rises or the path is overloaded.
@@ -264,7 +275,8 @@ impl Window {
         if start.finds_queue(&self.path, ack, self.initial) || self.is_overloaded() {
             // The samples of the bandwidth lag behind a window that doubles.
             self.path.record_rate(per_second(ack.in_flight / 3, rtt));
-            (self.phase, self.reduced_at) = (Phase::TRACKING, Some(ack.now));
+            self.phase = Phase::TRACKING;
+            self.reduced_at = Some(ack.now);
             self.drain = Drain::Idle(ack.now);
         } else {
             start.grow(&self.path, ack);
@@ -280,6 +292,7 @@ impl Window {
             }
             self.pacing.end_round(self.limit(rate));
         }
+
         match self.drain {
             _ if self.is_in_slow_start() => {}
             Drain::Sending { before, .. } => self.drain = Drain::Measuring { before },
@@ -292,7 +305,9 @@ impl Window {
                 }
             }
         }
-        (self.previous_estimate, self.previous_rate) = (self.path.rate(), rate);
+
+        self.previous_estimate = self.path.rate();
+        self.previous_rate = rate;
     }
 
     /// Returns whether `rate` is clearly above that of the previous round. After a pause, the path
@@ -310,11 +325,13 @@ impl Window {
     fn limit(&self, rate: u64) -> Limit {
         let left_unused = self.left_unused();
         let has_queue = self.path.queue_in(self.round.min_rtt) > self.path.queue_target() / 2;
-        if !self.round.was_full() || has_queue && !left_unused {
+        if !self.round.was_full() || (has_queue && !left_unused) {
             Limit::DataOrPath
         } else if left_unused && !self.is_speeding_up(rate) {
-            let (used, window) = (self.round.peak_in_flight, self.round_window);
-            Limit::Pacing { used, window }
+            Limit::Pacing {
+                used: self.round.peak_in_flight,
+                window: self.round_window,
+            }
         } else {
             Limit::Other
         }
@@ -326,7 +343,9 @@ impl Window {
 
     fn adjust(&mut self, now: Instant, rate: u64) {
         let full = self.round.was_full();
-        let (long_queue, overloaded) = (self.has_long_queue(), self.is_overloaded());
+        let long_queue = self.has_long_queue();
+        let overloaded = self.is_overloaded();
+
         match &mut self.phase {
             Phase::SlowStart(_) => {}
             Phase::Competing(cubic) if long_queue => {
@@ -349,13 +368,15 @@ impl Window {
                 // A sender that was idle for part of the round delivered less than the path can.
                 let rate = rate.max(self.path.rate() / 4 * 3);
                 self.path.reset_rate(rate / 8 * 7);
-                (self.phase, self.reduced_at) = (Phase::TRACKING, Some(now));
+                self.phase = Phase::TRACKING;
+                self.reduced_at = Some(now);
             }
             Phase::Tracking {
                 probe,
                 queued_rounds,
             } if full && long_queue => {
-                (*probe, *queued_rounds) = (0, *queued_rounds + 1);
+                *probe = 0;
+                *queued_rounds += 1;
                 if *queued_rounds >= QUEUED_ROUNDS_MAX {
                     self.start_competing(now);
                 }
@@ -372,24 +393,29 @@ impl Window {
         let full = self.round.was_full();
         let has_room = self.path.queue_in(self.round.min_rtt) < self.path.queue_target() / 2;
         // The effect of an increase shows only in the round after the next.
-        let has_grown = probe > std::mem::replace(&mut self.previous_probe, probe);
+        let has_grown = probe > self.previous_probe;
+        self.previous_probe = probe;
+
         let probe = if full && has_room {
             // Other senders make the round trip vary, which can be mistaken for jitter.
             if self.round.min_rtt <= self.path.base_rtt() + self.path.queue_target() {
                 self.head_start = 0;
             }
+
             let gained = self.path.rate().saturating_sub(self.previous_estimate);
             let pays_off = gained > self.previous_estimate / PROBE_DIVISOR * probe.max(1) / 4;
             // Bursts leave gaps, so the minimum can hide a queue that the mean already shows.
             let mean_queue = self.path.queue_in(self.round.mean_rtt());
-            let waits = has_grown
-                || probe > 0 && mean_queue > self.path.queue_target()
+            let should_wait = has_grown
+                || (probe > 0 && mean_queue > self.path.queue_target())
                 || self.is_speeding_up(rate)
                 || self.left_unused();
-            match (pays_off, waits) {
-                (true, _) => (probe * 2).max(1),
-                (false, true) => probe,
-                (false, false) => probe + 1,
+            if pays_off {
+                (probe * 2).max(1)
+            } else if should_wait {
+                probe
+            } else {
+                probe + 1
             }
         } else {
             if full && self.round.lost > 0 {
@@ -420,7 +446,8 @@ impl Window {
 
     fn stop_competing(&mut self, now: Instant) {
         if let Phase::Competing(cubic) = self.phase {
-            (self.phase, self.last_competition) = (Phase::TRACKING, Some((now, cubic)));
+            self.phase = Phase::TRACKING;
+            self.last_competition = Some((now, cubic));
         }
     }
 
@@ -428,13 +455,16 @@ impl Window {
     /// little data that its queue drains by itself.
     fn start_drain(&mut self, rate: u64) {
         let competes = matches!(self.phase, Phase::Competing(_));
-        if !(self.round.was_full() || competes && self.round.delivered >= self.initial) {
+        let is_busy = self.round.was_full() || (competes && self.round.delivered >= self.initial);
+        if !is_busy {
             return;
         }
+
         // Without a long queue, the estimate is close to the truth and a small step is enough.
-        let drained_rate = match self.has_long_queue() {
-            true => rate / 8 * 7,
-            false => self.path.rate() / 32 * 31,
+        let drained_rate = if self.has_long_queue() {
+            rate / 8 * 7
+        } else {
+            self.path.rate() / 32 * 31
         };
         let window = bytes_in(self.path.base_rtt(), drained_rate).min(self.bytes());
         let before = self.round.min_rtt;

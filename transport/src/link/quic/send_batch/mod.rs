@@ -56,21 +56,25 @@ impl Batch {
     /// help. That is the case if `transmit` does not consist entirely of full-size segments, or if
     /// it would fill more than half of the batch.
     fn begin(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> Option<Self> {
-        let (segment_size, bytes) = (transmit.segment_size?, transmit.contents.len());
-        let bytes_max = segment_size.saturating_mul(socket.inner.max_transmit_segments());
-        let bytes_max = bytes_max.min(UDP_PAYLOAD_BYTES_MAX);
-        (bytes.is_multiple_of(segment_size) && 2 * bytes <= bytes_max).then(|| {
-            let mut contents = Vec::with_capacity(bytes_max);
-            contents.extend_from_slice(transmit.contents);
-            Self {
-                socket: Arc::clone(socket),
-                destination: transmit.destination,
-                ecn: transmit.ecn,
-                src_ip: transmit.src_ip,
-                segment_size,
-                bytes_max,
-                contents,
-            }
+        let segment_size = transmit.segment_size?;
+        let bytes = transmit.contents.len();
+        let bytes_max = segment_size
+            .saturating_mul(socket.inner.max_transmit_segments())
+            .min(UDP_PAYLOAD_BYTES_MAX);
+        if !bytes.is_multiple_of(segment_size) || 2 * bytes > bytes_max {
+            return None;
+        }
+
+        let mut contents = Vec::with_capacity(bytes_max);
+        contents.extend_from_slice(transmit.contents);
+        Some(Self {
+            socket: Arc::clone(socket),
+            destination: transmit.destination,
+            ecn: transmit.ecn,
+            src_ip: transmit.src_ip,
+            segment_size,
+            bytes_max,
+            contents,
         })
     }
 
@@ -86,18 +90,19 @@ impl Batch {
     /// datagrams at that size.
     fn join(&mut self, transmit: &Transmit<'_>) -> bool {
         let bytes = transmit.contents.len();
-        let way = (transmit.destination, transmit.ecn, transmit.src_ip);
-        let is_cut_alike = match transmit.segment_size {
+        let is_same_path = transmit.destination == self.destination
+            && transmit.ecn == self.ecn
+            && transmit.src_ip == self.src_ip;
+        let size_matches = match transmit.segment_size {
             Some(size) => size == self.segment_size,
             None => bytes <= self.segment_size,
         };
-        let joins = way == (self.destination, self.ecn, self.src_ip)
-            && is_cut_alike
-            && self.has_room(bytes);
-        if joins {
-            self.contents.extend_from_slice(transmit.contents);
+        if !is_same_path || !size_matches || !self.has_room(bytes) {
+            return false;
         }
-        joins
+
+        self.contents.extend_from_slice(transmit.contents);
+        true
     }
 
     fn try_send(&self) -> io::Result<()> {
@@ -118,10 +123,12 @@ impl Batch {
 ///
 /// Returns the socket's error, in which case the transmit was not accepted.
 pub(super) fn try_send(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> io::Result<()> {
-    let kept = BATCH.try_with(|batch| {
+    let batched = BATCH.try_with(|batch| {
         let mut batch = batch.borrow_mut();
         // A batch for the socket used before a rebind is discarded, like packets on a dead path.
-        if let Some(open) = batch.as_mut().filter(|it| Arc::ptr_eq(&it.socket, socket)) {
+        if let Some(open) = &mut *batch
+            && Arc::ptr_eq(&open.socket, socket)
+        {
             if open.join(transmit) {
                 return Ok(true);
             }
@@ -130,10 +137,21 @@ pub(super) fn try_send(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> io:
         *batch = Batch::begin(socket, transmit);
         io::Result::Ok(batch.is_some())
     });
-    if kept.unwrap_or(Ok(false))? {
-        return Ok(());
+
+    match batched {
+        Ok(Ok(true)) => Ok(()),
+        Ok(Err(error)) => Err(error),
+        // The transmit is not worth batching, or was not produced by one of quinn's tasks.
+        Ok(Ok(false)) | Err(_) => socket.inner.try_send(transmit),
     }
-    socket.inner.try_send(transmit)
+}
+
+/// Returns whether the current task has a batch with room for as many bytes as it already holds.
+fn batch_is_half_empty() -> bool {
+    BATCH.with(|batch| match &*batch.borrow() {
+        Some(batch) => batch.has_room(batch.contents.len()),
+        None => false,
+    })
 }
 
 /// Polls a quinn task while collecting its outgoing datagrams into batches. Any datagrams still
@@ -153,18 +171,20 @@ impl SendBatching {
         mut task: impl FnMut(&mut Context<'_>) -> Poll<()>,
     ) -> Poll<()> {
         let (polled, batch) = BATCH.sync_scope(RefCell::new(self.unsent.take()), || {
-            let has_room = |batch: &Batch| batch.has_room(batch.contents.len());
-            let wants_more = || BATCH.with(|batch| batch.borrow().as_ref().is_some_and(has_room));
             let mut polled = task(context);
             for _ in 1..POLLS_MAX {
-                if polled.is_pending() && wants_more() {
+                if polled.is_pending() && batch_is_half_empty() {
                     polled = task(context);
                 }
             }
             (polled, BATCH.with(RefCell::take))
         });
-        self.unsent = batch.filter(|batch| self.poll_send(context, batch).is_pending());
-        if self.unsent.is_none() {
+
+        if let Some(batch) = batch
+            && self.poll_send(context, &batch).is_pending()
+        {
+            self.unsent = Some(batch);
+        } else {
             self.poller = None;
         }
         polled
