@@ -55,6 +55,7 @@ impl FromStr for PeerAddress {
                 "it is a URL, but only the host and the port are needed",
             ));
         }
+
         let (host, port) = match text.strip_prefix('[') {
             Some(rest) => {
                 let (host, port) = rest
@@ -75,6 +76,7 @@ impl FromStr for PeerAddress {
                 (host, port)
             }
         };
+
         if !port.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(invalid("the port is not a number"));
         }
@@ -96,8 +98,8 @@ fn check_name(host: &str) -> Result<(), &'static str> {
     if host.len() > 253 {
         return Err("the host is longer than 253 bytes");
     }
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    if !host.bytes().all(allowed) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    if !host.bytes().all(is_allowed) {
         return Err("the host name contains an invalid character");
     }
     Ok(())
@@ -162,9 +164,10 @@ pub(crate) fn dial_order(
     if !socket_is_v6 {
         v6.clear();
     }
+
     let mut order = Vec::new();
-    for place in 0..v6.len().max(v4.len()) {
-        for address in [v6.get(place), v4.get(place)].into_iter().flatten() {
+    for index in 0..v6.len().max(v4.len()) {
+        for address in [v6.get(index), v4.get(index)].into_iter().flatten() {
             if !order.contains(*address) && order.len() < limit {
                 order.push(**address);
             }

@@ -58,22 +58,32 @@ pub fn collect() -> Collect {
 pub struct Collect {
     deadline: Instant,
     turns: u32,
-    /// The time and the value of [`WORK`] when the current turn began. If the task has moved to
-    /// another thread since, the value is meaningless, which costs at most one more turn.
-    turn: Option<(Instant, u32)>,
+    /// The start of the current turn.
+    turn: Option<TurnStart>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct TurnStart {
+    at: Instant,
+    /// The value of [`WORK`]. If the task has moved to another thread since, the value is
+    /// meaningless, which costs at most one more turn.
+    work: u32,
 }
 
 impl Future for Collect {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let (now, work) = (Instant::now(), WORK.get());
-        if let Some((began, before)) = self.turn.replace((now, work)) {
-            let was_raft_work = now - began < WORK_TIME_MAX * work.wrapping_sub(before);
+        let now = Instant::now();
+        let work = WORK.get();
+        if let Some(previous) = self.turn.replace(TurnStart { at: now, work }) {
+            let work_done = work.wrapping_sub(previous.work);
+            let was_raft_work = now - previous.at < WORK_TIME_MAX * work_done;
             if !was_raft_work || self.turns == TURNS_MAX || now >= self.deadline {
                 return Poll::Ready(());
             }
         }
+
         self.turns += 1;
         // This goes to the back of the run queue. tokio's `yield_now` would instead wait for up to
         // 61 polls of the application's tasks, however long they take.

@@ -332,29 +332,35 @@ impl TransportConfig {
     /// Returns the first [`InvalidSetting`] found.
     pub fn validate(&self) -> Result<(), InvalidSetting> {
         self.validate_times()?;
-        self.validate_places()?;
+        self.validate_handshakes()?;
         self.validate_sizes()
     }
 
     /// Returns the limits on unauthenticated handshakes. Any related setting that still has its
     /// default value is lowered if necessary to fit within `handshakes_max`.
     pub(crate) fn places(&self) -> PlaceLimits {
-        let fit = |set: usize, default: usize, most: usize| match set == default {
-            true => set.min(most),
-            false => set,
-        };
         let max = self.handshakes_max;
-        let reserved = match self.handshakes_reserved {
-            HANDSHAKES_RESERVED if max <= HANDSHAKES_RESERVED => max / 2,
-            set => set,
-        };
-        let strangers = max.saturating_sub(reserved);
-        let (soft, per_source) = (self.handshakes_soft_max, self.handshakes_per_source_max);
+        let mut reserved = self.handshakes_reserved;
+        if reserved == HANDSHAKES_RESERVED && max <= HANDSHAKES_RESERVED {
+            reserved = max / 2;
+        }
+        let unreserved = max.saturating_sub(reserved);
+
+        let mut soft = self.handshakes_soft_max;
+        if soft == HANDSHAKES_SOFT_MAX {
+            soft = soft.min(unreserved);
+        }
+
+        let mut per_source = self.handshakes_per_source_max;
+        if per_source == HANDSHAKES_PER_SOURCE_MAX {
+            per_source = per_source.min(unreserved);
+        }
+
         PlaceLimits {
-            soft: fit(soft, HANDSHAKES_SOFT_MAX, strangers),
+            soft,
             max,
             reserved,
-            per_source: fit(per_source, HANDSHAKES_PER_SOURCE_MAX, strangers),
+            per_source,
         }
     }
 
@@ -379,37 +385,42 @@ impl TransportConfig {
         self.hello_limit
     }
 
-    fn validate_places(&self) -> Result<(), InvalidSetting> {
+    fn validate_handshakes(&self) -> Result<(), InvalidSetting> {
         let PlaceLimits {
             soft,
             max,
             reserved,
             per_source,
         } = self.places();
-        let (strangers, hellos) = (max.saturating_sub(reserved), self.hellos_pending_max);
+        let unreserved = max.saturating_sub(reserved);
         Setting("handshakes_max", max).within(1..=HANDSHAKES_CEILING, "from 1 to 4,096")?;
         Setting("handshakes_reserved", reserved).within(
             0..=max - 1,
             "less than handshakes_max, so that a new node can connect",
         )?;
         Setting("handshakes_soft_max", soft).within(
-            0..=strangers,
+            0..=unreserved,
             "at most handshakes_max minus handshakes_reserved, because an unvalidated address \
              cannot use a reserved slot",
         )?;
         Setting("handshakes_per_source_max", per_source).within(
-            1..=strangers,
+            1..=unreserved,
             "from 1 to handshakes_max minus handshakes_reserved",
         )?;
-        Setting("hellos_pending_max", hellos).within(1..=HANDSHAKES_CEILING, "from 1 to 4,096")?;
+
+        Setting("hellos_pending_max", self.hellos_pending_max)
+            .within(1..=HANDSHAKES_CEILING, "from 1 to 4,096")?;
         Setting("hellos_per_node_max", self.hellos_per_node_max)
-            .within(1..=hellos, "from 1 to hellos_pending_max")?;
+            .within(1..=self.hellos_pending_max, "from 1 to hellos_pending_max")?;
+
         for (name, limit) in [
             ("handshake_limit", self.handshake_limit),
             ("hello_limit", self.hello_limit),
         ] {
-            Setting(name, limit)
-                .within(SHORTEST..=UNPROVEN_TIME_CEILING, "above 0 and at most 30 s")?;
+            Setting(name, limit).within(
+                SHORTEST..=HANDSHAKE_STEP_CEILING,
+                "above 0 and at most 30 s",
+            )?;
         }
         Ok(())
     }
@@ -431,6 +442,7 @@ impl TransportConfig {
             Setting(name, value)
                 .within(SHORTEST..=limits::WAIT_MAX, "above 0 and at most a day")?;
         }
+
         Setting("dial_grace", self.dial_grace)
             .within(Duration::ZERO..=limits::WAIT_MAX, "at most a day")?;
         Setting("dial_backoff_max", self.dial_backoff_max).within(
@@ -482,7 +494,7 @@ const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 const HANDSHAKES_CEILING: usize = 4_096;
 
 /// The largest timeout that may be configured for one step of a handshake.
-const UNPROVEN_TIME_CEILING: Duration = Duration::from_secs(30);
+const HANDSHAKE_STEP_CEILING: Duration = Duration::from_secs(30);
 
 /// The largest entry that may be configured. On 32-bit platforms, a semaphore counts hardly more bytes.
 const REPLICATED_ENTRY_CEILING: usize = 500 << 20;
@@ -496,8 +508,11 @@ impl<T: Debug + PartialOrd> Setting<T> {
         if allowed.contains(&value) {
             return Ok(());
         }
-        let value = format!("{value:?}");
-        Err(InvalidSetting { name, value, must })
+        Err(InvalidSetting {
+            name,
+            value: format!("{value:?}"),
+            must,
+        })
     }
 }
 

@@ -37,12 +37,23 @@ pub(crate) async fn read(
     files: &CredentialFiles,
     settings: &CredentialSettings,
 ) -> Result<(), ReloadError> {
-    let (store, files, settings) = (Arc::clone(store), files.clone(), settings.clone());
+    let store = Arc::clone(store);
+    let files = files.clone();
+    let settings = settings.clone();
     let reading = crate::task::spawn_blocking(move || {
-        store.replace(store.current().reload(&files, &settings)?)?;
+        let credentials = store.current().reload(&files, &settings)?;
+        store.replace(credentials)?;
         Ok(())
     });
     reading.await.map_err(|_| ReloadError::Stopped)?
+}
+
+/// The outcome of a reload, which is compared with the previous one to report only changes.
+#[derive(PartialEq)]
+struct Reload {
+    stamp: Option<FileStamp>,
+    /// The error message [without its digits](without_numbers), if the files were rejected.
+    problem: Option<String>,
 }
 
 /// Loads the credential files, then polls them and reloads them whenever a file changes.
@@ -55,24 +66,34 @@ pub(crate) async fn follow(
     settings: CredentialSettings,
     events: Events,
 ) {
-    // The file stamp and error of the last event. This starts as `None` so that the first poll
-    // always reloads: the files may have changed since the application read them, and a revocation
-    // must not be missed.
-    let mut reported = None;
+    // The outcome in the last event. This starts as `None` so that the first poll always reloads:
+    // the files may have changed since the application read them, and a revocation must not be
+    // missed.
+    let mut reported: Option<Reload> = None;
     loop {
         let found = stamp(&files).await;
-        if reported != Some((found.clone(), None)) {
+        let is_loaded = reported
+            .as_ref()
+            .is_some_and(|last| last.stamp == found && last.problem.is_none());
+        if !is_loaded {
             // The files may be written one at a time, so wait until they stop changing.
             sleep(CREDENTIAL_FILES_POLL / 4).await;
             if stamp(&files).await != found {
                 continue;
             }
-            let problem = read(&store, &files, &settings).await.err();
-            let problem = problem.map(|error| words(&error));
+
+            let problem = read(&store, &files, &settings)
+                .await
+                .err()
+                .map(|error| describe(&error));
             store.set_reload_error(problem.clone());
-            let outcome = Some((found, problem.as_deref().map(without_numbers)));
-            if reported != outcome {
-                reported = outcome;
+
+            let outcome = Reload {
+                stamp: found,
+                problem: problem.as_deref().map(without_numbers),
+            };
+            if reported.as_ref() != Some(&outcome) {
+                reported = Some(outcome);
                 events.raise(Event::CredentialsRead { problem });
             }
         }
@@ -88,14 +109,16 @@ fn without_numbers(problem: &str) -> String {
 
 async fn stamp(files: &CredentialFiles) -> Option<FileStamp> {
     let files = files.clone();
-    let stamp = crate::task::spawn_blocking(move || files.stamp());
-    stamp.await.ok()
+    crate::task::spawn_blocking(move || files.stamp())
+        .await
+        .ok()
 }
 
 /// Formats an error and its sources on one line.
-fn words(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let causes: Vec<_> = causes.map(ToString::to_string).collect();
+fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes: Vec<_> = std::iter::successors(Some(error), |error| error.source())
+        .map(ToString::to_string)
+        .collect();
     causes.join(": ")
 }
 

@@ -75,8 +75,11 @@ pub fn with_reserve<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T>
             let usual = getrlimit(Resource::Nofile);
             let mut raised = usual;
             let hard = usual.maximum.unwrap_or(u64::MAX);
-            raised.current = usual.current.map(|it| hard.min(it.saturating_add(RESERVE)));
+            raised.current = usual
+                .current
+                .map(|soft| hard.min(soft.saturating_add(RESERVE)));
             setrlimit(Resource::Nofile, raised).map_err(|_| error)?;
+
             let opened = open();
             setrlimit(Resource::Nofile, usual)?;
             opened

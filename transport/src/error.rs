@@ -108,10 +108,10 @@ const SERVICE_IDS_FROM: u64 = u64::MAX - 15;
 
 /// Names the group of a call, unless its ID would mean nothing to an operator.
 pub(crate) fn for_group(group: &GroupId) -> String {
-    match group.get() < SERVICE_IDS_FROM {
-        true => format!(" for group {group}"),
-        false => String::new(),
+    if group.get() >= SERVICE_IDS_FROM {
+        return String::new();
     }
+    format!(" for group {group}")
 }
 
 /// The way in which a call in flight was interrupted. In every case the peer may have run the call.

@@ -433,7 +433,7 @@ impl Event {
     /// persists until someone intervenes. Returns `false` for a refusal that an ordinary retry can
     /// fix. Also returns `false` for a rejected certificate, which the certificate verifier logs
     /// with its own rate limit.
-    const fn lasts(&self) -> bool {
+    const fn needs_intervention(&self) -> bool {
         match self {
             Self::Refused { code, .. } | Self::RefusedByPeer { code, .. } => {
                 !matches!(code.class(), CloseClass::Retry)
@@ -506,6 +506,7 @@ impl Events {
         ] {
             metrics::counter!("quicraft_events_total", "event" => name).increment(0);
         }
+
         let (sender, _) = broadcast::channel(EVENTS_KEPT_MAX);
         Self {
             node,
@@ -548,11 +549,12 @@ impl Events {
     }
 
     fn dispatch(&self, event: Event, is_peer_error: bool) {
-        let (node, name) = (self.node.get(), event.name());
+        let node = self.node.get();
+        let name = event.name();
         let text = EventText(&event);
         if event.is_alarm() {
             tracing::error!(target: "quicraft::link", node, event = name, "{text}");
-        } else if event.lasts() {
+        } else if event.needs_intervention() {
             tracing::warn!(target: "quicraft::link", node, event = name, "{text}");
         } else if is_peer_error
             && let Some(left_out) = self.peer_errors.admit(self.started.elapsed().as_secs())
@@ -561,11 +563,13 @@ impl Events {
         } else {
             tracing::debug!(target: "quicraft::link", node, event = name, "{text}");
         }
+
         metrics::counter!("quicraft_events_total", "event" => name).increment(1);
         if let Some((by, reason)) = event.refusal() {
             metrics::counter!("quicraft_refusals_total", "by" => by, "reason" => reason)
                 .increment(1);
         }
+
         // Sending fails only if there are no subscribers.
         drop(self.sender.send(event));
     }
@@ -702,7 +706,8 @@ impl fmt::Display for EventText<'_> {
                  Linux, raise net.core.rmem_max and net.core.wmem_max"
             ),
             Event::LowestReleaseChanged { from, to } => {
-                let (from, to) = (release(*from), release(*to));
+                let from = release(*from);
+                let to = release(*to);
                 write!(f, "the lowest release in the cluster changed from {from} to {to}")
             }
             Event::BatchesLost { peer, pause } => write!(
@@ -751,9 +756,9 @@ mod tests {
             };
             let class = code.class();
             let theirs = Event::RefusedByPeer { peer, code, class };
-            let lasts = class != CloseClass::Retry;
-            assert_eq!(ours.lasts(), lasts, "{code}");
-            assert_eq!(theirs.lasts(), lasts, "{code}");
+            let needs_intervention = class != CloseClass::Retry;
+            assert_eq!(ours.needs_intervention(), needs_intervention, "{code}");
+            assert_eq!(theirs.needs_intervention(), needs_intervention, "{code}");
             assert_eq!(
                 theirs.is_alarm(),
                 code == CloseCode::DuplicateNode,
@@ -790,6 +795,6 @@ mod tests {
     fn small_socket_buffers_are_a_warning() {
         let (wanted, granted) = (4 << 20, 212_992);
         let small = Event::SocketBufferSmall { wanted, granted };
-        assert!(small.lasts() && !small.is_alarm());
+        assert!(small.needs_intervention() && !small.is_alarm());
     }
 }

@@ -36,10 +36,9 @@ impl FolderLock {
     /// # Errors
     ///
     /// Returns the I/O error if the file cannot be opened or locked for any other reason.
-    pub fn take(folder: &Path, name: &str) -> io::Result<Option<Self>> {
-        let path = folder.join(name);
-        let mut options = OpenOptions::new();
-        let file = options
+    pub fn take(directory: &Path, name: &str) -> io::Result<Option<Self>> {
+        let path = directory.join(name);
+        let file = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
@@ -49,15 +48,18 @@ impl FolderLock {
             Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(error)) => return Err(error),
         }
+
         let path = path.canonicalize()?;
         held().insert(path.clone());
         Ok(Some(Self { path, file }))
     }
 
     /// Returns whether the current process holds the lock.
-    pub fn is_held_here(folder: &Path, name: &str) -> bool {
-        let path = folder.join(name).canonicalize();
-        path.is_ok_and(|path| held().contains(&path))
+    pub fn is_held_here(directory: &Path, name: &str) -> bool {
+        directory
+            .join(name)
+            .canonicalize()
+            .is_ok_and(|path| held().contains(&path))
     }
 }
 
@@ -75,15 +77,16 @@ pub(crate) struct InUse<'a>(pub(crate) &'a Path);
 
 impl fmt::Display for InUse<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let folder = self.0.display();
-        let here = FolderLock::is_held_here(self.0, INCARNATION);
-        let (who, remedy) = match here {
-            true => ("this process itself", "shut that transport down first"),
-            false => ("another process", "stop it"),
+        let Self(path) = self;
+        let (who, remedy) = if FolderLock::is_held_here(path, INCARNATION) {
+            ("this process itself", "shut that transport down first")
+        } else {
+            ("another process", "stop it")
         };
+        let directory = path.display();
         write!(
             f,
-            "{who} uses the data directory {folder}; {remedy}, or give this node its own directory"
+            "{who} uses the data directory {directory}; {remedy}, or give this node its own directory"
         )
     }
 }
@@ -94,8 +97,8 @@ mod tests {
 
     #[test]
     fn dropped_lock_is_free_although_a_child_process_shares_its_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let take = || FolderLock::take(folder.path(), "lock").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let take = || FolderLock::take(directory.path(), "lock").unwrap();
         let lock = take().unwrap();
         let _inherited = lock.file.try_clone().unwrap();
         assert!(take().is_none());

@@ -145,12 +145,12 @@ impl TransportHandle {
     /// retried until they are valid, and another event is raised when they load or when the error
     /// changes.
     pub fn follow_credentials(&self, files: CredentialFiles, settings: CredentialSettings) {
-        let (store, events) = (
+        self.local.spawn(credential_files::follow(
             Arc::clone(&self.local.credentials),
+            files,
+            settings,
             self.local.events.clone(),
-        );
-        let following = credential_files::follow(store, files, settings, events);
-        self.local.spawn(following);
+        ));
     }
 
     /// Returns the runtime that this transport's tasks run on.
@@ -272,19 +272,25 @@ impl TransportHandle {
 
     /// Returns the status of every peer that is in the roster or has been seen, ordered by node ID.
     pub fn status(&self) -> Vec<LinkStatus> {
-        let peers = self.local.peers().into_iter();
-        let others = peers.filter(|peer| peer.id() != self.local.node);
-        others.map(|peer| peer.status()).collect()
+        self.local
+            .peers()
+            .into_iter()
+            .filter(|peer| peer.id() != self.local.node)
+            .map(|peer| peer.status())
+            .collect()
     }
 
     /// Returns the number of QUIC handshakes started so far, whether or not they succeeded. All
     /// counts are 0 once the transport has stopped.
     pub fn handshakes(&self) -> HandshakeStatus {
-        let stats = self.local.endpoint().map(|endpoint| endpoint.stats());
-        stats.map_or_else(HandshakeStatus::default, |stats| HandshakeStatus {
+        let Some(endpoint) = self.local.endpoint() else {
+            return HandshakeStatus::default();
+        };
+        let stats = endpoint.stats();
+        HandshakeStatus {
             dialled: stats.outgoing_handshakes,
             accepted: stats.accepted_handshakes,
-        })
+        }
     }
 
     /// Returns the cluster's unique ID, or 0 if this node has not stored one yet.
@@ -337,7 +343,10 @@ impl TransportHandle {
     /// has been shut down.
     pub fn kept(&self, file: &str) -> Result<Option<String>, IncarnationError> {
         let files = lock(&self.local.incarnation).files()?;
-        files.map_or(Ok(None), |files| files.read(file))
+        match files {
+            Some(files) => files.read(file),
+            None => Ok(None),
+        }
     }
 
     /// Stores a file in the incarnation's directory, for state that must survive a restart and does
@@ -353,7 +362,10 @@ impl TransportHandle {
     /// transport has been shut down.
     pub fn keep(&self, file: &str, text: &str) -> Result<(), IncarnationError> {
         let files = lock(&self.local.incarnation).files()?;
-        files.map_or(Ok(()), |files| files.replace(file, text))
+        match files {
+            Some(files) => files.replace(file, text),
+            None => Ok(()),
+        }
     }
 
     /// Writes the files in the incarnation's directory again that have been deleted or shortened, or cannot
@@ -369,7 +381,10 @@ impl TransportHandle {
     #[doc(hidden)]
     pub fn restore_files(&self) -> Result<(), IncarnationError> {
         let files = lock(&self.local.incarnation).files()?;
-        files.map_or(Ok(()), |files| files.restore())
+        match files {
+            Some(files) => files.restore(),
+            None => Ok(()),
+        }
     }
 
     /// Disconnects a peer until [`TransportHandle::resume_peer`] is called, for failure testing.

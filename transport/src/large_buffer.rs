@@ -16,9 +16,10 @@ const MAPPED_BYTES: usize = 33 << 20;
 
 /// Returns the capacity to allocate for a buffer of `size` bytes.
 const fn capacity_for(size: usize) -> usize {
-    match size {
-        ..=LARGE_BYTES | MAPPED_BYTES.. => size,
-        _ => MAPPED_BYTES,
+    if size > LARGE_BYTES && size < MAPPED_BYTES {
+        MAPPED_BYTES
+    } else {
+        size
     }
 }
 
@@ -43,8 +44,10 @@ impl LargeBuffer {
     fn grow(&mut self, additional: usize) {
         let size = (self.0.len() + additional).max(2 * self.0.capacity());
         if size <= LARGE_BYTES || self.0.capacity() >= MAPPED_BYTES {
-            return self.0.reserve(additional);
+            self.0.reserve(additional);
+            return;
         }
+
         // A reallocation might extend the buffer where it is, instead of mapping it.
         let mut mapped = Vec::with_capacity(capacity_for(size));
         mapped.extend_from_slice(&self.0);
@@ -63,7 +66,8 @@ impl Deref for LargeBuffer {
 impl Write for LargeBuffer {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write_all(bytes).map(|()| bytes.len())
+        self.write_all(bytes)?;
+        Ok(bytes.len())
     }
 
     #[inline]
@@ -86,12 +90,13 @@ mod tests {
 
     #[test]
     fn growing_buffer_keeps_its_bytes_and_skips_the_sizes_that_glibc_would_keep() {
-        let (mut buffer, chunk) = (LargeBuffer::default(), Vec::from_iter(0..=250).repeat(999));
+        let mut buffer = LargeBuffer::default();
+        let chunk = (0..=250).collect::<Vec<u8>>().repeat(999);
         while buffer.len() <= MAPPED_BYTES {
             buffer.write_all(&chunk).unwrap();
             assert!(!(LARGE_BYTES + 1..MAPPED_BYTES).contains(&buffer.0.capacity()));
         }
-        assert!(buffer.chunks(chunk.len()).all(|it| it == chunk));
+        assert!(buffer.chunks(chunk.len()).all(|written| written == chunk));
     }
 
     #[test]

@@ -158,9 +158,8 @@ impl Roster {
     ///
     /// Returns [`RosterError`] and leaves the roster unchanged if the entry is rejected.
     pub fn insert(&self, entry: RosterEntry) -> Result<(), RosterError> {
-        let (node, count) = (entry.node, entry.addresses.len());
-        self.put(node, count, |known| match known {
-            Some(known) if known.says(&entry) => known.clone(),
+        self.put(entry.node, entry.addresses.len(), |known| match known {
+            Some(known) if known.matches(&entry) => known.clone(),
             _ => Listed::new(entry),
         })
     }
@@ -194,8 +193,10 @@ impl Roster {
         update: impl FnOnce(&mut Listed, Vec<PeerAddress>),
     ) -> Result<(), RosterError> {
         self.put(node, addresses.len(), |known| {
-            let new = || Listed::new(RosterEntry::new(node, Vec::new()));
-            let mut listed = known.map_or_else(new, Clone::clone);
+            let mut listed = match known {
+                Some(known) => known.clone(),
+                None => Listed::new(RosterEntry::new(node, Vec::new())),
+            };
             update(&mut listed, addresses);
             listed
         })
@@ -216,42 +217,34 @@ impl Roster {
         count: usize,
         make: impl FnOnce(Option<&Listed>) -> Listed,
     ) -> Result<(), RosterError> {
-        let put = |nodes: &mut Nodes| {
-            let known = match nodes.get(&node) {
-                Some(None) => return Err(RosterError::Removed(node)),
-                known => known.and_then(Option::as_ref),
-            };
-            if count > ADDRESSES_MAX {
-                let limit = ADDRESSES_MAX;
-                return Err(RosterError::TooManyAddresses { node, count, limit });
+        let mut result = Ok(());
+        self.nodes.send_if_modified(|nodes| {
+            result = check_update(nodes, node, count);
+            if result.is_err() {
+                return false;
             }
-            // Removed nodes are remembered forever and do not count towards the limit.
-            if known.is_none() && nodes.values().flatten().count() >= PEERS_MAX {
-                let limit = PEERS_MAX;
-                return Err(RosterError::Full { node, limit });
-            }
+
+            let known = nodes.get(&node).and_then(Option::as_ref);
             let mut listed = make(known);
             // A suspended node stays suspended.
             listed.suspended = known.is_some_and(|known| known.suspended);
             let changed = known != Some(&listed);
             nodes.insert(node, Some(listed));
-            Ok(changed)
-        };
-        let mut result = Ok(false);
-        self.nodes.send_if_modified(|nodes| {
-            result = put(nodes);
-            result == Ok(true)
+            changed
         });
-        result.map(drop)
+        result
     }
 
     /// Pins a node's key unless the node already has a pin. Returns whether this call set the pin.
     pub(crate) fn pin_first(&self, node: NodeId, key_hash: [u8; 32]) -> bool {
-        let mut first = false;
+        let mut pinned = false;
         self.change(node, |entry| {
-            first = entry.pin.is_none();
-            entry.pin.get_or_insert(key_hash);
-        }) && first
+            if entry.pin.is_none() {
+                entry.pin = Some(key_hash);
+                pinned = true;
+            }
+        });
+        pinned
     }
 
     /// Applies `change`, which must not modify the addresses, to a node's entry. Returns whether
@@ -265,9 +258,11 @@ impl Roster {
     fn with_listed(&self, node: NodeId, change: impl FnOnce(&mut Listed) -> bool) -> bool {
         let mut known = false;
         self.nodes.send_if_modified(|nodes| {
-            let listed = nodes.get_mut(&node).and_then(Option::as_mut);
-            known = listed.is_some();
-            listed.is_some_and(change)
+            let Some(Some(listed)) = nodes.get_mut(&node) else {
+                return false;
+            };
+            known = true;
+            change(listed)
         });
         known
     }
@@ -276,8 +271,9 @@ impl Roster {
     /// with `REMOVED`, and its ID cannot be inserted again. The roster is not persisted, so the
     /// application must remove the node again after a restart.
     pub fn remove(&self, node: NodeId) {
-        self.nodes
-            .send_modify(|nodes| drop(nodes.insert(node, None)));
+        self.nodes.send_modify(|nodes| {
+            nodes.insert(node, None);
+        });
     }
 
     /// Deletes a node's entry without banning its ID, so the node can be inserted again later.
@@ -287,8 +283,11 @@ impl Roster {
     /// that was permanently removed stays removed.
     pub fn withdraw(&self, node: NodeId) {
         self.nodes.send_if_modified(|nodes| {
-            let listed = nodes.get(&node).is_some_and(Option::is_some);
-            listed && nodes.remove(&node).is_some()
+            let is_listed = nodes.get(&node).is_some_and(Option::is_some);
+            if is_listed {
+                nodes.remove(&node);
+            }
+            is_listed
         });
     }
 
@@ -297,14 +296,20 @@ impl Roster {
     #[must_use = "an unknown node is not suspended"]
     pub fn suspend(&self, node: NodeId) -> bool {
         self.with_listed(node, |listed| {
-            !std::mem::replace(&mut listed.suspended, true)
+            let changed = !listed.suspended;
+            listed.suspended = true;
+            changed
         })
     }
 
     /// Allows a suspended node to connect again. Returns whether the node is in the roster.
     #[must_use = "an unknown node is not resumed"]
     pub fn resume(&self, node: NodeId) -> bool {
-        self.with_listed(node, |listed| std::mem::take(&mut listed.suspended))
+        self.with_listed(node, |listed| {
+            let changed = listed.suspended;
+            listed.suspended = false;
+            changed
+        })
     }
 
     /// Returns a node's entry, or `None` if the node is unlisted, suspended or removed.
@@ -315,17 +320,27 @@ impl Roster {
     /// Returns the listed nodes that may connect, ordered by ID.
     pub fn members(&self) -> Vec<NodeId> {
         let nodes = self.nodes.borrow();
-        let members = nodes.keys().filter(|node| member(&nodes, **node).is_some());
-        members.copied().collect()
+        nodes
+            .keys()
+            .copied()
+            .filter(|&node| member(&nodes, node).is_some())
+            .collect()
     }
 
     /// Returns all nodes of the cluster, including suspended nodes. Returns `None` if the roster is
     /// empty or admits unlisted nodes, because the full set of nodes is then unknown.
     pub(crate) fn nodes(&self) -> Option<Vec<NodeId>> {
-        let nodes = self.nodes.borrow();
-        let there = nodes.iter().filter(|(_, listed)| listed.is_some());
-        let there: Vec<_> = there.map(|(node, _)| *node).collect();
-        (!self.open && !there.is_empty()).then_some(there)
+        let listed: Vec<_> = self
+            .nodes
+            .borrow()
+            .iter()
+            .filter(|(_, listed)| listed.is_some())
+            .map(|(node, _)| *node)
+            .collect();
+        if self.open || listed.is_empty() {
+            return None;
+        }
+        Some(listed)
     }
 
     /// Returns a node's membership state, which admission uses to decide whether it may connect.
@@ -350,19 +365,45 @@ impl Roster {
     /// This method is cancel safe.
     pub(crate) async fn moved(&self, node: NodeId, first: Option<&PeerAddress>) {
         let mut changes = self.changes();
-        let moved = |nodes: &Nodes| {
+        let has_moved = |nodes: &Nodes| {
             let entry = member(nodes, node);
             entry.and_then(|entry| entry.addresses.first()) != first
         };
         // This fails only if the roster has been dropped.
-        drop(changes.wait_for(moved).await);
+        drop(changes.wait_for(has_moved).await);
     }
+}
+
+/// Checks that `node` may be given an entry with `count` addresses.
+fn check_update(nodes: &Nodes, node: NodeId, count: usize) -> Result<(), RosterError> {
+    let is_new = match nodes.get(&node) {
+        Some(None) => return Err(RosterError::Removed(node)),
+        Some(Some(_)) => false,
+        None => true,
+    };
+    if count > ADDRESSES_MAX {
+        return Err(RosterError::TooManyAddresses {
+            node,
+            count,
+            limit: ADDRESSES_MAX,
+        });
+    }
+    // Removed nodes are remembered forever and do not count towards the limit.
+    if is_new && nodes.values().flatten().count() >= PEERS_MAX {
+        return Err(RosterError::Full {
+            node,
+            limit: PEERS_MAX,
+        });
+    }
+    Ok(())
 }
 
 /// Returns a node's entry, or `None` if the node is unlisted, suspended or removed.
 fn member(nodes: &Nodes, node: NodeId) -> Option<&RosterEntry> {
-    let listed = nodes.get(&node)?.as_ref()?;
-    (!listed.suspended).then(|| listed.entry())
+    match nodes.get(&node)? {
+        Some(listed) if !listed.suspended => Some(listed.entry()),
+        _ => None,
+    }
 }
 
 /// The maximum number of remembered (possibly outdated) addresses that are kept for a node. Each
@@ -398,10 +439,10 @@ impl Listed {
 
     /// Returns whether `entry` has the same pinned key, dial policy and explicitly set addresses as
     /// this entry. Fallback addresses are ignored.
-    pub(crate) fn says(&self, entry: &RosterEntry) -> bool {
-        let known = &self.entry;
+    pub(crate) fn matches(&self, entry: &RosterEntry) -> bool {
         self.entry.addresses[..self.explicit] == entry.addresses
-            && (known.pin, known.dial) == (entry.pin, entry.dial)
+            && self.entry.pin == entry.pin
+            && self.entry.dial == entry.dial
     }
 
     /// Adds possibly outdated addresses, which are dialled after the explicitly set addresses. An
@@ -409,23 +450,24 @@ impl Listed {
     /// different addresses for the node would keep reordering the list.
     pub(crate) fn remember(&mut self, addresses: Vec<PeerAddress>) {
         let known = &mut self.entry.addresses;
-        let mut place = self.explicit;
+        let mut position = self.explicit;
         for address in &addresses {
             if !known.contains(address) {
-                known.insert(place, address.clone());
-                place += 1;
+                known.insert(position, address.clone());
+                position += 1;
             }
         }
-        let room = ADDRESSES_MAX.min(self.explicit + REMEMBERED_MAX);
-        while known.len() > room {
-            let older = known
+
+        // Evict the oldest fallback that was not mentioned just now, or else the first surplus one.
+        let capacity = ADDRESSES_MAX.min(self.explicit + REMEMBERED_MAX);
+        while known.len() > capacity {
+            let oldest = known
                 .iter()
                 .rposition(|address| !addresses.contains(address));
-            known.remove(
-                older
-                    .filter(|&older| older >= self.explicit)
-                    .unwrap_or(room),
-            );
+            match oldest {
+                Some(index) if index >= self.explicit => known.remove(index),
+                _ => known.remove(capacity),
+            };
         }
     }
 
@@ -609,8 +651,8 @@ mod tests {
         node.remember(addresses(&[4, 5]));
         node.remember(addresses(&[3]));
         assert_eq!(node.entry().addresses, addresses(&[1, 2, 4, 5, 3]));
-        assert!(node.says(listed(&[1, 2]).entry()));
-        assert!(!node.says(listed(&[1]).entry()));
+        assert!(node.matches(listed(&[1, 2]).entry()));
+        assert!(!node.matches(listed(&[1]).entry()));
     }
 
     proptest! {

@@ -174,8 +174,10 @@ pub struct SnapshotStreamBody {
 
 impl SnapshotStreamBody {
     pub(crate) fn new(length: u64, reader: impl AsyncRead + Send + Sync + Unpin + 'static) -> Self {
-        let reader = Box::new(reader);
-        Self { length, reader }
+        Self {
+            length,
+            reader: Box::new(reader),
+        }
     }
 
     /// Returns the total length in bytes that the sender announced.

@@ -113,9 +113,13 @@ impl TaskOwner {
 
     /// Returns the names of the running tasks, if drills are enabled.
     pub fn running(&self) -> BTreeSet<String> {
-        let drills = self.drills();
-        let running = drills.iter().flat_map(|drills| drills.iter());
-        running.map(|drill| name_of(drill.type_name)).collect()
+        let Some(drills) = self.drills() else {
+            return BTreeSet::new();
+        };
+        drills
+            .iter()
+            .map(|drill| name_of(drill.type_name))
+            .collect()
     }
 
     /// Makes a task with this name panic, if drills are enabled. Returns `false` if there is no such task.
@@ -123,8 +127,12 @@ impl TaskOwner {
         let Some(mut drills) = self.drills() else {
             return false;
         };
-        let mut matching = drills.extract_if(.., |drill| name_of(drill.type_name) == name);
-        matching.any(|drill| drill.trigger.send(()).is_ok())
+        for drill in drills.extract_if(.., |drill| name_of(drill.type_name) == name) {
+            if drill.trigger.send(()).is_ok() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the drills of the tasks that have not ended.
@@ -176,26 +184,33 @@ impl Future for OwnedTask {
 
 /// Shortens the name of a future's type to the path of its function.
 fn name_of(type_name: &str) -> String {
+    let mut without_generics = String::new();
     let mut depth = 0_usize;
-    let without_generics: String = type_name
-        .chars()
-        .filter(|&letter| {
-            depth += usize::from(letter == '<');
-            let is_outside = depth == 0;
-            depth = depth.saturating_sub(usize::from(letter == '>'));
-            is_outside
-        })
+    for letter in type_name.chars() {
+        match letter {
+            '<' => depth += 1,
+            '>' if depth > 0 => depth -= 1,
+            _ if depth == 0 => without_generics.push(letter),
+            _ => {}
+        }
+    }
+
+    let segments: Vec<_> = without_generics
+        .split("::")
+        .filter(|segment| !segment.is_empty() && !segment.starts_with('{'))
         .collect();
-    let segments = without_generics.split("::");
-    let named = segments.filter(|segment| !segment.is_empty() && !segment.starts_with('{'));
-    named.collect::<Vec<_>>().join("::")
+    segments.join("::")
 }
 
 fn message_of(panic: &(dyn Any + Send)) -> String {
-    let literal = panic.downcast_ref::<&str>().copied();
-    let text = literal.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    let letters = text.unwrap_or_default().chars();
-    letters.take(MESSAGE_CHARS_MAX).collect()
+    let message = if let Some(literal) = panic.downcast_ref::<&str>() {
+        *literal
+    } else if let Some(formatted) = panic.downcast_ref::<String>() {
+        formatted.as_str()
+    } else {
+        ""
+    };
+    message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
 #[cfg(test)]

@@ -13,29 +13,33 @@ pub(super) fn parse<T>(
     expected: &'static str,
     parse: impl FnOnce(&str) -> Option<T>,
 ) -> Result<Option<T>, IncarnationError> {
-    let Some(file) = found(File::open(path), "open", path)? else {
+    let Some(file) = if_exists(File::open(path), "open", path)? else {
         return Ok(None);
     };
     let mut bytes = Vec::new();
-    let read = file.take(128).read_to_end(&mut bytes);
-    read.map_err(io_error("read", path))?;
+    file.take(128)
+        .read_to_end(&mut bytes)
+        .map_err(io_error("read", path))?;
+
     let text = String::from_utf8_lossy(&bytes);
-    let parsed = parse(text.trim_end()).ok_or_else(|| IncarnationError::Malformed {
-        path: path.to_path_buf(),
-        found: text.chars().take(40).collect(),
-        expected,
-    });
-    parsed.map(Some)
+    match parse(text.trim_end()) {
+        Some(value) => Ok(Some(value)),
+        None => Err(IncarnationError::Malformed {
+            path: path.to_path_buf(),
+            found: text.chars().take(40).collect(),
+            expected,
+        }),
+    }
 }
 
 /// Maps a `NotFound` error to `None`, and adds the action and path to any other error.
-pub(super) fn found<T>(
-    done: io::Result<T>,
+pub(super) fn if_exists<T>(
+    result: io::Result<T>,
     action: &'static str,
     path: &Path,
 ) -> Result<Option<T>, IncarnationError> {
-    match done {
-        Ok(done) => Ok(Some(done)),
+    match result {
+        Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io_error(action, path)(error)),
     }
@@ -43,7 +47,7 @@ pub(super) fn found<T>(
 
 /// Reads a file to a string. Returns `None` if the file does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, IncarnationError> {
-    found(fs::read_to_string(path), "read", path)
+    if_exists(fs::read_to_string(path), "read", path)
 }
 
 /// Replaces a file atomically, so that after a crash it holds either the old or the new text.
@@ -59,14 +63,17 @@ fn replace_in(
 ) -> Result<(), IncarnationError> {
     let partial = path.with_extension("partial");
     let mut file = create(&partial).map_err(io_error("create", &partial))?;
-    let written = file.write_all(text.as_bytes());
-    written.map_err(io_error("write", &partial))?;
+    file.write_all(text.as_bytes())
+        .map_err(io_error("write", &partial))?;
     file.sync_all().map_err(io_error("sync", &partial))?;
     fs::rename(&partial, path).map_err(io_error("rename", path))?;
+
     // A directory can be synced only on systems that can open it as a file.
-    if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
-        let file = with_reserve(|| File::open(folder)).map_err(io_error("open", folder))?;
-        file.sync_all().map_err(io_error("sync", folder))?;
+    if cfg!(unix)
+        && let Some(directory) = path.parent()
+    {
+        let file = with_reserve(|| File::open(directory)).map_err(io_error("open", directory))?;
+        file.sync_all().map_err(io_error("sync", directory))?;
     }
     Ok(())
 }
@@ -75,7 +82,7 @@ fn replace_in(
 pub(super) fn replace_privately(path: &Path, text: &str) -> Result<(), IncarnationError> {
     // A temporary file left by a crash may have the wrong permissions.
     let partial = path.with_extension("partial");
-    found(fs::remove_file(&partial), "remove", &partial)?;
+    if_exists(fs::remove_file(&partial), "remove", &partial)?;
     replace_in(path, text, |partial| {
         with_reserve(|| create_private(partial))
     })

@@ -86,6 +86,7 @@ impl KeptFiles {
                 Some(Condition::Changed) => return Err(IncarnationError::Changed(path)),
             }
         }
+
         for (path, known) in lost {
             self.create_directory()
                 .map_err(io_error("restore", &path))?;

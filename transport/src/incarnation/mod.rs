@@ -15,7 +15,7 @@ use quicraft_identity::NodeId;
 
 pub use self::error::IncarnationError;
 use self::error::io_error;
-use self::file::{found, parse, read, replace, replace_privately};
+use self::file::{if_exists, parse, read, replace, replace_privately};
 pub(crate) use self::kept_files::KeptFiles;
 use crate::admission::Lineage;
 use crate::chance;
@@ -67,7 +67,7 @@ impl Incarnation {
         }
     }
 
-    /// Starts the next incarnation of the node whose data directory is `folder`. This locks the
+    /// Starts the next incarnation of the node that keeps its data in `directory`. This locks the
     /// directory, increments the stored epoch and syncs the epoch to disk. The new epoch is
     /// therefore durable before any socket is bound.
     ///
@@ -82,24 +82,26 @@ impl Incarnation {
     ///
     /// Returns [`IncarnationError`] on failure. The epoch on disk is unchanged unless one of the
     /// final writes failed.
-    pub fn persisted(folder: &Path) -> Result<Self, IncarnationError> {
-        let stopped = StoppedIncarnation::open(folder)?;
-        let epoch = stopped.epoch;
-        let epoch = epoch
-            .checked_add(1)
-            .ok_or_else(|| IncarnationError::Malformed {
-                path: folder.join(EPOCH_FILE),
-                found: epoch.to_string(),
+    pub fn persisted(directory: &Path) -> Result<Self, IncarnationError> {
+        let stopped = StoppedIncarnation::open(directory)?;
+        let Some(epoch) = stopped.epoch.checked_add(1) else {
+            return Err(IncarnationError::Malformed {
+                path: directory.join(EPOCH_FILE),
+                found: stopped.epoch.to_string(),
                 expected: "an epoch below 2^64 - 1",
-            })?;
-        let secret = read_or_make_secret(&folder.join(SECRET_FILE))?;
+            });
+        };
+        let secret = read_or_make_secret(&directory.join(SECRET_FILE))?;
         let boot = chance::random();
-        let files = KeptFiles::new(stopped.folder);
+
+        let files = KeptFiles::new(stopped.directory);
+        // Reading a file through `files` allows it to be restored later.
         for name in [SECRET_FILE, UID_FILE] {
             files.read(name)?;
         }
-        let mut lineage = read_lineage(&folder.join(LINEAGE_FILE))?.next(epoch, boot);
+        let mut lineage = read_lineage(&directory.join(LINEAGE_FILE))?.next(epoch, boot);
         lineage.read_restores(&files.read(RESTORES_FILE)?.unwrap_or_default());
+
         // The epoch comes first. After a crash between the writes, an older release could otherwise
         // run this epoch with another boot ID than the stored one.
         files.replace(EPOCH_FILE, &format!("{epoch}\n"))?;
@@ -142,15 +144,13 @@ impl Incarnation {
         if self.cluster_uid == uid {
             return Ok(());
         }
+
         if let Some(files) = self.files()? {
             if self.cluster_uid != 0 {
-                let path = files.directory().join(UID_FILE);
-                let found = format!("{:032x}", self.cluster_uid);
-                let expected = "the uid of the cluster that this node is told to join";
                 return Err(IncarnationError::Malformed {
-                    path,
-                    found,
-                    expected,
+                    path: files.directory().join(UID_FILE),
+                    found: format!("{:032x}", self.cluster_uid),
+                    expected: "the uid of the cluster that this node is told to join",
                 });
             }
             files.replace(UID_FILE, &format!("{uid:032x}\n"))?;
@@ -161,10 +161,13 @@ impl Incarnation {
 
     /// Returns the files in the data directory, or `None` if the incarnation is not persisted.
     pub(crate) fn files(&self) -> Result<Option<Arc<KeptFiles>>, IncarnationError> {
-        match (&self.files, &self.lock) {
-            (Some(files), None) => Err(IncarnationError::ShutDown(files.directory().to_owned())),
-            (files, _) => Ok(files.clone()),
+        let Some(files) = &self.files else {
+            return Ok(None);
+        };
+        if self.lock.is_none() {
+            return Err(IncarnationError::ShutDown(files.directory().to_owned()));
         }
+        Ok(Some(Arc::clone(files)))
     }
 
     /// Unlocks the directory so that the next incarnation can use it.
@@ -186,29 +189,34 @@ impl Incarnation {
 pub struct StoppedIncarnation {
     epoch: u64,
     cluster_uid: u128,
-    folder: PathBuf,
+    directory: PathBuf,
     lock: FolderLock,
 }
 
 impl StoppedIncarnation {
-    /// Locks the data directory `folder`, which is created if necessary.
+    /// Locks a node's data `directory`, which is created if necessary.
     ///
     /// # Errors
     ///
     /// Returns [`IncarnationError::Locked`] if the node is running, and `Io` or `Malformed` if the
     /// directory cannot be read.
-    pub fn open(folder: &Path) -> Result<Self, IncarnationError> {
-        fs::create_dir_all(folder).map_err(io_error("create", folder))?;
-        let taken = FolderLock::take(folder, INCARNATION).map_err(io_error("lock", folder))?;
-        let lock = taken.ok_or_else(|| IncarnationError::Locked(folder.to_path_buf()))?;
-        let epoch = |text: &str| text.parse().ok();
-        let epoch = parse(&folder.join(EPOCH_FILE), "a decimal epoch", epoch)?;
-        let uid = |text: &str| u128::from_str_radix(text, 16).ok();
-        let cluster_uid = parse(&folder.join(UID_FILE), "32 hexadecimal digits", uid)?;
+    pub fn open(directory: &Path) -> Result<Self, IncarnationError> {
+        fs::create_dir_all(directory).map_err(io_error("create", directory))?;
+        let lock = FolderLock::take(directory, INCARNATION)
+            .map_err(io_error("lock", directory))?
+            .ok_or_else(|| IncarnationError::Locked(directory.to_path_buf()))?;
+
+        let epoch = parse(&directory.join(EPOCH_FILE), "a decimal epoch", |text| {
+            text.parse().ok()
+        })?;
+        let cluster_uid = parse(&directory.join(UID_FILE), "32 hexadecimal digits", |text| {
+            u128::from_str_radix(text, 16).ok()
+        })?;
+
         Ok(Self {
             epoch: epoch.unwrap_or(0),
             cluster_uid: cluster_uid.unwrap_or(0),
-            folder: folder.to_path_buf(),
+            directory: directory.to_path_buf(),
             lock,
         })
     }
@@ -229,7 +237,7 @@ impl StoppedIncarnation {
     ///
     /// Returns [`IncarnationError::Io`] if the directory cannot be read.
     pub fn is_behind(&self) -> Result<bool, IncarnationError> {
-        Ok(read_lineage(&self.folder.join(LINEAGE_FILE))?.behind)
+        Ok(read_lineage(&self.directory.join(LINEAGE_FILE))?.behind)
     }
 
     /// Returns the epoch of the last incarnation of `peer` that the node admitted, or `None` if the
@@ -239,7 +247,7 @@ impl StoppedIncarnation {
     ///
     /// Returns [`IncarnationError::Io`] if the directory cannot be read.
     pub fn last_epoch_of(&self, peer: NodeId) -> Result<Option<u64>, IncarnationError> {
-        Ok(read_lineage(&self.folder.join(LINEAGE_FILE))?.last_epoch(peer))
+        Ok(read_lineage(&self.directory.join(LINEAGE_FILE))?.last_epoch(peer))
     }
 
     /// Moves the node to the cluster `uid`. Its former peers then refuse it with `WRONG_CLUSTER`.
@@ -254,7 +262,9 @@ impl StoppedIncarnation {
         let epoch = self.epoch.max(1);
         self.keep(UID_FILE, &format!("{uid:032x}\n"))?;
         self.keep(EPOCH_FILE, &format!("{epoch}\n"))?;
-        (self.epoch, self.cluster_uid) = (epoch, uid);
+        self.epoch = epoch;
+        self.cluster_uid = uid;
+
         self.remove(RESTORES_FILE)?;
         self.remove(LINEAGE_FILE)
     }
@@ -265,7 +275,7 @@ impl StoppedIncarnation {
     ///
     /// Returns [`IncarnationError::Io`] if the file cannot be read.
     pub fn kept(&self, file: &str) -> Result<Option<String>, IncarnationError> {
-        read(&self.folder.join(file))
+        read(&self.directory.join(file))
     }
 
     /// Stores a file atomically, like [`TransportHandle::keep`](crate::TransportHandle::keep).
@@ -274,7 +284,7 @@ impl StoppedIncarnation {
     ///
     /// Returns [`IncarnationError::Io`] if the file cannot be written.
     pub fn keep(&self, file: &str, text: &str) -> Result<(), IncarnationError> {
-        replace(&self.folder.join(file), text)
+        replace(&self.directory.join(file), text)
     }
 
     /// Removes a file if it exists. The removal is durable once another file has been stored.
@@ -283,30 +293,34 @@ impl StoppedIncarnation {
     ///
     /// Returns [`IncarnationError::Io`] if the file cannot be removed.
     pub fn remove(&self, file: &str) -> Result<(), IncarnationError> {
-        let path = self.folder.join(file);
-        found(fs::remove_file(&path), "remove", &path).map(drop)
+        let path = self.directory.join(file);
+        if_exists(fs::remove_file(&path), "remove", &path)?;
+        Ok(())
     }
 }
 
 /// Reads the stored history of incarnations. A missing or damaged file yields an empty history.
 /// A peer then refuses this node only if it has missed a restore that the [`RESTORES_FILE`] records.
 fn read_lineage(path: &Path) -> Result<Lineage, IncarnationError> {
-    let Some(bytes) = found(fs::read(path), "read", path)? else {
+    let Some(bytes) = if_exists(fs::read(path), "read", path)? else {
         return Ok(Lineage::default());
     };
-    let lineage = Lineage::parse(&String::from_utf8_lossy(&bytes));
-    Ok(lineage.unwrap_or_else(|| {
+    let Some(lineage) = Lineage::parse(&String::from_utf8_lossy(&bytes)) else {
         let path = path.display();
         tracing::warn!(target: "quicraft::link", %path, "replacing a damaged list of incarnations");
-        Lineage::default()
-    }))
+        return Ok(Lineage::default());
+    };
+    Ok(lineage)
 }
 
 fn read_or_make_secret(path: &Path) -> Result<[u8; 32], IncarnationError> {
-    let hash = |text: &str| blake3::Hash::from_hex(text).ok();
-    if let Some(secret) = parse(path, "64 hexadecimal digits", hash)? {
+    let stored = parse(path, "64 hexadecimal digits", |text| {
+        blake3::Hash::from_hex(text).ok()
+    })?;
+    if let Some(secret) = stored {
         return Ok(*secret.as_bytes());
     }
+
     let secret: [u8; 32] = chance::random();
     replace_privately(path, &format!("{}\n", blake3::Hash::from_bytes(secret)))?;
     Ok(secret)
@@ -318,12 +332,12 @@ mod tests {
 
     #[test]
     fn restart_increments_the_epoch_changes_the_boot_and_keeps_the_keys() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = Incarnation::persisted(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let first = Incarnation::persisted(directory.path()).unwrap();
         let (boot, key) = (first.boot(), first.key("a"));
         assert_eq!(first.epoch(), 1);
         drop(first);
-        let second = Incarnation::persisted(folder.path()).unwrap();
+        let second = Incarnation::persisted(directory.path()).unwrap();
         assert_eq!(second.epoch(), 2);
         assert_ne!(second.boot(), boot);
         assert_eq!(second.key("a"), key);
@@ -332,45 +346,47 @@ mod tests {
 
     #[test]
     fn locked_directory_is_refused_and_left_unchanged() {
-        let folder = tempfile::tempdir().unwrap();
-        let held = Incarnation::persisted(folder.path()).unwrap();
-        let error = Incarnation::persisted(folder.path()).unwrap_err();
+        let directory = tempfile::tempdir().unwrap();
+        let held = Incarnation::persisted(directory.path()).unwrap();
+        let error = Incarnation::persisted(directory.path()).unwrap_err();
         assert!(matches!(error, IncarnationError::Locked(_)));
         let message = error.to_string();
         assert!(message.starts_with("this process itself uses"), "{message}");
         drop(held);
-        assert_eq!(Incarnation::persisted(folder.path()).unwrap().epoch(), 2);
+        assert_eq!(Incarnation::persisted(directory.path()).unwrap().epoch(), 2);
     }
 
     #[test]
     fn malformed_epoch_file_is_reported_and_left_unchanged() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join(EPOCH_FILE), "seven").unwrap();
-        let error = Incarnation::persisted(folder.path()).unwrap_err();
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(EPOCH_FILE), "seven").unwrap();
+        let error = Incarnation::persisted(directory.path()).unwrap_err();
         assert!(matches!(&error, IncarnationError::Malformed { found, .. } if found == "seven"));
         assert_eq!(
-            fs::read_to_string(folder.path().join(EPOCH_FILE)).unwrap(),
+            fs::read_to_string(directory.path().join(EPOCH_FILE)).unwrap(),
             "seven"
         );
     }
 
     #[test]
     fn epoch_overflow_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join(EPOCH_FILE), u64::MAX.to_string()).unwrap();
-        assert!(Incarnation::persisted(folder.path()).is_err());
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(EPOCH_FILE), u64::MAX.to_string()).unwrap();
+        assert!(Incarnation::persisted(directory.path()).is_err());
     }
 
     #[test]
     fn cluster_uid_is_persisted_and_cannot_be_changed() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut run = Incarnation::persisted(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut run = Incarnation::persisted(directory.path()).unwrap();
         assert_eq!(run.cluster_uid(), 0);
         run.set_cluster_uid(5).unwrap();
         assert!(run.set_cluster_uid(6).is_err());
         drop(run);
         assert_eq!(
-            Incarnation::persisted(folder.path()).unwrap().cluster_uid(),
+            Incarnation::persisted(directory.path())
+                .unwrap()
+                .cluster_uid(),
             5
         );
     }
@@ -379,9 +395,9 @@ mod tests {
     #[test]
     fn secret_is_readable_only_by_its_owner() {
         use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().unwrap();
-        let run = Incarnation::persisted(folder.path()).unwrap();
-        let mode = fs::metadata(folder.path().join(SECRET_FILE))
+        let directory = tempfile::tempdir().unwrap();
+        let run = Incarnation::persisted(directory.path()).unwrap();
+        let mode = fs::metadata(directory.path().join(SECRET_FILE))
             .unwrap()
             .permissions()
             .mode();
