@@ -17,36 +17,45 @@ const REFUSAL_AGE_MAX: Duration = Duration::from_secs(30);
 impl Cluster {
     /// Returns the reason why `peer` or this node refuses a link, if that still explains its silence.
     pub(in crate::cluster) fn refusal_of(&self, peer: u64) -> Option<&'static str> {
-        let rejection = || self.rejection_by(peer);
-        self.recent_refusal(peer).or_else(rejection)
+        self.recent_refusal(peer)
+            .or_else(|| self.rejection_by(peer))
     }
 
     /// Returns the reason for a recent refusal by either end, unless there has been a link since.
     fn recent_refusal(&self, peer: u64) -> Option<&'static str> {
         let status = self.transport().peer(NodeId::new(peer).ok()?).status();
-        let (refusal, close) = (status.last_refusal?, status.last_close);
-        let is_stale = is_about_restore(refusal.reason);
-        // A stale node stops dialling. If this node is the stale one, the peer is not to blame.
-        let is_recent = match is_stale {
-            true => !refusal.by_peer,
-            false => refusal.at.elapsed() < REFUSAL_AGE_MAX,
+        let refusal = status.last_refusal?;
+
+        let is_recent = if is_about_restore(refusal.reason) {
+            // A stale node stops dialling. If this node is the stale one, the peer is not to blame.
+            !refusal.by_peer
+        } else {
+            refusal.at.elapsed() < REFUSAL_AGE_MAX
         };
-        let has_linked_since =
-            status.state == LinkState::Up || close.is_some_and(|it| it.at > refusal.at);
-        (is_recent && !has_linked_since).then_some(refusal.reason)
+        let has_linked_since = status.state == LinkState::Up
+            || status.last_close.is_some_and(|close| close.at > refusal.at);
+        if !is_recent || has_linked_since {
+            return None;
+        }
+        Some(refusal.reason)
     }
 
     /// Returns the reason why `peer` rejects this node for good, or rejects its certificate.
     fn rejection_by(&self, peer: u64) -> Option<&'static str> {
-        let status = self.transport().peer(NodeId::new(peer).ok()?).status();
+        let peer = self.transport().peer(NodeId::new(peer).ok()?);
+        let status = peer.status();
         match status.state {
-            LinkState::Down(problem) => certificate_alert(&problem),
+            LinkState::Down(_) => certificate_problem(peer.tls_alert()?),
             // The peer has either refused a handshake or closed an established link. If both ends
             // refuse each other, the latest refusal may be this node's.
             LinkState::Parked(_) => {
-                let refusal = status.last_refusal.map(|it| (it.at, it.reason));
-                let close = status.last_close;
-                let close = close.and_then(|it| Some((it.at, it.code?.label())));
+                let refusal = status
+                    .last_refusal
+                    .map(|refusal| (refusal.at, refusal.reason));
+                let close = status
+                    .last_close
+                    .and_then(|close| Some((close.at, close.code?.label())));
+                // The pairs are ordered by their times, so this selects the later one.
                 let (_, reason) = refusal.max(close)?;
                 if is_about_restore(reason) {
                     Some(THIS_NODE_IS_STALE)
@@ -61,18 +70,14 @@ impl Cluster {
 
 /// Returns whether a node was refused with this `label` because it runs on a copy of its data.
 fn is_about_restore(label: &str) -> bool {
-    [CloseCode::StaleIncarnation, CloseCode::MissedRestore]
-        .map(CloseCode::label)
-        .contains(&label)
+    label == CloseCode::StaleIncarnation.label() || label == CloseCode::MissedRestore.label()
 }
 
-/// Returns the label of the TLS alert about a certificate that ended a dial with `problem`. The
-/// transport does not record an alert as a refusal, because alerts are not authenticated.
-fn certificate_alert(problem: &str) -> Option<&'static str> {
-    let (_, rest) = problem.split_once("the cryptographic handshake failed: error ")?;
-    let alert = rest.split(|it: char| !it.is_ascii_digit()).next()?;
+/// Returns the label for a TLS `alert` that is about a certificate. The transport does not record an
+/// alert as a refusal, because alerts are not authenticated.
+const fn certificate_problem(alert: u8) -> Option<&'static str> {
     // RFC 8446, section 6. A signature by another CA of the same name causes alert 51.
-    match alert.parse::<u8>().ok()? {
+    match alert {
         44 => Some(CloseCode::Revoked.label()),
         45 => Some("certificate_expired"),
         48 => Some("unknown_issuer"),
@@ -83,8 +88,6 @@ fn certificate_alert(problem: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use quicraft_transport::quinn::TransportErrorCode;
-
     use super::*;
 
     #[test]
@@ -96,9 +99,7 @@ mod tests {
             (51, Some("bad_certificate")),
             (120, None),
         ] {
-            let code = TransportErrorCode::crypto(alert);
-            let problem = format!("closed by the peer: {code}: invalid peer certificate");
-            assert_eq!(certificate_alert(&problem), label, "{problem}");
+            assert_eq!(certificate_problem(alert), label, "alert {alert}");
         }
     }
 }
