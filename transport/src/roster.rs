@@ -449,6 +449,10 @@ impl Listed {
     /// address that is already in the list keeps its position. Otherwise, two groups that report
     /// different addresses for the node would keep reordering the list.
     pub(crate) fn remember(&mut self, addresses: Vec<PeerAddress>) {
+        debug_assert!(
+            self.explicit <= self.entry.addresses.len(),
+            "no explicit address has been evicted"
+        );
         let known = &mut self.entry.addresses;
         let mut position = self.explicit;
         for address in &addresses {
@@ -483,6 +487,10 @@ impl Listed {
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut RosterEntry)) -> bool {
         let before = self.entry.clone();
         change(&mut self.entry);
+        debug_assert_eq!(
+            self.entry.addresses, before.addresses,
+            "the addresses are unchanged"
+        );
         self.entry != before
     }
 }

@@ -55,6 +55,11 @@ impl Hellos {
         if *of_node == 0 {
             self.of_node.remove(&node);
         }
+        debug_assert_eq!(
+            self.all,
+            self.of_node.values().sum::<usize>(),
+            "the total is the sum of the nodes' counts"
+        );
     }
 }
 

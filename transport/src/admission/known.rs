@@ -79,6 +79,10 @@ impl KnownAddresses {
     }
 
     fn uncount(&mut self, address: IpAddr) {
+        debug_assert!(
+            self.count.contains_key(&address),
+            "every stored address is counted"
+        );
         if let Some(count) = self.count.get_mut(&address) {
             *count -= 1;
             if *count == 0 {

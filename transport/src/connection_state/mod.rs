@@ -249,6 +249,12 @@ impl ConnectionStateMachine {
     /// Starts draining a connection. The peer's admission record must already list the connection
     /// as draining.
     fn drain(&mut self, connection: ConnectionId, peers_done: bool, code: CloseCode, now: Instant) {
+        debug_assert!(
+            self.record
+                .draining()
+                .any(|draining| draining == connection),
+            "the record lists the connection as draining"
+        );
         self.drains.push(Drain {
             connection,
             ours_done: false,
@@ -274,6 +280,10 @@ impl ConnectionStateMachine {
         now: Instant,
         random: f64,
     ) -> Vec<ConnectionAction> {
+        debug_assert!(
+            self.actions.is_empty(),
+            "earlier actions have been returned"
+        );
         match event {
             ConnectionEvent::Wanted => self.wanted(),
             ConnectionEvent::Eager(eager) => self.eager(eager, now),

@@ -176,6 +176,15 @@ impl Pieces {
     /// Removes and returns the first `size` bytes, or returns `None` if fewer are buffered. Does
     /// not copy if one chunk holds them all.
     fn take(&mut self, size: usize) -> Option<Bytes> {
+        debug_assert_eq!(
+            self.len,
+            self.front.len() + self.back.len(),
+            "`len` counts both buffers"
+        );
+        debug_assert!(
+            self.front.is_empty() || self.back.is_empty(),
+            "only one buffer is in use"
+        );
         if self.len < size {
             return None;
         }

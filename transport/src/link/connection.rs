@@ -424,6 +424,7 @@ pub(crate) struct InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         let previous = self.link.in_flight.fetch_sub(1, Ordering::AcqRel);
+        debug_assert!(previous > 0, "every guard has been counted");
         if previous == 1 {
             self.link.idle.notify_waiters();
         }

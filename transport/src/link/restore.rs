@@ -100,6 +100,11 @@ impl Restore {
         }
 
         record(&mut lineage);
+        debug_assert_eq!(
+            lineage.behind,
+            to == RestoreState::Behind,
+            "the stored flag follows the state"
+        );
         self.state.send_replace(to);
         true
     }

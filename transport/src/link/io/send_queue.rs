@@ -244,6 +244,10 @@ impl Queue {
             self.bytes -= queued.frame.body.len();
             batch.push_back(queued);
         }
+        debug_assert!(
+            !self.frames.is_empty() || self.bytes == 0,
+            "an empty queue counts no bytes"
+        );
     }
 }
 

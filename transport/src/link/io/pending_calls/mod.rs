@@ -236,7 +236,10 @@ impl Table {
             lane_slot,
         };
         match self.slots.get_mut(index) {
-            Some(free) => *free = taken,
+            Some(free) => {
+                debug_assert_eq!(free.id, 0, "the free list holds only free slots");
+                *free = taken;
+            }
             None => self.slots.push(taken),
         }
         Ok(id)
@@ -285,6 +288,7 @@ impl Slot {
     }
 
     fn settle(&mut self, outcome: Outcome) -> Option<Waker> {
+        debug_assert!(self.is_pending(), "a call gets only one outcome");
         // A call that timed out may still be running on the peer.
         if !matches!(outcome, Outcome::Late) {
             self.may_be_running = false;

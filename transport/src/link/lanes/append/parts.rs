@@ -99,6 +99,11 @@ impl SentParts {
     /// Holds `shares` until the peer has read the stream up to the offset `end`.
     pub(super) fn push(&self, end: u64, shares: Shares, is_last: bool) {
         let mut unread = lock(&self.unread);
+        debug_assert!(!unread.has_last, "no part follows the last one");
+        debug_assert!(
+            unread.parts.back().is_none_or(|part| part.end < end),
+            "parts are ordered by offset"
+        );
         unread.parts.push_back(UnreadPart {
             end,
             _shares: shares,

@@ -320,6 +320,11 @@ impl AppendStreamSender {
     ) -> Result<(), CallError> {
         let part_bytes = part_bytes(&open.link);
         while !body.is_empty() {
+            debug_assert_eq!(
+                turn.stream.num_permits(),
+                turn.lane.num_permits(),
+                "both shares cover the same parts"
+            );
             if turn.stream.num_permits() == 0 {
                 turn = self.take_turn(&open.link, body.len()).await?;
             }
@@ -418,6 +423,10 @@ impl AppendStreamSender {
     /// Keeps the stream for the next request, once the current one has been written. A stream that is
     /// dropped in the middle of a request is reset.
     fn finish(&mut self, mut open: OpenStream) {
+        debug_assert!(
+            self.stream.is_none(),
+            "a session sends on one stream at a time"
+        );
         open.send.finish_on_drop = true;
         self.stream = Some(open);
         self.next_id += 1;

@@ -334,6 +334,10 @@ impl<'a> ServedCalls<'a> {
                 share,
             }
         };
+        debug_assert!(
+            !self.running.contains_key(&id),
+            "`call` rejects IDs that are in use"
+        );
         self.running.insert(id, self.tasks.spawn(task));
     }
 

@@ -83,6 +83,10 @@ impl Flow {
     fn sent(&self, bytes: usize, share: BudgetShare) {
         self.state.send_if_modified(|state| {
             state.sent += bytes as u64;
+            debug_assert!(
+                state.sent <= self.length,
+                "the source is truncated to the announced length"
+            );
             state.unstored.push(UnstoredChunk {
                 end: state.sent,
                 _share: share,

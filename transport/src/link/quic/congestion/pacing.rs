@@ -48,6 +48,10 @@ impl PacingGain {
     }
 
     pub(super) fn end_round(&mut self, limit: Limit) {
+        debug_assert!(
+            (GAIN_MIN..=GAIN_MAX).contains(&self.gain),
+            "the gain stays within its bounds"
+        );
         match limit {
             Limit::Pacing { used, window } => {
                 self.starved_rounds = self.starved_rounds.saturating_add(1);

@@ -106,6 +106,10 @@ impl Batch {
     }
 
     fn try_send(&self) -> io::Result<()> {
+        debug_assert!(
+            self.contents.len() <= self.bytes_max,
+            "a batch fits in one send"
+        );
         self.socket.inner.try_send(&Transmit {
             destination: self.destination,
             ecn: self.ecn,
