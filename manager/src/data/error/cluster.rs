@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use quicraft_transport::AlreadyRegistered;
 
+use super::text::HandshakeFailure;
 use crate::data::meta::operations::Outcome;
 use crate::data::meta::zones::ZONES_SINCE;
 use crate::data::meta::{InvalidNode, NodeStanding};
 use crate::{GroupName, InvalidGroupName, MetaRefusal, OperationError, RequestError};
-use quicraft_transport::close::CloseCode;
 
 /// An error from starting or changing a cluster.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -266,7 +266,7 @@ pub enum ClusterError {
         "node {node} still has {remaining} replicas to move{}; call it again, and if the number \
          does not fall, start or remove the nodes that are down or have not finished joining, and \
          check that the others have room",
-        group.as_ref().map_or_else(String::new, |it| format!(", including group {it}"))
+        including(group.as_ref())
     )]
     NotEvacuated {
         /// The ID of the node that is being removed.
@@ -296,7 +296,7 @@ pub enum ClusterError {
         "stopping node {node} would leave {} without a majority; first start or repair the other \
          voters, restore their links and lost files, free their disks and wait for other operations, or \
          force the drain",
-        if *count == 1 { format!("group {group}") } else { format!("{count} groups, including {group},") }
+        one_or_more_groups(*count, group)
     )]
     Indispensable {
         /// The node's ID.
@@ -325,21 +325,43 @@ pub const THIS_NODE_IS_STALE: &str = "THIS_NODE_IS_STALE";
 /// Returns the remedy for a handshake that was refused with the label `code`.
 #[doc(hidden)]
 pub fn handshake_advice(code: &str) -> &'static str {
-    if code == CloseCode::WrongCluster.label() {
-        "it belongs to another cluster, so check its address, or empty its data directory and list \
-         some existing members"
-    } else if code == CloseCode::VersionMismatch.label() {
-        "upgrade Quicraft on the node that runs the older version; no node can go back to a version \
-         from before the cluster's last protocol switch (docs/upgrading.md)"
-    } else if code == CloseCode::NotMember.label() {
-        "one of the nodes does not know the other, so check their member lists"
-    } else if code.eq_ignore_ascii_case(CloseCode::Revoked.label()) {
-        "issue a new certificate for the node whose certificate is revoked, unless that node should \
-         stay out of the cluster"
-    } else if code.chars().any(char::is_lowercase) {
-        "check that both nodes have valid certificates from the same CA, and correct clocks"
+    match HandshakeFailure::from_label(code) {
+        HandshakeFailure::WrongCluster => {
+            "it belongs to another cluster, so check its address, or empty its data directory and \
+             list some existing members"
+        }
+        HandshakeFailure::VersionMismatch => {
+            "upgrade Quicraft on the node that runs the older version; no node can go back to a \
+             version from before the cluster's last protocol switch (docs/upgrading.md)"
+        }
+        HandshakeFailure::NotMember => {
+            "one of the nodes does not know the other, so check their member lists"
+        }
+        HandshakeFailure::Revoked => {
+            "issue a new certificate for the node whose certificate is revoked, unless that node \
+             should stay out of the cluster"
+        }
+        HandshakeFailure::BadCertificate => {
+            "check that both nodes have valid certificates from the same CA, and correct clocks"
+        }
+        HandshakeFailure::OtherCode => {
+            "read the logs of both nodes, and look up the code in docs/close-codes.md"
+        }
+    }
+}
+
+fn including(group: Option<&GroupName>) -> String {
+    match group {
+        Some(group) => format!(", including group {group}"),
+        None => String::new(),
+    }
+}
+
+fn one_or_more_groups(count: usize, first: &GroupName) -> String {
+    if count == 1 {
+        format!("group {first}")
     } else {
-        "read the logs of both nodes, and look up the code in docs/close-codes.md"
+        format!("{count} groups, including {first},")
     }
 }
 
@@ -355,8 +377,11 @@ fn too_old(version: Option<u16>) -> String {
 }
 
 fn list(pending: &BTreeMap<String, String>) -> String {
-    let lines = pending.iter().map(|(what, why)| format!("{what}: {why}"));
-    lines.collect::<Vec<_>>().join("; ")
+    let clauses: Vec<_> = pending
+        .iter()
+        .map(|(subject, reason)| format!("{subject}: {reason}"))
+        .collect();
+    clauses.join("; ")
 }
 
 fn unfinished_groups(

@@ -1,6 +1,7 @@
 //! The errors of requests and group operations, organized by what the application should do next.
 
 mod cluster;
+mod text;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use quicraft_transport::{AlreadyRegistered, GroupId, NodeId, TransportHandle};
 
 pub use self::cluster::{ClusterError, THIS_NODE_IS_STALE, handshake_advice};
+pub(crate) use self::text::cause;
 use crate::data::change::GroupRefusal;
 use crate::{GroupName, InvalidNode};
 
@@ -24,9 +26,10 @@ pub struct NodeAt {
 
 impl NodeAt {
     pub(crate) fn of(transport: &TransportHandle, node: u64) -> Self {
-        let peer = NodeId::new(node).ok();
-        let peer = peer.filter(|&peer| peer != transport.node_id());
-        let address = peer.and_then(|peer| transport.peer(peer).status().address);
+        let address = match NodeId::new(node) {
+            Ok(peer) if peer != transport.node_id() => transport.peer(peer).status().address,
+            _ => None,
+        };
         Self { node, address }
     }
 }
@@ -149,11 +152,6 @@ pub enum RequestError {
     },
 }
 
-/// Returns the first clause of `text`, which names the cause without the details.
-pub(crate) fn cause(text: &str) -> &str {
-    text.split_once("; ").map_or(text, |it| it.0)
-}
-
 fn no_leader(
     group: &GroupName,
     leader: &Option<NodeAt>,
@@ -165,9 +163,10 @@ fn no_leader(
     if let Some(leader) = leader {
         write!(f, " (leader: {leader})")?;
     }
-    match f.alternate() {
-        true => write!(f, ": {last}"),
-        false => write!(f, ": {}; try again, or run `quicraft status`", cause(last)),
+    if f.alternate() {
+        write!(f, ": {last}")
+    } else {
+        write!(f, ": {}; try again, or run `quicraft status`", cause(last))
     }
 }
 
@@ -195,13 +194,11 @@ fn unknown(
         f,
         "group {group}: it is unknown whether {asked} applied the command"
     )?;
-    match f.alternate() {
-        true => write!(f, ": {reason}"),
-        false => write!(
-            f,
-            ": {}; repeat it only if it may be applied twice",
-            cause(reason)
-        ),
+    if f.alternate() {
+        write!(f, ": {reason}")
+    } else {
+        let cause = cause(reason);
+        write!(f, ": {cause}; repeat it only if it may be applied twice")
     }
 }
 
