@@ -30,6 +30,7 @@ mod client;
 mod deadline;
 pub mod diagnosis;
 pub mod events;
+mod labels;
 pub mod links;
 #[cfg(feature = "logging")]
 pub mod logging;

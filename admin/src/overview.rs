@@ -4,18 +4,20 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::health::Vitals;
+use quicraft_manager::health::{Symptom, Vitals};
 use quicraft_manager::operations::{Intent, OperationStatus, Outcome};
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{
     ClusterError, ClusterStatus, GroupHealth, GroupName, GroupRole, GroupVerdict, GroupView,
-    LinkStanding, Liveness, MemberView, MetaState, NodeView, RaftManager, Reach, Voter, VoterState,
+    LinkStanding, Liveness, MemberView, MetaState, NodeStanding, NodeView, RaftManager, Reach,
+    Voter, VoterState,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::diagnosis::Diagnosis;
+use crate::labels::{self, Health, Life, RefusedHandshake, Role, SymptomKind};
 use crate::links::{self, LinkStatus, ReleaseStatus};
 use crate::millis;
 
@@ -244,26 +246,37 @@ pub struct Concern {
 }
 
 impl Overview {
+    /// Returns the nodes that have responded, including the one that served this overview.
+    pub(crate) fn responding_nodes(&self) -> impl Iterator<Item = &NodeSeen> {
+        self.nodes.iter().filter(|node| node.is_responding())
+    }
+
     /// Asks every node for its state and its health, and summarizes the responses that arrive by
     /// `deadline`.
     #[doc(hidden)]
     pub async fn collect(manager: &RaftManager, deadline: Instant) -> Result<Self, ClusterError> {
-        let (state, transport) = (manager.cluster_state()?, manager.transport());
+        let state = manager.cluster_state()?;
+        let transport = manager.transport();
         let me = transport.node_id().get();
-        let (status, links) = (manager.status(deadline).await?, links::all(transport));
+        let status = manager.status(deadline).await?;
+        let links = links::all(transport);
         let listed = manager.list_operations()?;
+
         let mut groups: Vec<_> = status.groups.iter().collect();
         // Sort by ID, which is the order in which the groups were created.
         groups.sort_by_key(|group| group.id);
-        let release_of = |node| match node == me {
-            true => Some(transport.release()),
-            false => links.iter().find(|link| link.peer == node)?.release,
-        };
-        let nodes = status.nodes.iter().map(|it| NodeSeen {
-            release: release_of(it.node),
-            ..NodeSeen::new(it, &status, &state)
-        });
-        let nodes: Vec<_> = nodes.collect();
+
+        let mut nodes = Vec::new();
+        for view in &status.nodes {
+            let release = if view.node == me {
+                Some(transport.release())
+            } else {
+                let link = links.iter().find(|link| link.peer == view.node);
+                link.and_then(|link| link.release)
+            };
+            nodes.push(NodeSeen::new(view, release, &status, &state));
+        }
+
         let mut overview = Self {
             cluster: transport.credentials().identity().cluster().to_string(),
             node: me,
@@ -275,7 +288,7 @@ impl Overview {
             awaiting_addition: status.awaiting_addition.clone(),
             concerns: Vec::new(),
             diagnosis: None,
-            operations: operations(&listed),
+            operations: running_operations(&listed),
             has_unfinished_repair: has_unfinished_repair(&listed),
             groups: groups.into_iter().map(GroupSeen::new).collect(),
             links,
@@ -286,151 +299,239 @@ impl Overview {
             },
             active_release: manager.active_release(),
             active_protocol: manager.active_protocol(),
-            is_release_held: state.release.is_some_and(|it| it.is_held),
+            is_release_held: state.release.is_some_and(|release| release.is_held),
             factors: state
                 .replication
                 .iter()
-                .flat_map(|it| it.factors.clone())
+                .flat_map(|replication| replication.factors.clone())
                 .collect(),
             rebalancing: manager.rebalancing()?,
             copies: copies(manager, &state),
         };
+        // The diagnosis is derived from all the other fields.
         let diagnosis = Diagnosis::of(&overview);
-        let concerns = diagnosis.findings.iter().map(|it| Concern {
-            what: it.cause.clone(),
-            groups: it.groups.clone(),
-        });
-        overview.concerns = concerns.collect();
+        overview.concerns = diagnosis
+            .findings
+            .iter()
+            .map(|finding| Concern {
+                what: finding.cause.clone(),
+                groups: finding.groups.clone(),
+            })
+            .collect();
         overview.diagnosis = Some(diagnosis);
         Ok(overview)
     }
 }
 
 fn has_unfinished_repair(operations: &[OperationStatus]) -> bool {
-    let latest = operations
+    operations
         .iter()
-        .rfind(|it| matches!(it.intent, Intent::Repair { .. }));
-    latest.is_some_and(|it| it.outcome != Some(Outcome::Done))
+        .rfind(|operation| matches!(operation.intent, Intent::Repair { .. }))
+        .is_some_and(|repair| repair.outcome != Some(Outcome::Done))
 }
 
-fn operations(operations: &[OperationStatus]) -> Vec<OperationSeen> {
-    let running = operations.iter().filter(|it| it.outcome.is_none());
-    let seen = running.map(|it| OperationSeen {
-        id: it.id,
-        operation: it.intent.to_string(),
-        progress: it.progress.clone(),
-        changes_members: !matches!(it.intent, Intent::Drain { .. }),
-    });
-    seen.collect()
+fn running_operations(operations: &[OperationStatus]) -> Vec<OperationSeen> {
+    operations
+        .iter()
+        .filter(|operation| operation.outcome.is_none())
+        .map(|operation| OperationSeen {
+            id: operation.id,
+            operation: operation.intent.to_string(),
+            progress: operation.progress.clone(),
+            changes_members: !matches!(operation.intent, Intent::Drain { .. }),
+        })
+        .collect()
 }
 
 fn copies(manager: &RaftManager, state: &MetaState) -> Vec<CopySeen> {
-    let copies = manager.copies().into_iter().filter_map(|(node, copy)| {
-        let (group, _) = state.groups.iter().find(|(_, it)| it.id == copy.group)?;
-        Some(CopySeen {
+    let mut copies = Vec::new();
+    for (node, copy) in manager.copies() {
+        let Some((name, _)) = state
+            .groups
+            .iter()
+            .find(|(_, group)| group.id == copy.group)
+        else {
+            continue;
+        };
+        copies.push(CopySeen {
             node,
-            group: group.clone(),
+            group: name.clone(),
             stage: copy.stage.label().to_owned(),
             bytes: copy.bytes,
             total: copy.total,
             remaining_ms: copy.remaining().map(millis),
-        })
-    });
-    copies.collect()
+        });
+    }
+    copies
 }
 
 fn zones(nodes: &[NodeSeen], status: &ClusterStatus, state: &MetaState) -> Vec<ZoneSeen> {
-    let names: BTreeSet<_> = nodes.iter().flat_map(|node| &node.zone).collect();
-    let zones = names.into_iter().map(|name| {
-        let nodes = nodes.iter().filter(|node| node.zone.as_ref() == Some(name));
-        let mut preferred = state.zones.iter().flat_map(|it| &it.policy.leader_zones);
-        ZoneSeen {
+    let names: BTreeSet<_> = nodes.iter().filter_map(|node| node.zone.as_ref()).collect();
+    let mut zones = Vec::new();
+    for name in names {
+        let in_zone = nodes.iter().filter(|node| node.zone.as_ref() == Some(name));
+        let position = state
+            .zones
+            .iter()
+            .flat_map(|settings| &settings.policy.leader_zones)
+            .position(|zone| zone == name);
+        zones.push(ZoneSeen {
             name: name.clone(),
-            nodes: nodes.clone().map(|node| node.node).collect(),
-            leaders: nodes.map(|node| node.leaders).sum(),
-            preference: preferred.position(|zone| zone == name).map(|at| at + 1),
+            nodes: in_zone.clone().map(|node| node.node).collect(),
+            leaders: in_zone.map(|node| node.leaders).sum(),
+            preference: position.map(|position| position + 1),
             needed_by: status
                 .at_risk
                 .values()
-                .filter(|it| it.contains(name))
+                .filter(|needed_zones| needed_zones.contains(name))
                 .count(),
-        }
-    });
-    zones.collect()
+        });
+    }
+    zones
 }
 
 impl NodeSeen {
-    /// Returns whether the node's health report has the reason with this label.
-    pub(crate) fn has_symptom(&self, reason: &str) -> bool {
-        self.vitals.iter().any(|it| it.has_symptom(reason))
+    /// Returns whether the node has responded to the node that served the overview.
+    pub(crate) const fn is_responding(&self) -> bool {
+        self.silent.is_none()
+    }
+
+    pub(crate) fn membership_state(&self) -> Option<NodeStanding> {
+        labels::membership_state(self.standing.as_deref()?)
+    }
+
+    pub(crate) fn refused_handshake(&self) -> Option<RefusedHandshake<'_>> {
+        self.refusal.as_deref().map(RefusedHandshake::from_label)
+    }
+
+    /// Returns the problems in the node's health report.
+    pub(crate) fn symptoms(&self) -> &[Symptom] {
+        match &self.vitals {
+            Some(vitals) => &vitals.symptoms,
+            None => &[],
+        }
+    }
+
+    /// Returns the first problem of this `kind` in the node's health report.
+    pub(crate) fn symptom(&self, kind: SymptomKind) -> Option<&Symptom> {
+        self.symptoms()
+            .iter()
+            .find(|symptom| SymptomKind::from_label(&symptom.reason) == Some(kind))
+    }
+
+    pub(crate) fn has_symptom(&self, kind: SymptomKind) -> bool {
+        self.symptom(kind).is_some()
     }
 
     /// Summarizes the node's status report.
-    fn new(view: &NodeView, status: &ClusterStatus, state: &MetaState) -> Self {
-        let (nodes, groups) = (&status.nodes, &status.groups);
-        let shards = groups
-            .iter()
-            .filter(|it| state.meta.as_ref() != Some(&it.name));
+    fn new(
+        view: &NodeView,
+        release: Option<u64>,
+        status: &ClusterStatus,
+        state: &MetaState,
+    ) -> Self {
         let report = view.reach.report();
-        let is_in = |group: &&GroupView| {
-            let mut members = group.members.iter();
-            members.any(|member| member.node == view.node && member.role.is_some())
-        };
-        // Removed nodes still have a link record, but no link to them is needed.
-        let is_there = |peer| nodes.iter().any(|node| node.node == peer);
-        let links = report.iter().flat_map(|it| &it.links);
-        let needed = links.filter(|it| it.standing != LinkStanding::Idle && is_there(it.peer));
-        let (up, unlinked): (Vec<_>, Vec<_>) =
-            needed.partition(|it| it.standing == LinkStanding::Up);
-        let timing = report.iter().flat_map(|it| &it.timing).map(|far| {
-            let (node, peer, millis) = (view.node, far.peer, far.round_trip.as_millis());
-            format!(
-                "nodes {node} and {peer} are {millis} ms apart: {}",
-                far.advice
-            )
-        });
+        let shards = status
+            .groups
+            .iter()
+            .filter(|group| state.meta.as_ref() != Some(&group.name));
+
+        let mut links_up = 0;
+        let mut unlinked = Vec::new();
+        let mut timing = Vec::new();
+        if let Some(report) = report {
+            for link in &report.links {
+                // Removed nodes still have a link record, but no link to them is needed.
+                let is_listed = status.nodes.iter().any(|node| node.node == link.peer);
+                if !is_listed || link.standing == LinkStanding::Idle {
+                    continue;
+                }
+                if link.standing == LinkStanding::Up {
+                    links_up += 1;
+                } else {
+                    unlinked.push(link.peer);
+                }
+            }
+            for warning in &report.timing {
+                timing.push(format!(
+                    "nodes {} and {} are {} ms apart: {}",
+                    view.node,
+                    warning.peer,
+                    warning.round_trip.as_millis(),
+                    warning.advice
+                ));
+            }
+        }
+        let links_needed = links_up + unlinked.len();
+
         Self {
             node: view.node,
             standing: view.standing.map(|standing| standing.to_string()),
             silent: match &view.reach {
-                Reach::Unreachable(why) => Some(why.clone()),
+                Reach::Unreachable(reason) => Some(reason.clone()),
                 _ => None,
             },
             raft: view.addresses.join(", "),
             http: view.data.clone(),
             leads: view.leads,
-            groups: groups.iter().filter(is_in).count(),
-            links: report.map(|_| (up.len(), up.len() + unlinked.len())),
+            groups: status
+                .groups
+                .iter()
+                .filter(|group| is_member(view.node, group))
+                .count(),
+            links: report.is_some().then_some((links_up, links_needed)),
             memory: report.map(|report| report.host.process_memory),
-            replicas: shards.clone().filter(is_in).count(),
-            leaders: shards.filter(|it| it.leader == Some(view.node)).count(),
+            replicas: shards
+                .clone()
+                .filter(|shard| is_member(view.node, shard))
+                .count(),
+            leaders: shards
+                .filter(|shard| shard.leader == Some(view.node))
+                .count(),
             zone: view.zone.clone(),
-            release: None,
-            version: report.map(|it| it.host.version.clone()),
+            release,
+            version: report.map(|report| report.host.version.clone()),
             vitals: view.vitals.clone(),
             refusal: view.refusal.clone(),
             is_restarting: view.is_restarting,
             fault: view.fault.clone(),
-            is_departing: state.operations.running.iter().any(|it| match it.intent {
-                Intent::Remove { node } | Intent::Replace { old: node, .. } => node == view.node,
-                _ => false,
-            }),
-            is_hidden: report.is_none() && is_hidden(view.node, nodes),
-            unlinked: unlinked.iter().map(|it| it.peer).collect(),
-            timing: timing.collect(),
+            is_departing: is_departing(view.node, state),
+            is_hidden: report.is_none() && is_hidden(view.node, &status.nodes),
+            unlinked,
+            timing,
         }
     }
 }
 
+/// Returns whether `node` currently has a role in `group`.
+fn is_member(node: u64, group: &GroupView) -> bool {
+    group
+        .members
+        .iter()
+        .any(|member| member.node == node && member.role.is_some())
+}
+
+/// Returns whether an operation is removing or replacing `node`.
+fn is_departing(node: u64, state: &MetaState) -> bool {
+    state
+        .operations
+        .running
+        .iter()
+        .any(|operation| match operation.intent {
+            Intent::Remove { node: old } | Intent::Replace { old, .. } => old == node,
+            _ => false,
+        })
+}
+
 /// Returns whether some of the `nodes` have a link to `node`, and others have failed to establish one.
 fn is_hidden(node: u64, nodes: &[NodeView]) -> bool {
-    let links = nodes
+    let mut links = nodes
         .iter()
-        .filter_map(|it| it.reach.report())
-        .flat_map(|it| &it.links);
-    let mut links = links.filter(|it| it.peer == node);
-    links.clone().any(|it| it.standing == LinkStanding::Up)
-        && links.any(|it| matches!(it.standing, LinkStanding::Down(_)))
+        .filter_map(|view| view.reach.report())
+        .flat_map(|report| &report.links)
+        .filter(|link| link.peer == node);
+    links.clone().any(|link| link.standing == LinkStanding::Up)
+        && links.any(|link| matches!(link.standing, LinkStanding::Down(_)))
 }
 
 impl GroupSeen {
@@ -439,72 +540,93 @@ impl GroupSeen {
         self.is_unused || self.verdict().is_served()
     }
 
+    pub(crate) fn health(&self) -> Option<Health> {
+        Health::from_label(&self.health)
+    }
+
     /// Returns the verdict, or an estimate if the overview comes from an earlier version.
     pub(crate) fn verdict(&self) -> Cow<'_, GroupVerdict> {
         if let Some(verdict) = &self.verdict {
             return Cow::Borrowed(verdict);
         }
-        let voters = self
-            .members
-            .iter()
-            .filter(|it| ["leader", "voter"].contains(&&*it.role));
         let mut verdict = GroupVerdict::default();
-        verdict
-            .voters
-            .extend(voters.map(|it| match (&*it.life, self.leader) {
-                ("dead" | "failed", _) => Voter::new(it.node, VoterState::Down),
-                (_, None) => Voter::new(it.node, VoterState::Storing),
-                (_, Some(_)) => Voter::new(it.node, VoterState::Working),
-            }));
+        for member in self.members.iter().filter(|member| member.is_voter()) {
+            let state = if member.is_down() {
+                VoterState::Down
+            } else if self.leader.is_some() {
+                VoterState::Working
+            } else {
+                VoterState::Storing
+            };
+            verdict.voters.push(Voter::new(member.node, state));
+        }
         Cow::Owned(verdict)
     }
 
     fn new(view: &GroupView) -> Self {
-        let members = view.members.iter();
         // If no replica has responded, only the cluster state knows the members' roles.
-        let is_unseen =
-            view.health != GroupHealth::NotFounded && members.clone().all(|it| it.role.is_none());
-        let role = |it: &MemberView| if is_unseen { it.goal } else { it.role };
+        let is_unseen = view.health != GroupHealth::NotFounded
+            && view.members.iter().all(|member| member.role.is_none());
+        let members = view
+            .members
+            .iter()
+            .map(|member| {
+                let role = if is_unseen { member.goal } else { member.role };
+                MemberSeen::new(member, role, view.leader)
+            })
+            .collect();
+        let health = match view.health {
+            GroupHealth::Healthy => Health::Healthy,
+            GroupHealth::Degraded(_) => Health::Degraded,
+            GroupHealth::Leaderless => Health::Leaderless,
+            GroupHealth::Lost(_) => Health::Lost,
+            _ => Health::NotBootstrapped,
+        };
         Self {
             name: view.name.clone(),
             leader: view.leader,
             term: view.term.clone(),
-            health: match view.health {
-                GroupHealth::Healthy => "healthy",
-                GroupHealth::Degraded(_) => "degraded",
-                GroupHealth::Leaderless => "leaderless",
-                GroupHealth::Lost(_) => "lost",
-                _ => "unfounded",
-            }
-            .to_owned(),
+            health: health.label().to_owned(),
             settled: view.settled,
             verdict: Some(view.verdict.clone()),
             is_unused: view.is_unused,
-            members: members
-                .map(|member| MemberSeen::new(member, role(member), view.leader))
-                .collect(),
+            members,
         }
     }
 }
 
 impl MemberSeen {
+    fn is_voter(&self) -> bool {
+        matches!(
+            Role::from_label(&self.role),
+            Some(Role::Leader | Role::Voter)
+        )
+    }
+
+    fn is_down(&self) -> bool {
+        matches!(
+            Life::from_label(&self.life),
+            Some(Life::Dead | Life::Failed)
+        )
+    }
+
     fn new(view: &MemberView, role: Option<GroupRole>, leader: Option<u64>) -> Self {
+        let role = match role {
+            _ if leader == Some(view.node) => Role::Leader,
+            Some(GroupRole::Voter) => Role::Voter,
+            Some(_) => Role::Learner,
+            None => Role::Joining,
+        };
+        let life = match view.liveness {
+            _ if view.failure.is_some() => Life::Failed,
+            Liveness::Alive => Life::Alive,
+            Liveness::Dead => Life::Dead,
+            _ => Life::Unknown,
+        };
         Self {
             node: view.node,
-            role: match role {
-                _ if leader == Some(view.node) => "leader",
-                Some(GroupRole::Voter) => "voter",
-                Some(_) => "learner",
-                None => "coming",
-            }
-            .to_owned(),
-            life: match view.liveness {
-                _ if view.failure.is_some() => "failed",
-                Liveness::Alive => "alive",
-                Liveness::Dead => "dead",
-                _ => "unknown",
-            }
-            .to_owned(),
+            role: role.label().to_owned(),
+            life: life.label().to_owned(),
             lag: view.lag_entries,
             lag_ms: view.lag.map(millis),
         }

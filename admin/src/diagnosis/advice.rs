@@ -100,27 +100,22 @@ impl Step {
 
     /// Describes the step after a sentence about the nodes `subject`.
     fn describe(&self, subject: &BTreeSet<u64>) -> String {
-        let name = |ids: &BTreeSet<u64>| match ids.len() {
-            _ if ids != subject => nodes(ids),
-            1 => "it".to_owned(),
-            _ => "them".to_owned(),
-        };
         match self {
-            Self::Start { nodes } => format!("start {} again", name(nodes)),
-            Self::Reconnect { nodes } => format!("start {} or check the network", name(nodes)),
+            Self::Start { nodes } => format!("start {} again", name_or_pronoun(nodes, subject)),
+            Self::Reconnect { nodes } => {
+                format!(
+                    "start {} or check the network",
+                    name_or_pronoun(nodes, subject)
+                )
+            }
             Self::Await { nodes: ids } => format!("first follow the advice for {}", nodes(ids)),
             Self::Fix { nodes: ids } => format!("first fix the replicas on {}", nodes(ids)),
             Self::Add { nodes } => match &nodes[..] {
                 [(node, address)] => format!("run `quicraft add {node} {address}` on a member"),
-                all => {
-                    let first = all
-                        .first()
-                        .map(|(node, address)| format!(" {node} {address}"));
-                    format!(
-                        "run `quicraft add{}` on a member, and the same for the others",
-                        first.unwrap_or_default()
-                    )
-                }
+                [(node, address), ..] => format!(
+                    "run `quicraft add {node} {address}` on a member, and the same for the others"
+                ),
+                [] => "run `quicraft add` on a member, and the same for the others".to_owned(),
             },
             Self::Forget { nodes: ids, on } => {
                 let commands = ids.iter().map(|node| format!("`quicraft forget {node}`"));
@@ -134,9 +129,11 @@ impl Step {
                 "run `quicraft finish-restore` on {}, which loses the writes that no connected voter holds",
                 nodes(on)
             ),
-            Self::Replace { nodes } => match only(nodes) {
-                Some(node) => format!("run `quicraft replace {node} NEW-ID HOST:PORT`"),
-                None => "run `quicraft replace` for each".to_owned(),
+            Self::Replace { nodes } => match nodes.first() {
+                Some(node) if nodes.len() == 1 => {
+                    format!("run `quicraft replace {node} NEW-ID HOST:PORT`")
+                }
+                _ => "run `quicraft replace` for each".to_owned(),
             },
             Self::Repair { nodes } => {
                 let ids: Vec<_> = nodes.iter().map(u64::to_string).collect();
@@ -156,15 +153,18 @@ impl Advice {
         if self.if_lost.is_empty() {
             return step;
         }
-        let lost = match self.lost.len() {
-            _ if self.lost != *subject => nodes_do(&self.lost, "is", "are"),
-            1 => "it is".to_owned(),
-            _ => "they are".to_owned(),
+        let lost = if self.lost != *subject {
+            nodes_do(&self.lost, "is", "are")
+        } else if self.lost.len() == 1 {
+            "it is".to_owned()
+        } else {
+            "they are".to_owned()
         };
         let mut text = format!("{step}; if {lost} lost for good, ");
         let mut separator = "";
         for step in &self.if_lost {
-            text = text + separator + &step.describe(subject);
+            text.push_str(separator);
+            text.push_str(&step.describe(subject));
             separator = match step {
                 Step::Fix { .. } => "; only if that is impossible, ",
                 _ => "; then ",
@@ -174,6 +174,13 @@ impl Advice {
     }
 }
 
-fn only(ids: &BTreeSet<u64>) -> Option<u64> {
-    ids.first().copied().filter(|_| ids.len() == 1)
+/// Names the nodes `ids`, or refers to them with a pronoun if they are the `subject`.
+fn name_or_pronoun(ids: &BTreeSet<u64>, subject: &BTreeSet<u64>) -> String {
+    if ids != subject {
+        nodes(ids)
+    } else if ids.len() == 1 {
+        "it".to_owned()
+    } else {
+        "them".to_owned()
+    }
 }

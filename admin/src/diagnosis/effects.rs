@@ -39,9 +39,10 @@ pub(super) enum Effect {
 
 impl Effect {
     pub(super) fn severity(self) -> Severity {
-        match self <= Self::LockedOut {
-            true => Severity::Critical,
-            false => Severity::Warning,
+        if self <= Self::LockedOut {
+            Severity::Critical
+        } else {
+            Severity::Warning
         }
     }
 
@@ -86,42 +87,47 @@ struct Subjects {
 
 /// The effects of one or more causes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Effects(BTreeMap<Effect, Subjects>);
+pub(super) struct Effects {
+    subjects: BTreeMap<Effect, Subjects>,
+}
 
 impl Effects {
     pub(super) fn add_group(&mut self, effect: Effect, group: &GroupName) {
-        self.0
-            .entry(effect)
-            .or_default()
-            .groups
-            .insert(group.clone());
+        let subjects = self.subjects.entry(effect).or_default();
+        subjects.groups.insert(group.clone());
     }
 
     pub(super) fn add_node(&mut self, effect: Effect, node: u64) {
-        self.0.entry(effect).or_default().nodes.insert(node);
+        let subjects = self.subjects.entry(effect).or_default();
+        subjects.nodes.insert(node);
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
-        for (&effect, theirs) in &other.0 {
-            let own = self.0.entry(effect).or_default();
+        for (&effect, theirs) in &other.subjects {
+            let own = self.subjects.entry(effect).or_default();
             own.groups.extend(theirs.groups.iter().cloned());
             own.nodes.extend(&theirs.nodes);
         }
     }
 
     pub(super) fn worst(&self) -> Option<Effect> {
-        self.0.keys().next().copied()
+        self.subjects.keys().next().copied()
     }
 
+    /// Returns the groups that suffer any effect, sorted by name.
     pub(super) fn groups(&self) -> Vec<GroupName> {
-        let groups = self.0.values().flat_map(|it| it.groups.iter().cloned());
-        BTreeSet::from_iter(groups).into_iter().collect()
+        let groups: BTreeSet<_> = self
+            .subjects
+            .values()
+            .flat_map(|subjects| subjects.groups.iter().cloned())
+            .collect();
+        groups.into_iter().collect()
     }
 
     /// Describes one effect without naming its groups, which are counted out of `total` if that is
     /// given.
     pub(super) fn describe(&self, effect: Effect, total: Option<usize>) -> String {
-        let Subjects { groups, nodes } = &self.0.get(&effect).cloned().unwrap_or_default();
+        let Subjects { groups, nodes } = &self.subjects.get(&effect).cloned().unwrap_or_default();
         let [one, many] = effect.predicates();
         match (groups.len(), total) {
             (0, _) => nodes_do(nodes, one, many),
@@ -134,25 +140,31 @@ impl Effects {
 
     /// Describes each effect, and names the first few of its groups.
     pub(super) fn sentences(&self) -> Vec<String> {
-        let describe = |(&effect, Subjects { groups, .. }): (&Effect, &Subjects)| {
-            let named = groups
-                .iter()
-                .take(GROUPS_NAMED_MAX)
-                .map(ToString::to_string);
-            let more = groups.len().saturating_sub(GROUPS_NAMED_MAX);
-            let named = join(
-                named.chain((more > 0).then(|| format!("{more} more"))),
-                "and",
-            );
-            let colon = if groups.is_empty() { "" } else { ": " };
-            sentence(&format!("{}{colon}{named}", self.describe(effect, None)))
-        };
-        // The causes that make a node unready say so themselves.
-        let is_obvious = |effect| effect == Effect::Unready && self.0.len() > 1;
-        self.0
-            .iter()
-            .filter(|it| !is_obvious(*it.0))
-            .map(describe)
-            .collect()
+        let mut sentences = Vec::new();
+        for (&effect, subjects) in &self.subjects {
+            // The causes that make a node unready say so themselves.
+            if effect == Effect::Unready && self.subjects.len() > 1 {
+                continue;
+            }
+            let mut text = self.describe(effect, None);
+            if !subjects.groups.is_empty() {
+                text = format!("{text}: {}", name_first_groups(&subjects.groups));
+            }
+            sentences.push(sentence(&text));
+        }
+        sentences
     }
+}
+
+/// Names the first few `groups`, and counts the others.
+fn name_first_groups(groups: &BTreeSet<GroupName>) -> String {
+    let mut names: Vec<_> = groups
+        .iter()
+        .take(GROUPS_NAMED_MAX)
+        .map(ToString::to_string)
+        .collect();
+    if groups.len() > GROUPS_NAMED_MAX {
+        names.push(format!("{} more", groups.len() - GROUPS_NAMED_MAX));
+    }
+    join(names, "and")
 }

@@ -4,6 +4,7 @@
 mod advice;
 mod causes;
 mod effects;
+mod reported;
 #[cfg(test)]
 mod tests;
 mod tolerance;
@@ -74,47 +75,51 @@ impl Diagnosis {
     /// Diagnoses the cluster that `overview` describes.
     pub fn of(overview: &Overview) -> Self {
         let mut causes = causes::find(overview);
-        causes.sort_by_key(|it| it.effects.worst());
-        let mut all = Effects::default();
-        causes.iter().for_each(|it| all.merge(&it.effects));
-        let groups = overview.groups.iter().filter(|it| !it.is_unused).count();
-        let nodes = overview.nodes.len();
-        let served = format!("{} served", count(groups, "group is", "groups are"));
-        let served = if groups > 1 {
-            format!("all {served}")
-        } else {
-            served
-        };
-        let (severity, headline) = match all.worst() {
-            _ if groups == 0 => {
-                let node = overview.node;
-                (
-                    Severity::Critical,
-                    format!("node {node} has not joined a cluster"),
-                )
-            }
-            None => (
-                Severity::Ok,
-                format!("{served} by {}", count(nodes, "node", "nodes")),
-            ),
-            Some(
-                worst @ (Effect::RefusingRequests | Effect::Unavailable | Effect::RefusingData),
-            ) => (worst.severity(), all.describe(worst, Some(groups))),
-            Some(worst) => (
-                worst.severity(),
-                format!("{served}, but {}", all.describe(worst, None)),
-            ),
-        };
+        causes.sort_by_key(|cause| cause.effects.worst());
+        let mut effects = Effects::default();
+        for cause in &causes {
+            effects.merge(&cause.effects);
+        }
+
+        let (severity, headline) = headline(overview, &effects);
         Self {
             severity,
             headline: sentence(&headline),
-            tolerance: match all.worst() {
+            tolerance: match effects.worst() {
                 Some(Effect::RefusingRequests) => String::new(),
                 _ => tolerance::describe(overview),
             },
             findings: causes.into_iter().map(Finding::new).collect(),
         }
     }
+}
+
+/// Returns the severity and the headline for a cluster whose problems have these `effects`.
+fn headline(overview: &Overview, effects: &Effects) -> (Severity, String) {
+    let groups = overview
+        .groups
+        .iter()
+        .filter(|group| !group.is_unused)
+        .count();
+    let served = match groups {
+        0 => {
+            let text = format!("node {} has not joined a cluster", overview.node);
+            return (Severity::Critical, text);
+        }
+        1 => "1 group is served".to_owned(),
+        _ => format!("all {groups} groups are served"),
+    };
+    let Some(worst) = effects.worst() else {
+        let nodes = count(overview.nodes.len(), "node", "nodes");
+        return (Severity::Ok, format!("{served} by {nodes}"));
+    };
+    let text = match worst {
+        Effect::RefusingRequests | Effect::Unavailable | Effect::RefusingData => {
+            effects.describe(worst, Some(groups))
+        }
+        _ => format!("{served}, but {}", effects.describe(worst, None)),
+    };
+    (worst.severity(), text)
 }
 
 impl Finding {

@@ -18,20 +18,20 @@ fn diagnose_with(
     change_shard: impl Fn(&mut Value),
 ) -> Diagnosis {
     let group = |name: String, voters: Vec<u64>| {
-        let up = Vec::from_iter(voters.iter().filter(|it| !down.contains(it)));
-        let members = voters.iter().map(|it| {
-            let life = if down.contains(it) { "dead" } else { "alive" };
-            json!({ "node": it, "role": "voter", "life": life })
+        let up: Vec<_> = voters.iter().filter(|id| !down.contains(id)).collect();
+        let members = voters.iter().map(|id| {
+            let life = if down.contains(id) { "dead" } else { "alive" };
+            json!({ "node": id, "role": "voter", "life": life })
         });
         json!({
             "name": name, "leader": up.first().filter(|_| up.len() * 2 > voters.len()), "term": "1",
-            "health": "healthy", "settled": true, "members": Vec::from_iter(members),
+            "health": "healthy", "settled": true, "members": members.collect::<Vec<_>>(),
         })
     };
-    let shard = |it| {
+    let shard = |index| {
         group(
-            format!("notes/{it}"),
-            (it..it + 3).map(|it| it % 5 + 1).collect(),
+            format!("notes/{index}"),
+            (index..index + 3).map(|slot| slot % 5 + 1).collect(),
         )
     };
     let groups = [group("meta".to_owned(), (1..=5).collect())].into_iter();
@@ -48,7 +48,7 @@ fn diagnose_with(
     });
     let mut overview = json!({
         "cluster": "test", "node": 1, "formed": true, "can_change": false, "has_http_addresses": false,
-        "nodes": Vec::from_iter(nodes), "groups": Vec::from_iter(groups.chain((0..shards).map(shard))),
+        "nodes": nodes.collect::<Vec<_>>(), "groups": groups.chain((0..shards).map(shard)).collect::<Vec<_>>(),
         "zones": [], "certificate_ends": 0, "release": { "own": 1 }, "active_release": 1,
         "is_release_held": false, "factors": {}, "concerns": [],
         "rebalancing": quicraft_manager::replication::Rebalancing::default(),
@@ -358,7 +358,7 @@ fn with_voters(states: &[&str]) -> impl Fn(&mut Value) {
         let voters = (1..)
             .zip(states)
             .map(|(node, state)| json!({ "node": node, "state": state }));
-        shard["verdict"] = json!({ "voters": Vec::from_iter(voters), "factor": 3 });
+        shard["verdict"] = json!({ "voters": voters.collect::<Vec<_>>(), "factor": 3 });
     }
 }
 
@@ -391,7 +391,7 @@ fn repair_is_advised_only_if_the_silent_nodes_would_bring_a_shard_back() {
         diagnosis
             .findings
             .iter()
-            .any(|it| it.remedy.contains("quicraft repair"))
+            .any(|finding| finding.remedy.contains("quicraft repair"))
     };
     assert!(advises(&["storing", "down", "down"]));
     assert!(!advises(&["down"; 3]));
@@ -427,7 +427,11 @@ fn low_disk_is_critical_only_if_a_group_cannot_commit_without_it() {
     );
     let both = diagnose(&[2]);
     assert_eq!(both.headline, "2 of 6 groups refuse new data.");
-    let causes = Vec::from_iter(both.findings.iter().map(|it| &*it.cause));
+    let causes: Vec<_> = both
+        .findings
+        .iter()
+        .map(|finding| &*finding.cause)
+        .collect();
     assert_eq!(
         causes,
         ["Node 1 is low on disk space.", "Node 2 is not responding."]
@@ -466,7 +470,7 @@ fn credentials_warn_before_they_lock_nodes_out() {
 fn causes_of_crls(nodes: &[&[(&str, u64, &str)]]) -> Vec<String> {
     let diagnosis = diagnose(5, &[], |id, node| {
         let list = |&(ca, time, revoked): &(&str, u64, &str)| json!({ "scope_hash": ca, "this_update": time, "revoked": revoked.len(), "revoked_hash": revoked });
-        if let Some((_, lists)) = (1..).zip(nodes).find(|it| it.0 == id) {
+        if let Some((_, lists)) = (1..).zip(nodes).find(|(number, _)| *number == id) {
             node["vitals"]["crls"] = lists.iter().map(list).collect();
         }
     });
@@ -477,7 +481,11 @@ fn causes_of_crls(nodes: &[&[(&str, u64, &str)]]) -> Vec<String> {
             .headline
             .ends_with("may accept revoked certificates.")
     );
-    diagnosis.findings.into_iter().map(|it| it.cause).collect()
+    diagnosis
+        .findings
+        .into_iter()
+        .map(|finding| finding.cause)
+        .collect()
 }
 
 #[test]

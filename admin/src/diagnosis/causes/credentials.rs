@@ -3,46 +3,62 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quicraft_manager::health::CrlInUse;
+use quicraft_identity::CredentialPart;
+use quicraft_manager::health::{CredentialExpiry, CrlInUse};
 
 use super::{Cause, nodes_by};
-use crate::approximately;
 use crate::diagnosis::effects::Effect;
-use crate::diagnosis::words::{count, nodes, nodes_do, quote};
+use crate::diagnosis::reported::ReportedError;
+use crate::diagnosis::words::{count, nodes, nodes_do};
 use crate::overview::{NodeSeen, Overview};
-
-/// The words by which the error of a certificate from the future is recognized. Nodes report their
-/// errors only as text.
-const NOT_VALID_YET: &str = "not valid yet";
+use crate::{approximately, labels};
 
 /// Returns the causes that keep nodes from restarting or reconnecting, now or soon, and those
 /// that keep a revocation from taking effect.
-pub(super) fn find(overview: &Overview) -> impl Iterator<Item = Cause> {
-    let lists = missing_crl(overview)
-        .into_iter()
-        .chain(outdated_crl(overview));
-    let unreadable = [true, false].map(|is_early| unreadable(overview, is_early));
-    expiring(overview)
-        .chain(unreadable.into_iter().flatten())
-        .chain(lists)
+pub(super) fn find(overview: &Overview) -> Vec<Cause> {
+    let mut causes = expiring(overview);
+    causes.extend(unloadable(overview, LoadFailure::NotValidYet));
+    causes.extend(unloadable(overview, LoadFailure::Other));
+    causes.extend(missing_crl(overview));
+    causes.extend(outdated_crl(overview));
+    causes
 }
 
-/// Returns the CRLs of each node that has reported them. Nodes of earlier versions do not.
-fn crls(overview: &Overview) -> impl Iterator<Item = (u64, &[CrlInUse])> {
-    let nodes = overview.nodes.iter();
-    nodes.filter_map(|it| Some((it.node, it.vitals.as_ref()?.crls.as_deref()?)))
+/// Returns the ID and the CRLs of each node that has reported them. Nodes of earlier versions do
+/// not.
+fn crls_by_node(overview: &Overview) -> impl Iterator<Item = (u64, &[CrlInUse])> {
+    overview.nodes.iter().filter_map(|node| {
+        let crls = node.vitals.as_ref()?.crls.as_deref()?;
+        Some((node.node, crls))
+    })
 }
 
 /// Reports the nodes without a CRL, unless the whole cluster does without revocation.
 fn missing_crl(overview: &Overview) -> Option<Cause> {
-    let (peer, _) = crls(overview).find(|it| !it.1.is_empty())?;
-    let ids = BTreeSet::from_iter(crls(overview).filter(|it| it.1.is_empty()).map(|it| it.0));
+    let (peer, _) = crls_by_node(overview).find(|(_, crls)| !crls.is_empty())?;
+    let ids: BTreeSet<_> = crls_by_node(overview)
+        .filter(|(_, crls)| crls.is_empty())
+        .map(|(node, _)| node)
+        .collect();
+    if ids.is_empty() {
+        return None;
+    }
+
     let subject = nodes_do(&ids, "has", "have");
     let cause = Cause::new(
         format!("{subject} no revocation list, although node {peer} has one"),
         "put the current crl.pem next to the CA bundle of each node; see docs/runbook/revoke.md",
     );
-    (!ids.is_empty()).then(|| cause.affecting(Effect::AcceptingRevoked, &ids))
+    Some(cause.affecting(Effect::AcceptingRevoked, &ids))
+}
+
+/// A CRL that lacks a revocation.
+struct OutdatedCrl {
+    /// The node that uses the CRL.
+    node: u64,
+    /// The node that has the version of the CRL with the most revocations.
+    peer: u64,
+    detail: String,
 }
 
 /// Reports the nodes whose CRL lacks a revocation that another node has from the same CA.
@@ -50,19 +66,16 @@ fn missing_crl(overview: &Overview) -> Option<Cause> {
 /// Dates do not decide this. An older list with the same revocations does no harm, and the newer
 /// list of a CA that was restored from a backup is the one that lacks them.
 fn outdated_crl(overview: &Overview) -> Option<Cause> {
-    let all = || crls(overview).flat_map(|(node, lists)| lists.iter().map(move |it| (node, it)));
-    let lacking = all().filter_map(|(node, own)| {
-        let versions = all().filter(|it| it.1.scope_hash == own.scope_hash);
-        let (peer, fullest) = versions.max_by_key(|it| (it.1.revoked, it.1.this_update))?;
-        let revoked = count(own.revoked.try_into().ok()?, "certificate", "certificates");
-        let detail = format!(
-            "node {node}: the list revokes {revoked}, but not all {} that node {peer} knows of",
-            fullest.revoked
-        );
-        (own.revoked_hash != fullest.revoked_hash).then_some((node, peer, detail))
-    });
-    let lacking = Vec::from_iter(lacking);
-    let (peer, ids) = (lacking.first()?.1, lacking.iter().map(|it| it.0).collect());
+    let all_crls: Vec<_> = crls_by_node(overview)
+        .flat_map(|(node, crls)| crls.iter().map(move |crl| (node, crl)))
+        .collect();
+    let outdated: Vec<_> = all_crls
+        .iter()
+        .filter_map(|&(node, crl)| compare_crl(node, crl, &all_crls))
+        .collect();
+
+    let peer = outdated.first()?.peer;
+    let ids = outdated.iter().map(|crl| crl.node).collect();
     let cause = Cause::new(
         format!(
             "the revocation list of {} lacks revocations that node {peer} has",
@@ -71,91 +84,148 @@ fn outdated_crl(overview: &Overview) -> Option<Cause> {
         "run `quicraft-certs refresh` on all nodes' directories; see docs/runbook/revoke.md",
     );
     Some(Cause {
-        details: lacking.into_iter().map(|it| it.2).collect(),
+        details: outdated.into_iter().map(|crl| crl.detail).collect(),
         ..cause.affecting(Effect::AcceptingRevoked, &ids)
     })
 }
 
-/// Returns the parts of a node's credentials that are near their end, each with its seconds left.
-fn expiries(node: &NodeSeen) -> impl Iterator<Item = (&str, u64)> {
-    let all = node.vitals.iter().flat_map(|it| &it.expiries);
-    all.filter(|it| it.is_near)
-        .map(|it| (&*it.part, it.seconds_left))
+/// Compares a CRL of `node` with its fullest version in `all_crls`. Returns `None` if both have the
+/// same revocations.
+fn compare_crl(node: u64, own: &CrlInUse, all_crls: &[(u64, &CrlInUse)]) -> Option<OutdatedCrl> {
+    let &(peer, fullest) = all_crls
+        .iter()
+        .filter(|(_, crl)| crl.scope_hash == own.scope_hash)
+        .max_by_key(|(_, crl)| (crl.revoked, crl.this_update))?;
+    if own.revoked_hash == fullest.revoked_hash {
+        return None;
+    }
+    let revoked = count(own.revoked.try_into().ok()?, "certificate", "certificates");
+    let detail = format!(
+        "node {node}: the list revokes {revoked}, but not all {} that node {peer} knows of",
+        fullest.revoked
+    );
+    Some(OutdatedCrl { node, peer, detail })
+}
+
+/// Returns the parts of a node's credentials that are near their end.
+fn near_expiries(node: &NodeSeen) -> impl Iterator<Item = &CredentialExpiry> {
+    node.vitals
+        .iter()
+        .flat_map(|vitals| &vitals.expiries)
+        .filter(|expiry| expiry.is_near)
+}
+
+/// A part of the credentials that is near its end. The nodes that share it have one cause.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ExpiringPart<'a> {
+    label: &'a str,
+    has_expired: bool,
+}
+
+impl ExpiringPart<'_> {
+    /// Returns the cause for the nodes `ids`, the first of which has `seconds_left`.
+    fn explain(&self, ids: &BTreeSet<u64>, seconds_left: u64) -> Cause {
+        const NEW_CA: &str = "move the cluster to a new CA; see docs/runbook/renew.md";
+        const REFRESH: &str =
+            "run `quicraft-certs refresh`, and schedule it daily; see docs/runbook/renew.md";
+
+        let (name, remedy) = match labels::credential_part(self.label) {
+            Some(CredentialPart::Authority) => ("CA", NEW_CA),
+            Some(CredentialPart::Crl) => ("revocation list", REFRESH),
+            _ => (self.label, REFRESH),
+        };
+        let subject = format!("the {name} of {}", nodes(ids));
+        if self.has_expired {
+            Cause::new(format!("{subject} has expired"), remedy).affecting(Effect::LockedOut, ids)
+        } else {
+            let left = approximately(Duration::from_secs(seconds_left));
+            Cause::new(format!("{subject} expires in {left}"), remedy)
+                .affecting(Effect::Expiring, ids)
+        }
+    }
 }
 
 /// Returns one cause for each part that is near its end, the most urgent first.
-fn expiring(overview: &Overview) -> impl Iterator<Item = Cause> {
-    let by_part = nodes_by(overview, |node| {
-        expiries(node).map(|(part, left)| (part, left == 0))
+fn expiring(overview: &Overview) -> Vec<Cause> {
+    let nodes_by_part = nodes_by(overview, |node| {
+        near_expiries(node).map(|expiry| ExpiringPart {
+            label: &expiry.part,
+            has_expired: expiry.seconds_left == 0,
+        })
     });
-    let causes = by_part.into_iter().map(|((part, has_expired), ids)| {
-        let own = overview
+
+    let mut causes = Vec::new();
+    for (part, ids) in nodes_by_part {
+        let seconds_left = overview
             .nodes
             .iter()
-            .filter(|it| ids.contains(&it.node))
-            .flat_map(expiries);
-        let left = own
-            .filter(|it| it.0 == part)
-            .map(|it| it.1)
+            .filter(|node| ids.contains(&node.node))
+            .flat_map(near_expiries)
+            .filter(|expiry| expiry.part == part.label)
+            .map(|expiry| expiry.seconds_left)
             .min()
             .unwrap_or(0);
-        let refresh =
-            "run `quicraft-certs refresh`, and schedule it daily; see docs/runbook/renew.md";
-        let (name, remedy) = match part {
-            "ca" => (
-                "CA",
-                "move the cluster to a new CA; see docs/runbook/renew.md",
-            ),
-            "crl" => ("revocation list", refresh),
-            other => (other, refresh),
-        };
-        let (when, effect) = match has_expired {
-            true => ("has expired".to_owned(), Effect::LockedOut),
-            false => (
-                format!("expires in {}", approximately(Duration::from_secs(left))),
-                Effect::Expiring,
-            ),
-        };
-        let cause = Cause::new(format!("the {name} of {} {when}", nodes(&ids)), remedy);
-        (left, cause.affecting(effect, &ids))
-    });
-    let mut causes = Vec::from_iter(causes);
-    causes.sort_by_key(|it| it.0);
-    causes.into_iter().map(|it| it.1)
+        causes.push((seconds_left, part.explain(&ids, seconds_left)));
+    }
+    causes.sort_by_key(|(seconds_left, _)| *seconds_left);
+    causes.into_iter().map(|(_, cause)| cause).collect()
 }
 
-/// Reports the nodes that cannot load their files because a certificate is not valid yet, if
-/// `is_early`, or else those that cannot load them for any other reason.
-fn unreadable(overview: &Overview, is_early: bool) -> Option<Cause> {
-    // Expired files cannot be loaded either, which is no second problem.
-    let errors = overview
-        .nodes
-        .iter()
-        .filter(|&node| expiries(node).all(|it| it.1 > 0));
-    let errors =
-        errors.filter_map(|it| Some((it.node, it.vitals.as_ref()?.credential_error.as_ref()?)));
-    let errors = BTreeMap::from_iter(errors.filter(|it| it.1.contains(NOT_VALID_YET) == is_early));
-    let (first, ids) = (errors.values().next()?, errors.keys().copied().collect());
-    let (problem, remedy) = match is_early {
-        true => (
-            format!("a certificate is {NOT_VALID_YET}"),
+/// The reason why a node cannot load its credential files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LoadFailure {
+    /// The validity of a certificate begins in the future.
+    NotValidYet,
+    Other,
+}
+
+impl LoadFailure {
+    fn of(error: &str) -> Self {
+        if ReportedError(error).is_not_valid_yet() {
+            Self::NotValidYet
+        } else {
+            Self::Other
+        }
+    }
+}
+
+/// Reports the nodes that cannot load their files because of `failure`.
+fn unloadable(overview: &Overview, failure: LoadFailure) -> Option<Cause> {
+    let mut errors = BTreeMap::new();
+    for node in &overview.nodes {
+        // Expired files cannot be loaded either, which is no second problem.
+        if near_expiries(node).any(|expiry| expiry.seconds_left == 0) {
+            continue;
+        }
+        if let Some(vitals) = &node.vitals
+            && let Some(error) = &vitals.credential_error
+            && LoadFailure::of(error) == failure
+        {
+            errors.insert(node.node, error);
+        }
+    }
+
+    let first_error = errors.values().next()?;
+    let (problem, remedy) = match failure {
+        LoadFailure::NotValidYet => (
+            "a certificate is not valid yet".to_owned(),
             "check the clocks of the node and of the machine that issued the certificate",
         ),
-        false => (
-            quote(first),
+        LoadFailure::Other => (
+            ReportedError(first_error).cause(),
             "correct the files; `quicraft-certs doctor` checks them",
         ),
     };
+    let ids = errors.keys().copied().collect();
     let text = format!(
         "{} cannot load the credential files: {problem}",
         nodes(&ids)
     );
-    let cause = Cause::new(text, remedy);
-    let details = errors
-        .iter()
-        .map(|(node, error)| format!("node {node}: {error}"));
     Some(Cause {
-        details: details.collect(),
-        ..cause.affecting(Effect::MayNotRestart, &ids)
+        details: errors
+            .iter()
+            .map(|(node, error)| format!("node {node}: {error}"))
+            .collect(),
+        ..Cause::new(text, remedy).affecting(Effect::MayNotRestart, &ids)
     })
 }

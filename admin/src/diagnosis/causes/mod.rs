@@ -7,15 +7,16 @@ mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
+use quicraft_manager::{GroupName, GroupVerdict, VoterState};
 
 use self::nodes::{
     broken_links, distant_nodes, other_cluster, silent_nodes, symptoms, wrong_clocks,
 };
 use self::outage::{Outage, revived};
 use super::effects::{Effect, Effects};
-use super::words::quote;
+use super::reported::{ReportedError, is_health_report};
 use super::{Advice, Step};
+use crate::labels::Health;
 use crate::overview::{GroupSeen, NodeSeen, Overview};
 
 #[derive(Debug, Default)]
@@ -48,16 +49,27 @@ impl Cause {
     }
 
     fn affecting(mut self, effect: Effect, nodes: &BTreeSet<u64>) -> Self {
-        nodes
-            .iter()
-            .for_each(|&it| self.effects.add_node(effect, it));
+        for &node in nodes {
+            self.effects.add_node(effect, node);
+        }
         self
     }
 
+    /// Returns whether this cause accounts for the trouble of `group`.
     fn explains(&self, overview: &Overview, group: &GroupName, verdict: &GroupVerdict) -> bool {
-        verdict.impaired().any(|it| self.nodes.contains(&it.node))
-            && (self.groups.is_empty() || self.groups.contains(group))
-            && (!self.is_silence || verdict.is_served() || needs_silent_nodes(overview, verdict))
+        if !verdict
+            .impaired()
+            .any(|voter| self.nodes.contains(&voter.node))
+        {
+            return false;
+        }
+        if !self.groups.is_empty() && !self.groups.contains(group) {
+            return false;
+        }
+        if self.is_silence && !verdict.is_served() {
+            return needs_silent_nodes(overview, verdict);
+        }
+        true
     }
 }
 
@@ -74,6 +86,25 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
     }
     causes.extend(symptoms(overview, &outage));
     causes.extend(broken_links(overview));
+    // Only the causes up to here can explain the trouble of a group.
+    let unexplained = assign_groups(overview, &mut causes);
+    causes.extend(unexplained);
+
+    causes.extend(credentials::find(overview));
+    causes.extend(wrong_clocks(overview));
+    causes.extend(distant_nodes(overview));
+    causes.extend(warnings::find(overview));
+    causes.extend(warnings::awaiting_addition(overview));
+    causes.extend(earlier_concerns(overview));
+    if causes.is_empty() {
+        causes.extend(warnings::unready(overview));
+    }
+    causes
+}
+
+/// Adds the trouble of each group to the `causes` that explain it. Returns further causes for the
+/// groups that none of them explains.
+fn assign_groups(overview: &Overview, causes: &mut [Cause]) -> Vec<Cause> {
     let mut unexplained = BTreeMap::new();
     for group in &overview.groups {
         let verdict = group.verdict();
@@ -81,12 +112,11 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
             continue;
         };
         let mut is_explained = false;
-        for cause in causes
-            .iter_mut()
-            .filter(|it| effect != Effect::Unused && it.explains(overview, &group.name, &verdict))
-        {
-            cause.effects.add_group(effect, &group.name);
-            is_explained = true;
+        for cause in causes.iter_mut() {
+            if effect != Effect::Unused && cause.explains(overview, &group.name, &verdict) {
+                cause.effects.add_group(effect, &group.name);
+                is_explained = true;
+            }
         }
         if !is_explained {
             let (text, remedy) = default_cause(overview, group, &verdict, effect);
@@ -96,60 +126,60 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
             cause.effects.add_group(effect, &group.name);
         }
     }
-    causes.extend(unexplained.into_values().chain(credentials::find(overview)));
-    causes.extend(wrong_clocks(overview).chain(distant_nodes(overview)));
-    causes.extend(warnings::find(overview).chain(warnings::awaiting_addition(overview)));
-    // Only an overview from an earlier version has concerns before it is diagnosed.
-    for concern in overview
+    unexplained.into_values().collect()
+}
+
+/// Returns the health reports among the concerns of an overview. Only an overview from an earlier
+/// version has concerns before it is diagnosed.
+fn earlier_concerns(overview: &Overview) -> impl Iterator<Item = Cause> {
+    overview
         .concerns
         .iter()
-        .filter(|it| it.what.contains(" reports that "))
-    {
-        let cause = Cause::new(
-            quote(&concern.what),
-            "run `quicraft status --verbose` for the advice",
-        );
-        let cause = cause.affecting(Effect::Unwell, &[overview.node].into());
-        causes.push(Cause {
-            details: vec![concern.what.clone()],
-            ..cause
-        });
-    }
-    if causes.is_empty() {
-        causes.extend(warnings::unready(overview));
-    }
-    causes
+        .filter(|concern| is_health_report(concern))
+        .map(|concern| {
+            let cause = Cause::new(
+                ReportedError(&concern.what).cause(),
+                "run `quicraft status --verbose` for the advice",
+            );
+            Cause {
+                details: vec![concern.what.clone()],
+                ..cause.affecting(Effect::Unwell, &[overview.node].into())
+            }
+        })
 }
 
 /// Returns whether a group would be served if all nodes responded.
 fn needs_silent_nodes(overview: &Overview, verdict: &GroupVerdict) -> bool {
-    let is_silent = |id| {
-        !overview
-            .nodes
-            .iter()
-            .any(|node| node.node == id && node.silent.is_none())
-    };
+    let is_silent = |id| overview.responding_nodes().all(|node| node.node != id);
     revived(verdict, is_silent).is_served()
 }
 
 fn effect_on(overview: &Overview, group: &GroupSeen, verdict: &GroupVerdict) -> Option<Effect> {
-    let is_changing = overview.operations.iter().any(|it| it.changes_members)
-        || overview.rebalancing.moves.contains_key(&group.name);
-    let only_lags = verdict.voters.len() >= verdict.factor
-        && verdict.impaired().all(|it| it.state == VoterState::Behind);
     if group.is_unused {
-        Some(Effect::Unused)
-    } else if !verdict.is_served() {
-        Some(Effect::Unavailable)
-    } else if !verdict.is_complete() {
-        Some(if only_lags {
-            Effect::Lagging
-        } else {
-            Effect::Degraded
-        })
-    } else {
-        (!group.settled && !is_changing).then_some(Effect::Unsettled)
+        return Some(Effect::Unused);
     }
+    if !verdict.is_served() {
+        return Some(Effect::Unavailable);
+    }
+    if !verdict.is_complete() {
+        let only_lags = verdict.voters.len() >= verdict.factor
+            && verdict
+                .impaired()
+                .all(|voter| voter.state == VoterState::Behind);
+        if only_lags {
+            return Some(Effect::Lagging);
+        }
+        return Some(Effect::Degraded);
+    }
+    let is_changing = overview
+        .operations
+        .iter()
+        .any(|operation| operation.changes_members)
+        || overview.rebalancing.moves.contains_key(&group.name);
+    if !group.settled && !is_changing {
+        return Some(Effect::Unsettled);
+    }
+    None
 }
 
 /// Returns the cause and the remedy for trouble in a group that no problem of a node explains.
@@ -159,13 +189,16 @@ fn default_cause(
     verdict: &GroupVerdict,
     effect: Effect,
 ) -> (&'static str, &'static str) {
-    let is_removed = |it: &Voter| overview.nodes.iter().all(|node| node.node != it.node);
+    let has_removed_voter = verdict
+        .voters
+        .iter()
+        .any(|voter| overview.nodes.iter().all(|node| node.node != voter.node));
     match effect {
         Effect::Unused => (
             "the application no longer declares some shards",
             "once you need no rollback, delete them with `quicraft shards retire NAME`",
         ),
-        _ if group.health == "unfounded" => (
+        _ if group.health() == Some(Health::NotBootstrapped) => (
             "some groups have not been bootstrapped yet",
             "wait a moment; if this lasts, start their nodes, which `quicraft groups` lists",
         ),
@@ -173,7 +206,7 @@ fn default_cause(
             "a repair has not finished",
             "follow it with `quicraft operations`; if it has failed, run `quicraft repair` again",
         ),
-        Effect::Unavailable if verdict.voters.iter().any(is_removed) => (
+        Effect::Unavailable if has_removed_voter => (
             "some groups depend on nodes that have been removed",
             "run `quicraft repair` again for the lost nodes",
         ),
@@ -200,7 +233,7 @@ fn default_cause(
     }
 }
 
-/// Groups the nodes by a key, and leaves out those for which `key` returns none.
+/// Returns the IDs of the nodes under each key that `keys` returns for them.
 fn nodes_by<'a, K: Ord, I: IntoIterator<Item = K>>(
     overview: &'a Overview,
     keys: impl Fn(&'a NodeSeen) -> I,

@@ -3,25 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_manager::health::Symptom;
-use quicraft_manager::{THIS_NODE_IS_STALE, handshake_advice};
-use quicraft_transport::close::CloseCode;
+use quicraft_manager::{NodeStanding, handshake_advice};
 
 use super::outage::Outage;
 use super::warnings::is_warning;
 use super::{Cause, nodes_by};
 use crate::diagnosis::Step;
 use crate::diagnosis::effects::Effect;
-use crate::diagnosis::words::{in_full, join, nodes, nodes_do, quote};
+use crate::diagnosis::reported::ReportedError;
+use crate::diagnosis::words::{join, nodes, nodes_do};
+use crate::labels::{RefusalKind, RefusedHandshake, SymptomKind};
 use crate::overview::{GroupSeen, NodeSeen, Overview};
 
 /// The number of broken links that a cause names.
 const LINKS_NAMED_MAX: usize = 3;
-
-/// The label of the symptom that is explained for each node separately.
-const WRONG_CLOCK: &str = "wrong_clock";
-
-/// The label of the symptom of a node that refuses all requests.
-const OTHER_CLUSTER: &str = "other_cluster";
 
 /// The reason why a node does not respond, as far as the reporting node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,29 +24,43 @@ enum Silence<'a> {
     Unexplained,
     /// The node has stopped by itself with this error.
     Fault(&'a str),
-    /// A handshake has been refused with this label.
-    Refused(&'a str),
+    /// A handshake has been refused.
+    Refused(RefusedHandshake<'a>),
     ShutDown,
     NeverJoined,
 }
 
 impl<'a> Silence<'a> {
+    /// Returns why `node` is silent, or `None` if it responds or only a link to it is broken.
     fn of(node: &'a NodeSeen) -> Option<Self> {
-        node.silent.as_ref()?;
-        Some(match (&node.refusal, &node.fault) {
-            (Some(label), _) => Self::Refused(label),
-            _ if node.is_hidden => return None,
-            (None, Some(fault)) => Self::Fault(fault),
-            _ if node.standing.as_deref() == Some("joining") => Self::NeverJoined,
-            _ if node.is_restarting => Self::ShutDown,
-            _ => Self::Unexplained,
-        })
+        if node.is_responding() {
+            return None;
+        }
+        if let Some(refusal) = node.refused_handshake() {
+            return Some(Self::Refused(refusal));
+        }
+        if node.is_hidden {
+            return None;
+        }
+        let silence = if let Some(fault) = &node.fault {
+            Self::Fault(fault)
+        } else if node.membership_state() == Some(NodeStanding::Joining) {
+            Self::NeverJoined
+        } else if node.is_restarting {
+            Self::ShutDown
+        } else {
+            Self::Unexplained
+        };
+        Some(silence)
     }
 
     /// Returns whether a node that is silent for this reason may be lost for good.
     fn may_be_lost(self) -> bool {
-        matches!(self, Self::Unexplained | Self::Fault(_))
-            || self == Self::Refused(CloseCode::StaleIncarnation.label())
+        match self {
+            Self::Unexplained | Self::Fault(_) => true,
+            Self::Refused(refusal) => refusal.kind == RefusalKind::PeerIsStale,
+            Self::ShutDown | Self::NeverJoined => false,
+        }
     }
 
     /// Returns the cause for the nodes `ids`, which are silent for this reason.
@@ -65,10 +74,13 @@ impl<'a> Silence<'a> {
                 Step::Reconnect { nodes: ids.clone() },
             ),
             Self::Fault(fault) => Cause::new(
-                format!("{have} stopped after a fault: {}", in_full(fault)),
+                format!(
+                    "{have} stopped after a fault: {}",
+                    ReportedError(fault).in_full()
+                ),
                 format!("fix the cause, and start {them} again"),
             ),
-            Self::Refused(label) => refused(overview, ids, label),
+            Self::Refused(refusal) => refused(overview, ids, refusal),
             Self::ShutDown => Cause::with_step(
                 format!("{have} shut down, and not restarted yet"),
                 Step::Start { nodes: ids.clone() },
@@ -85,94 +97,87 @@ impl<'a> Silence<'a> {
 
 /// Returns one cause for each reason why some nodes do not respond.
 pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
-    let causes = nodes_by(overview, Silence::of)
-        .into_iter()
-        .map(|(silence, ids)| {
-            let silent = overview
-                .nodes
-                .iter()
-                .filter(|node| ids.contains(&node.node));
-            let details = silent
-                .filter_map(|node| Some(format!("node {}: {}", node.node, node.silent.as_ref()?)));
-            Cause {
-                details: details.collect(),
-                may_be_lost: silence.may_be_lost(),
-                is_silence: true,
-                nodes: ids.clone(),
-                ..silence
-                    .explain(overview, &ids)
-                    .affecting(Effect::Unready, &ids)
-            }
+    let mut causes = Vec::new();
+    for (silence, ids) in nodes_by(overview, Silence::of) {
+        let details = overview
+            .nodes
+            .iter()
+            .filter(|node| ids.contains(&node.node))
+            .filter_map(|node| Some(format!("node {}: {}", node.node, node.silent.as_ref()?)))
+            .collect();
+        let cause = silence
+            .explain(overview, &ids)
+            .affecting(Effect::Unready, &ids);
+        causes.push(Cause {
+            details,
+            may_be_lost: silence.may_be_lost(),
+            is_silence: true,
+            nodes: ids,
+            ..cause
         });
-    causes.collect()
+    }
+    causes
 }
 
-/// Returns the cause for the nodes `ids`, which refuse the reporting node or are refused by it with `label`.
-fn refused(overview: &Overview, ids: &BTreeSet<u64>, label: &str) -> Cause {
+/// Returns the cause for the nodes `ids`, which refuse the reporting node or are refused by it.
+fn refused(overview: &Overview, ids: &BTreeSet<u64>, refusal: RefusedHandshake<'_>) -> Cause {
     let me = overview.node;
     let have = nodes_do(ids, "has", "have");
-    let responding = || overview.nodes.iter().filter(|node| node.silent.is_none());
-    if label == CloseCode::StaleIncarnation.label() {
-        let step = Step::Forget {
-            nodes: ids.clone(),
-            on: responding().map(|node| node.node).collect(),
-        };
-        return Cause::with_step(
+    match refusal.kind {
+        RefusalKind::PeerIsStale => Cause::with_step(
             format!("{have} come back with an empty or older data directory"),
-            step,
-        );
-    }
-    if label == CloseCode::MissedRestore.label() {
-        let step = Step::Forget {
-            nodes: ids.clone(),
-            on: [me].into(),
-        };
-        return Cause::with_step(
+            Step::Forget {
+                nodes: ids.clone(),
+                on: overview.responding_nodes().map(|node| node.node).collect(),
+            },
+        ),
+        RefusalKind::MissedRestore => Cause::with_step(
             format!("node {me} has missed the restore of {}", nodes(ids)),
-            step,
-        );
+            Step::Forget {
+                nodes: ids.clone(),
+                on: [me].into(),
+            },
+        ),
+        RefusalKind::ThisNodeIsStale => {
+            let is_restored = overview
+                .responding_nodes()
+                .any(|node| node.node == me && node.has_symptom(SymptomKind::Restored));
+            let text = if is_restored {
+                let refuse = nodes_do(ids, "refuses", "refuse");
+                format!("{refuse} node {me}, whose data is outdated")
+            } else {
+                format!("{have} missed the restore of node {me}")
+            };
+            let step = Step::Forget {
+                nodes: [me].into(),
+                on: ids.clone(),
+            };
+            Cause::with_step(text, step)
+        }
+        // Either side may have the only copy of the latest writes.
+        RefusalKind::WrongCluster => Cause::new(
+            failed_handshake(me, ids, refusal.label),
+            "they belong to different clusters, so check the addresses; if a node was restored \
+             or recovered on its own, stop it and run `quicraft replace` in the other cluster; to \
+             restore a whole cluster, follow docs/runbook/backup.md",
+        ),
+        RefusalKind::Other => Cause::new(
+            failed_handshake(me, ids, refusal.label),
+            handshake_advice(refusal.label),
+        ),
     }
-    if label != THIS_NODE_IS_STALE {
-        return failed_handshake(me, ids, label);
-    }
-    let text = if responding().any(|node| node.node == me && node.has_symptom("restored")) {
-        format!(
-            "{} node {me}, whose data is outdated",
-            nodes_do(ids, "refuses", "refuse")
-        )
-    } else {
-        format!("{have} missed the restore of node {me}")
-    };
-    Cause::with_step(
-        text,
-        Step::Forget {
-            nodes: [me].into(),
-            on: ids.clone(),
-        },
-    )
 }
 
-/// Returns the cause for the nodes `ids`, whose handshakes with the node `me` fail with `code`.
-fn failed_handshake(me: u64, ids: &BTreeSet<u64>, code: &str) -> Cause {
-    let text = format!(
-        "the handshake between node {me} and {} fails with {code}",
-        nodes(ids)
-    );
-    if code != CloseCode::WrongCluster.label() {
-        return Cause::new(text, handshake_advice(code));
-    }
-    // Either side may have the only copy of the latest writes.
-    let remedy = "they belong to different clusters, so check the addresses; if a node was restored \
-        or recovered on its own, stop it and run `quicraft replace` in the other cluster; to restore \
-        a whole cluster, follow docs/runbook/backup.md";
-    Cause::new(text, remedy)
+fn failed_handshake(me: u64, ids: &BTreeSet<u64>, code: &str) -> String {
+    let peers = nodes(ids);
+    format!("the handshake between node {me} and {peers} fails with {code}")
 }
 
 /// Returns the cause if most members of the reporting node belong to another cluster.
 pub(super) fn other_cluster(overview: &Overview) -> Option<Cause> {
     let me = overview.node;
     let node = overview.nodes.iter().find(|node| node.node == me)?;
-    if !node.has_symptom(OTHER_CLUSTER) {
+    if !node.has_symptom(SymptomKind::OtherCluster) {
         return None;
     }
     let remedy = format!(
@@ -187,78 +192,114 @@ fn outnumbered(ids: &BTreeSet<u64>) -> String {
     format!("most members of {} belong to another cluster", nodes(ids))
 }
 
-/// Returns the problems that the nodes report about themselves.
-pub(super) fn symptoms(overview: &Overview, outage: &Outage<'_>) -> Vec<Cause> {
-    let mut by_reason = BTreeMap::<&str, Vec<(&NodeSeen, &Symptom)>>::new();
-    for node in &overview.nodes {
-        let has_bad_disk = node.has_symptom("low_disk_space") || node.has_symptom("disk_stalled");
-        // These only follow from other problems, or are explained elsewhere.
-        let is_effect = |it: &Symptom| match &*it.reason {
-            "no_quorum" | "peers_low_on_space" => true,
-            "catching_up" => has_bad_disk,
-            "starting" => overview.awaiting_addition.contains_key(&node.node),
-            label => is_warning(label),
-        };
-        let symptoms = node.vitals.iter().flat_map(|it| &it.symptoms);
-        for symptom in symptoms.filter(|it| !is_effect(it) && it.reason != WRONG_CLOCK) {
-            by_reason
-                .entry(&symptom.reason)
-                .or_default()
-                .push((node, symptom));
-        }
-    }
-    let causes = by_reason.into_iter().map(|(reason, reports)| {
-        let ids = BTreeSet::from_iter(reports.iter().map(|it| it.0.node));
-        let groups = BTreeSet::from_iter(reports.iter().flat_map(|it| it.1.groups.iter().cloned()));
-        let details = reports.iter().filter(|it| !it.1.detail.is_empty());
-        let first = details
-            .clone()
-            .next()
-            .map_or("", |(_, symptom)| &symptom.detail);
-        let (mut cause, effect) = match reason {
-            "restored" => (restored(&ids, outage), Effect::Unwell),
-            _ => explain(reason, &ids, first),
-        };
-        match groups.is_empty() {
-            true => cause = cause.affecting(effect, &ids),
-            false => groups
-                .iter()
-                .for_each(|it| cause.effects.add_group(effect, it)),
-        }
-        for group in overview
-            .groups
-            .iter()
-            .filter(|group| refuses_data(group, reason, &ids))
-        {
-            cause.effects.add_group(Effect::RefusingData, &group.name);
-        }
-        let details = details.map(|(node, it)| format!("node {}: {}", node.node, it.detail));
-        Cause {
-            details: details.collect(),
-            nodes: ids,
-            groups,
-            ..cause
-        }
-    });
-    causes.collect()
+/// A symptom, and the node that reports it.
+struct Report<'a> {
+    node: u64,
+    symptom: &'a Symptom,
 }
 
-/// Returns whether `group` refuses new data, because the nodes `ids` have the health reason `reason`.
-fn refuses_data(group: &GroupSeen, reason: &str, ids: &BTreeSet<u64>) -> bool {
-    if !matches!(reason, "low_disk_space" | "low_inodes") {
-        return false;
+/// Returns the problems that the nodes report about themselves.
+pub(super) fn symptoms(overview: &Overview, outage: &Outage<'_>) -> Vec<Cause> {
+    // Grouping by label keeps apart the symptoms that only a later version knows.
+    let mut reports_by_label = BTreeMap::<&str, Vec<Report<'_>>>::new();
+    for node in &overview.nodes {
+        for symptom in node.symptoms() {
+            let kind = SymptomKind::from_label(&symptom.reason);
+            if kind.is_some_and(|kind| is_explained_elsewhere(overview, node, kind)) {
+                continue;
+            }
+            let reports = reports_by_label.entry(&symptom.reason).or_default();
+            reports.push(Report {
+                node: node.node,
+                symptom,
+            });
+        }
     }
+    reports_by_label
+        .into_iter()
+        .map(|(label, reports)| {
+            symptom_cause(overview, outage, SymptomKind::from_label(label), &reports)
+        })
+        .collect()
+}
+
+/// Returns whether a symptom of `node` only follows from another problem, or has its cause found by
+/// another function.
+fn is_explained_elsewhere(overview: &Overview, node: &NodeSeen, kind: SymptomKind) -> bool {
+    match kind {
+        SymptomKind::NoQuorum | SymptomKind::PeersLowOnSpace | SymptomKind::WrongClock => true,
+        SymptomKind::CatchingUp => {
+            node.has_symptom(SymptomKind::LowDiskSpace)
+                || node.has_symptom(SymptomKind::DiskStalled)
+        }
+        SymptomKind::Starting => overview.awaiting_addition.contains_key(&node.node),
+        _ => is_warning(kind),
+    }
+}
+
+/// Returns the cause for all `reports` of one symptom. Its `kind` is `None` if this version does
+/// not know it.
+fn symptom_cause(
+    overview: &Overview,
+    outage: &Outage<'_>,
+    kind: Option<SymptomKind>,
+    reports: &[Report<'_>],
+) -> Cause {
+    let ids: BTreeSet<_> = reports.iter().map(|report| report.node).collect();
+    let groups: BTreeSet<_> = reports
+        .iter()
+        .flat_map(|report| report.symptom.groups.iter().cloned())
+        .collect();
+    let detailed: Vec<_> = reports
+        .iter()
+        .filter(|report| !report.symptom.detail.is_empty())
+        .collect();
+
+    let (mut cause, effect) = if kind == Some(SymptomKind::Restored) {
+        (restored(&ids, outage), Effect::Unwell)
+    } else {
+        let first_detail = detailed.first().map_or("", |report| &report.symptom.detail);
+        explain(kind, &ids, ReportedError(first_detail))
+    };
+
+    if groups.is_empty() {
+        cause = cause.affecting(effect, &ids);
+    }
+    for group in &groups {
+        cause.effects.add_group(effect, group);
+    }
+    for group in &overview.groups {
+        if refuses_data(group, kind, &ids) {
+            cause.effects.add_group(Effect::RefusingData, &group.name);
+        }
+    }
+
+    Cause {
+        details: detailed
+            .iter()
+            .map(|report| format!("node {}: {}", report.node, report.symptom.detail))
+            .collect(),
+        nodes: ids,
+        groups,
+        ..cause
+    }
+}
+
+/// Returns whether `group` refuses new data, because the nodes `ids` have a symptom of this `kind`.
+fn refuses_data(group: &GroupSeen, kind: Option<SymptomKind>, ids: &BTreeSet<u64>) -> bool {
     let verdict = group.verdict();
-    // A node warns of its inodes long before it refuses data.
-    let is_below_reserve = |node| {
-        verdict
+    let full_nodes = match kind {
+        Some(SymptomKind::LowDiskSpace) => ids.clone(),
+        // A node warns of its inodes long before it refuses data.
+        Some(SymptomKind::LowInodes) => verdict
             .voters
             .iter()
-            .any(|voter| voter.node == node && voter.is_low_on_space)
+            .filter(|voter| voter.is_low_on_space && ids.contains(&voter.node))
+            .map(|voter| voter.node)
+            .collect(),
+        _ => return false,
     };
-    let is_full =
-        |node| ids.contains(&node) && (reason == "low_disk_space" || is_below_reserve(node));
-    verdict.is_served() && !verdict.can_commit_without(&is_full)
+    verdict.is_served() && !verdict.can_commit_without(&|node| full_nodes.contains(&node))
 }
 
 fn restored(ids: &BTreeSet<u64>, outage: &Outage<'_>) -> Cause {
@@ -270,81 +311,86 @@ fn restored(ids: &BTreeSet<u64>, outage: &Outage<'_>) -> Cause {
     }
 }
 
-/// Returns the cause for a health reason of the nodes `ids`, and its direct effect. `error` is the detail
+/// Returns the cause for a symptom of the nodes `ids`, and its direct effect. `error` is the detail
 /// that the first of them reports.
-fn explain(reason: &str, ids: &BTreeSet<u64>, error: &str) -> (Cause, Effect) {
-    let detail = quote(error);
+fn explain(
+    kind: Option<SymptomKind>,
+    ids: &BTreeSet<u64>,
+    error: ReportedError<'_>,
+) -> (Cause, Effect) {
+    let detail = error.cause();
     let named = nodes(ids);
-    let (are, have) = (nodes_do(ids, "is", "are"), nodes_do(ids, "has", "have"));
-    let (text, remedy, effect) = match reason {
-        "disk_stalled" => (
+    let are = nodes_do(ids, "is", "are");
+    let have = nodes_do(ids, "has", "have");
+    let (text, remedy, effect) = match kind {
+        Some(SymptomKind::DiskStalled) => (
             format!("{have} a disk that does not respond"),
             "repair the disk or replace the node; see docs/runbook/hung-disk.md",
             Effect::Unready,
         ),
-        "low_disk_space" => (
+        Some(SymptomKind::LowDiskSpace) => (
             format!("{are} low on disk space"),
             "delete data or enlarge the disk; see docs/runbook/full-disk.md",
             Effect::Filling,
         ),
-        "low_inodes" => (
+        Some(SymptomKind::LowInodes) => (
             format!("{are} running out of inodes: {detail} are in use"),
             "delete the small files of other programs from the disk; see docs/runbook/full-disk.md",
             Effect::Filling,
         ),
-        "cannot_open" => (
-            format!("replicas cannot be opened on {named}: {}", in_full(error)),
+        Some(SymptomKind::CannotOpen) => (
+            format!("replicas cannot be opened on {named}: {}", error.in_full()),
             "fix the cause and restart the node, or run `quicraft rebuild` if the group has a leader",
             Effect::Degraded,
         ),
-        "group_failed" => (
+        Some(SymptomKind::GroupFailed) => (
             format!("replicas have failed on {named}: {detail}"),
             "fix the cause, and restart the node",
             Effect::Degraded,
         ),
-        "contradicted" => (
+        Some(SymptomKind::Contradicted) => (
             format!("{have} stopped replicas that may hold the only copy of some writes"),
             "keep the data directory, and save those writes before you replace anything; if a group has \
              no majority without these replicas, recover the node whose writes you keep; see \
              docs/restore-node.md",
             Effect::Degraded,
         ),
-        "replicas_differ" => (
+        Some(SymptomKind::ReplicasDiffer) => (
             format!("a comparison has found that {detail}"),
             "find the cause, and then follow docs/replicas.md to rebuild or replace what is wrong",
             Effect::Differing,
         ),
-        "snapshot_failed" => (
+        Some(SymptomKind::SnapshotFailed) => (
             format!("{named} cannot build snapshots: {detail}"),
             "fix the cause; the node tries again by itself",
             Effect::Growing,
         ),
-        "no_room_for_copy" => (
+        Some(SymptomKind::NoRoomForCopy) => (
             format!("{have} too little disk space for a copy, and {detail} are missing"),
             "delete data or enlarge the disk; see docs/runbook/full-disk.md",
             Effect::Uncopyable,
         ),
-        "catching_up" => (
+        Some(SymptomKind::CatchingUp) => (
             format!("{are} catching up"),
             "wait; if this lasts, check the node's disk and network, and the speed of `apply`",
             Effect::Lagging,
         ),
-        "starting" => (
+        Some(SymptomKind::Starting) => (
             format!("{are} starting: {detail}"),
             "correct any setting that this names, or else wait; if this lasts, see docs/runbook/not-ready.md",
             Effect::Unready,
         ),
-        "stopping" => (
+        Some(SymptomKind::Stopping) => (
             format!("{are} stopping"),
             "start the node again afterwards",
             Effect::Unready,
         ),
-        "excluded" => (
+        Some(SymptomKind::Excluded) => (
             format!("{are} out of the cluster: {detail}"),
             "stop the node once `quicraft operations` lists no change in progress",
             Effect::Unready,
         ),
-        OTHER_CLUSTER => (
+        Some(SymptomKind::OtherCluster) => (
             outnumbered(ids),
             "run `quicraft status` there to see whether you need `quicraft replace`",
             Effect::Unready,
@@ -361,8 +407,8 @@ fn explain(reason: &str, ids: &BTreeSet<u64>, error: &str) -> (Cause, Effect) {
 /// Returns one cause for each node that reports that its clock is wrong.
 pub(super) fn wrong_clocks(overview: &Overview) -> impl Iterator<Item = Cause> {
     overview.nodes.iter().filter_map(|node| {
-        let symptoms = &node.vitals.as_ref()?.symptoms;
-        let detail = quote(&symptoms.iter().find(|it| it.reason == WRONG_CLOCK)?.detail);
+        let symptom = node.symptom(SymptomKind::WrongClock)?;
+        let detail = ReportedError(&symptom.detail).cause();
         let cause = Cause::new(
             format!("the clock of node {} is {detail}", node.node),
             "correct the clock, and check the machine's time synchronization",
@@ -373,36 +419,55 @@ pub(super) fn wrong_clocks(overview: &Overview) -> impl Iterator<Item = Cause> {
 
 /// Returns the cause for the pairs of nodes that are both running, but have no link to each other.
 pub(super) fn broken_links(overview: &Overview) -> Option<Cause> {
-    let responding = || overview.nodes.iter().filter(|it| it.silent.is_none());
-    let pairs = responding().flat_map(|node| {
-        let alive = overview
-            .nodes
-            .iter()
-            .filter(|it| it.silent.is_none() || it.is_hidden);
-        let peers = alive.filter(|it| node.unlinked.contains(&it.node));
-        peers.map(|peer| [node.node.min(peer.node), node.node.max(peer.node)])
-    });
-    let pairs = BTreeSet::from_iter(pairs);
-    let named = pairs.iter().take(LINKS_NAMED_MAX);
-    let named = named.map(|[one, other]| format!("from node {one} to node {other}"));
-    let more = pairs.len().saturating_sub(LINKS_NAMED_MAX);
-    let named = named.chain((more > 0).then(|| format!("between {more} more pairs")));
-    let text = format!("there is no link {}", join(named, "or"));
-    let ids = BTreeSet::from_iter(pairs.iter().flatten().copied());
+    // Each pair has the lower ID first, so that it counts once if both nodes report it.
+    let mut pairs = BTreeSet::new();
+    for node in overview.responding_nodes() {
+        for peer in &overview.nodes {
+            let is_running = peer.is_responding() || peer.is_hidden;
+            if is_running && node.unlinked.contains(&peer.node) {
+                pairs.insert([node.node.min(peer.node), node.node.max(peer.node)]);
+            }
+        }
+    }
+    if pairs.is_empty() {
+        return None;
+    }
+
+    let mut named: Vec<_> = pairs
+        .iter()
+        .take(LINKS_NAMED_MAX)
+        .map(|[one, other]| format!("from node {one} to node {other}"))
+        .collect();
+    if pairs.len() > LINKS_NAMED_MAX {
+        named.push(format!(
+            "between {} more pairs",
+            pairs.len() - LINKS_NAMED_MAX
+        ));
+    }
+    let ids = pairs.into_iter().flatten().collect();
     let cause = Cause::new(
-        text,
+        format!("there is no link {}", join(named, "or")),
         "check that UDP passes between them in both directions, that `quicraft members` shows their \
          correct addresses, and that neither logs a refusal of the other",
-    );
-    let cause = cause.affecting(Effect::Unlinked, &ids);
-    (!ids.is_empty()).then_some(Cause {
+    )
+    .affecting(Effect::Unlinked, &ids);
+    Some(Cause {
         nodes: ids,
         ..cause
     })
 }
 
+/// Returns the cause for the nodes whose round trips to other voters are too long.
 pub(super) fn distant_nodes(overview: &Overview) -> Option<Cause> {
-    let ids = nodes_by(overview, |it| it.timing.first().map(drop)).remove(&())?;
+    let ids: BTreeSet<_> = overview
+        .nodes
+        .iter()
+        .filter(|node| !node.timing.is_empty())
+        .map(|node| node.node)
+        .collect();
+    if ids.is_empty() {
+        return None;
+    }
     let text = nodes_do(&ids, "is", "are") + " too far from other voters for Raft's timeouts";
     let cause = Cause::new(
         text,
@@ -411,9 +476,10 @@ pub(super) fn distant_nodes(overview: &Overview) -> Option<Cause> {
     let details = overview
         .nodes
         .iter()
-        .flat_map(|it| it.timing.iter().cloned());
+        .flat_map(|node| node.timing.iter().cloned())
+        .collect();
     Some(Cause {
-        details: details.collect(),
+        details,
         ..cause.affecting(Effect::Unstable, &ids)
     })
 }

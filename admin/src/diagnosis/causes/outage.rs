@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
-use quicraft_transport::close::CloseCode;
 
 use super::Cause;
 use crate::diagnosis::{Advice, Step};
-use crate::overview::{GroupSeen, NodeSeen, Overview};
+use crate::labels::{RefusalKind, SymptomKind};
+use crate::overview::{GroupSeen, Overview};
 
 /// The nodes that do not take part in the cluster at the moment.
 #[derive(Clone)]
@@ -27,16 +27,20 @@ pub(super) struct Outage<'a> {
 }
 
 /// The health reasons of the [broken](Outage::broken) nodes.
-const BREAKAGES: [&str; 3] = ["cannot_open", "group_failed", "disk_stalled"];
+const BREAKAGES: [SymptomKind; 3] = [
+    SymptomKind::CannotOpen,
+    SymptomKind::GroupFailed,
+    SymptomKind::DiskStalled,
+];
 
-/// Returns `verdict` as it would be if the replicas on `nodes` worked.
-pub(super) fn revived(verdict: &GroupVerdict, nodes: impl Fn(u64) -> bool) -> GroupVerdict {
+/// Returns `verdict` as it would be if the replicas worked on the nodes that `is_back` selects.
+pub(super) fn revived(verdict: &GroupVerdict, is_back: impl Fn(u64) -> bool) -> GroupVerdict {
     let mut verdict = verdict.clone();
     for voter in &mut verdict.voters {
-        if nodes(voter.node) {
+        if is_back(voter.node) {
             *voter = Voter::new(voter.node, VoterState::Working);
         }
-        voter.unlinked.retain(|&peer| !nodes(peer));
+        voter.unlinked.retain(|&peer| !is_back(peer));
     }
     verdict
 }
@@ -44,31 +48,35 @@ pub(super) fn revived(verdict: &GroupVerdict, nodes: impl Fn(u64) -> bool) -> Gr
 impl<'a> Outage<'a> {
     /// Describes the outage that has the causes `silences`.
     pub(super) fn new(overview: &'a Overview, silences: &[Cause]) -> Self {
-        let nodes_of = |may_be_lost| {
-            let causes = silences
-                .iter()
-                .filter(move |cause| cause.may_be_lost == may_be_lost);
-            causes.flat_map(|cause| cause.nodes.iter().copied())
-        };
-        let with_symptom = |reason| {
-            let nodes = overview.nodes.iter();
-            nodes
-                .filter(move |node| node.has_symptom(reason))
-                .map(|node| node.node)
-        };
-        let restored: BTreeSet<_> = with_symptom("restored").collect();
-        // A node that is still opening its replicas has not shown yet what it holds.
-        let opening = with_symptom("starting").filter(|&node| lacks_replica(overview, node));
-        Self {
+        let mut outage = Self {
             overview,
-            doubtful: nodes_of(true).collect(),
-            returning: nodes_of(false)
-                .chain(opening)
-                .chain(with_symptom("stopping"))
-                .collect(),
-            restored,
-            broken: BREAKAGES.into_iter().flat_map(with_symptom).collect(),
+            doubtful: BTreeSet::new(),
+            returning: BTreeSet::new(),
+            restored: BTreeSet::new(),
+            broken: BTreeSet::new(),
+        };
+        for cause in silences {
+            if cause.may_be_lost {
+                outage.doubtful.extend(&cause.nodes);
+            } else {
+                outage.returning.extend(&cause.nodes);
+            }
         }
+        for node in &overview.nodes {
+            // A node that is still opening its replicas has not shown yet what it holds.
+            let is_opening =
+                node.has_symptom(SymptomKind::Starting) && lacks_replica(overview, node.node);
+            if is_opening || node.has_symptom(SymptomKind::Stopping) {
+                outage.returning.insert(node.node);
+            }
+            if node.has_symptom(SymptomKind::Restored) {
+                outage.restored.insert(node.node);
+            }
+            if BREAKAGES.iter().any(|&kind| node.has_symptom(kind)) {
+                outage.broken.insert(node.node);
+            }
+        }
+        outage
     }
 
     fn unserved(&self) -> impl Iterator<Item = &'a GroupSeen> + use<'a> {
@@ -87,11 +95,11 @@ impl<'a> Outage<'a> {
 
     /// Returns the broken nodes that vote in a group that is down.
     fn needed_broken(&self) -> BTreeSet<u64> {
-        let voters = self
-            .unserved()
-            .flat_map(|group| group.verdict().voters.clone());
-        let down = voters.filter(|voter| voter.state == VoterState::Down);
-        &down.map(|voter| voter.node).collect() & &self.broken
+        self.unserved()
+            .flat_map(|group| group.verdict().voters.clone())
+            .filter(|voter| voter.state == VoterState::Down && self.broken.contains(&voter.node))
+            .map(|voter| voter.node)
+            .collect()
     }
 
     /// Returns whether `group` needs a restored voter even after the expected nodes have returned.
@@ -107,10 +115,11 @@ impl<'a> Outage<'a> {
     fn expecting_outdated_except(&self, nodes: &BTreeSet<u64>) -> Self {
         let mut outage = self.clone();
         for node in &self.overview.nodes {
-            if node.refusal.as_deref() == Some(CloseCode::StaleIncarnation.label())
-                && !nodes.contains(&node.node)
-                && outage.doubtful.remove(&node.node)
-            {
+            let is_outdated = node
+                .refused_handshake()
+                .is_some_and(|refusal| refusal.kind == RefusalKind::PeerIsStale);
+            if is_outdated && !nodes.contains(&node.node) && self.doubtful.contains(&node.node) {
+                outage.doubtful.remove(&node.node);
                 outage.returning.insert(node.node);
             }
         }
@@ -123,26 +132,39 @@ impl<'a> Outage<'a> {
             .add_steps(advice, nodes);
     }
 
-    fn add_steps(&self, advice: &mut Advice, nodes: &BTreeSet<u64>) {
-        let lost_groups = || {
-            self.unserved()
-                .filter(|group| self.depends_on_doubtful(group))
-        };
-        let is_departing = |node: &NodeSeen| node.is_departing && nodes.contains(&node.node);
-        let is_down = self.unserved().next().is_some();
-        let last = if lost_groups().any(|group| group.name == GroupName::meta()) {
+    /// Returns the step that gives up the lost `nodes`.
+    fn last_step(&self, nodes: &BTreeSet<u64>) -> Step {
+        let lost_groups: Vec<_> = self
+            .unserved()
+            .filter(|group| self.depends_on_doubtful(group))
+            .collect();
+        let is_departing = self
+            .overview
+            .nodes
+            .iter()
+            .any(|node| node.is_departing && nodes.contains(&node.node));
+        if lost_groups
+            .iter()
+            .any(|group| group.name == GroupName::meta())
+        {
             Step::Recover
-        } else if lost_groups().next().is_some() {
+        } else if !lost_groups.is_empty() {
             Step::Repair {
                 nodes: self.doubtful.clone(),
             }
-        } else if self.overview.nodes.iter().any(is_departing) {
+        } else if is_departing {
             Step::other("follow the removal with `quicraft operations`")
         } else {
             Step::Replace {
                 nodes: nodes.clone(),
             }
-        };
+        }
+    }
+
+    fn add_steps(&self, advice: &mut Advice, nodes: &BTreeSet<u64>) {
+        let is_down = self.unserved().next().is_some();
+        let last = self.last_step(nodes);
+
         // While a group is down, every step depends on all the nodes that might still bring it back.
         advice.lost = if is_down {
             self.doubtful.clone()
@@ -176,7 +198,7 @@ impl<'a> Outage<'a> {
             return Step::other(text).into();
         }
         for absent in [&self.returning, &self.doubtful] {
-            let nodes = absent - &self.restored;
+            let nodes: BTreeSet<_> = absent.difference(&self.restored).copied().collect();
             if !nodes.is_empty() {
                 return Step::Await { nodes }.into();
             }
@@ -199,34 +221,35 @@ impl<'a> Outage<'a> {
 
     /// Returns the step that lets a restored node in on the responding nodes that have no link to it.
     fn readmission(&self) -> Option<Step> {
-        let responding = || {
-            self.overview
-                .nodes
-                .iter()
-                .filter(|node| node.silent.is_none())
-        };
-        let mut restored = responding().filter(|node| self.restored.contains(&node.node));
-        restored.find_map(|restored| {
-            let is_unlinked = |peer: &&NodeSeen| {
-                peer.unlinked.contains(&restored.node) || restored.unlinked.contains(&peer.node)
-            };
-            let on: BTreeSet<_> = responding()
-                .filter(is_unlinked)
+        for node in self.overview.responding_nodes() {
+            if !self.restored.contains(&node.node) {
+                continue;
+            }
+            let unlinked_peers: BTreeSet<_> = self
+                .overview
+                .responding_nodes()
+                .filter(|peer| {
+                    peer.unlinked.contains(&node.node) || node.unlinked.contains(&peer.node)
+                })
                 .map(|peer| peer.node)
                 .collect();
-            (!on.is_empty()).then(|| Step::Forget {
-                nodes: [restored.node].into(),
-                on,
-            })
-        })
+            if !unlinked_peers.is_empty() {
+                return Some(Step::Forget {
+                    nodes: [node.node].into(),
+                    on: unlinked_peers,
+                });
+            }
+        }
+        None
     }
 }
 
 /// Returns whether `node` is a voter of a group in which its replica does not run.
 fn lacks_replica(overview: &Overview, node: u64) -> bool {
     overview.groups.iter().any(|group| {
-        let verdict = group.verdict();
-        let mut impaired = verdict.impaired();
-        impaired.any(|voter| voter.node == node && voter.state == VoterState::Down)
+        group
+            .verdict()
+            .impaired()
+            .any(|voter| voter.node == node && voter.state == VoterState::Down)
     })
 }

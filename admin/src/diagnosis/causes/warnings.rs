@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use super::Cause;
 use crate::diagnosis::Step;
 use crate::diagnosis::effects::Effect;
-use crate::diagnosis::words::{in_full, nodes, nodes_do};
+use crate::diagnosis::reported::ReportedError;
+use crate::diagnosis::words::{nodes, nodes_do};
+use crate::labels::SymptomKind;
 use crate::overview::Overview;
 
 /// A health reason that only warns.
 struct Warning {
-    label: &'static str,
+    kind: SymptomKind,
     /// Describes the cause, given the nodes and the detail that the first of them reports.
     text: fn(&BTreeSet<u64>, &str) -> String,
     remedy: &'static str,
@@ -19,13 +21,13 @@ struct Warning {
 
 const WARNINGS: [Warning; 5] = [
     Warning {
-        label: "task_failed",
+        kind: SymptomKind::TaskFailed,
         text: |ids, detail| format!("a background task has failed on {}: {detail}", nodes(ids)),
         remedy: "restart the node, and report this bug",
         effect: Effect::Unwell,
     },
     Warning {
-        label: "cannot_restart",
+        kind: SymptomKind::CannotRestart,
         text: |ids, detail| {
             format!(
                 "{} lost files that a restart needs: {detail}",
@@ -36,7 +38,7 @@ const WARNINGS: [Warning; 5] = [
         effect: Effect::MayNotRestart,
     },
     Warning {
-        label: "low_memory",
+        kind: SymptomKind::LowMemory,
         text: |ids, detail| {
             format!(
                 "{} running out of memory: {detail}",
@@ -47,7 +49,7 @@ const WARNINGS: [Warning; 5] = [
         effect: Effect::RunningOut,
     },
     Warning {
-        label: "low_descriptors",
+        kind: SymptomKind::LowDescriptors,
         text: |ids, detail| {
             format!(
                 "{} running out of file descriptors: {detail}",
@@ -58,61 +60,78 @@ const WARNINGS: [Warning; 5] = [
         effect: Effect::RunningOut,
     },
     Warning {
-        label: "wrong_address",
+        kind: SymptomKind::WrongAddress,
         text: |_, detail| detail.to_owned(),
         remedy: "record the right address with `quicraft address`, or let UDP reach the node there",
         effect: Effect::Undialable,
     },
 ];
 
-/// Returns whether this module explains the symptoms with this label.
-pub(super) fn is_warning(label: &str) -> bool {
-    WARNINGS.iter().any(|warning| warning.label == label)
+impl Warning {
+    /// Returns the cause for the nodes that report this warning, if there are any.
+    fn cause(&self, overview: &Overview) -> Option<Cause> {
+        let reports: Vec<_> = overview
+            .nodes
+            .iter()
+            .filter_map(|node| Some((node.node, &node.symptom(self.kind)?.detail)))
+            .collect();
+        let (_, first_detail) = reports.first()?;
+        let ids = reports.iter().map(|(node, _)| *node).collect();
+        let text = (self.text)(&ids, &ReportedError(first_detail).in_full());
+        Some(Cause {
+            details: reports
+                .iter()
+                .map(|(node, detail)| format!("node {node}: {detail}"))
+                .collect(),
+            ..Cause::new(text, self.remedy).affecting(self.effect, &ids)
+        })
+    }
+}
+
+/// Returns whether this module explains the symptoms of this `kind`.
+pub(super) fn is_warning(kind: SymptomKind) -> bool {
+    WARNINGS.iter().any(|warning| warning.kind == kind)
 }
 
 /// Returns one cause for each kind of warning that some nodes report.
 pub(super) fn find(overview: &Overview) -> impl Iterator<Item = Cause> {
-    WARNINGS.iter().filter_map(|warning| {
-        let reports = overview.nodes.iter().filter_map(|node| {
-            let mut symptoms = node.vitals.as_ref()?.symptoms.iter();
-            let symptom = symptoms.find(|symptom| symptom.reason == warning.label)?;
-            Some((node.node, &symptom.detail))
-        });
-        let ids = reports.clone().map(|(node, _)| node).collect();
-        let (_, first) = reports.clone().next()?;
-        let cause = Cause::new((warning.text)(&ids, &in_full(first)), warning.remedy);
-        Some(Cause {
-            details: reports
-                .map(|(node, detail)| format!("node {node}: {detail}"))
-                .collect(),
-            ..cause.affecting(warning.effect, &ids)
-        })
-    })
+    WARNINGS
+        .iter()
+        .filter_map(|warning| warning.cause(overview))
 }
 
 /// Returns the cause for the nodes that run, but have not been added to the cluster.
 pub(super) fn awaiting_addition(overview: &Overview) -> Option<Cause> {
     let waiting = &overview.awaiting_addition;
-    let ids: BTreeSet<_> = waiting.keys().copied().collect();
+    if waiting.is_empty() {
+        return None;
+    }
+    let ids = waiting.keys().copied().collect();
     let text = nodes_do(&ids, "is", "are") + " running, but not in the cluster";
-    let nodes = waiting.clone().into_iter().collect();
-    (!ids.is_empty())
-        .then(|| Cause::with_step(text, Step::Add { nodes }).affecting(Effect::Unready, &ids))
+    let step = Step::Add {
+        nodes: waiting.clone().into_iter().collect(),
+    };
+    Some(Cause::with_step(text, step).affecting(Effect::Unready, &ids))
 }
 
 /// Returns the cause for the nodes that respond but have not shown that they are ready. It applies only if
 /// nothing else is wrong, so that the status is never OK without that evidence.
 pub(super) fn unready(overview: &Overview) -> Option<Cause> {
-    let responding = overview.nodes.iter().filter(|node| node.silent.is_none());
-    let unready = responding.filter(|node| match &node.vitals {
-        Some(vitals) => vitals.is_ready == Some(false),
-        // An overview from an earlier version has neither vitals nor versions.
-        None => node.version.is_some(),
-    });
-    let ids: BTreeSet<_> = unready.map(|node| node.node).collect();
+    let ids: BTreeSet<_> = overview
+        .responding_nodes()
+        .filter(|node| match &node.vitals {
+            Some(vitals) => vitals.is_ready == Some(false),
+            // An overview from an earlier version has neither vitals nor versions.
+            None => node.version.is_some(),
+        })
+        .map(|node| node.node)
+        .collect();
+    if ids.is_empty() {
+        return None;
+    }
     let cause = Cause::new(
         nodes_do(&ids, "does", "do") + " not report being ready",
         "wait a few seconds; if this lasts, read the node's `/readyz`, and see docs/runbook/not-ready.md",
     );
-    (!ids.is_empty()).then(|| cause.affecting(Effect::Unready, &ids))
+    Some(cause.affecting(Effect::Unready, &ids))
 }
