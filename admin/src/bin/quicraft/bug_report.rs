@@ -1,4 +1,7 @@
 //! The `report` command, which collects the state of all reachable nodes in one archive.
+//!
+//! Nodes of every version report a panic only within the text of an error. This module therefore
+//! parses that text, in order to remove the message of the panic.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -16,7 +19,7 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use crate::session::{Failure, Session, printable, table};
-use crate::status;
+use crate::{labels, status};
 
 /// The directory in the archive that holds all files.
 const DIRECTORY: &str = "quicraft-report";
@@ -146,8 +149,10 @@ async fn add_node_files(
     let mut wanted = NODE_FILES.map(|name| (overview.node, name)).to_vec();
     for peer in &overview.nodes {
         let node = peer.node;
+        if node == overview.node || labels::is_removed(peer) {
+            continue;
+        }
         match &peer.silent {
-            _ if node == overview.node || peer.standing.as_deref() == Some("removed") => {}
             Some(reason) => report.missing.push(format!("node-{node}: {reason}")),
             None => wanted.extend(NODE_FILES.map(|name| (node, name))),
         }
@@ -235,8 +240,10 @@ fn check_output(path: &Path) -> io::Result<()> {
 }
 
 fn directory_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|parent| *parent != Path::new(""));
-    parent.unwrap_or_else(|| Path::new("."))
+    match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
 }
 
 /// Writes the archive. A file gets its name only once it is complete.

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::arguments::NewNode;
+use crate::arguments::{NewNode, Upgrade};
 use crate::names::{check_replica, count_shards};
 use crate::operations::{Request, carry_out};
 use crate::session::{Failure, Session, list, table};
@@ -24,14 +24,6 @@ async fn post(session: &Session, route: &str, body: Value) -> Result<Value, Fail
     session
         .change(Method::POST, &format!("/admin/{route}"), body)
         .await
-}
-
-/// Adds an optional field to `body`. An earlier version refuses a field that it does not know.
-fn with(mut body: Value, field: &str, value: Option<impl Into<Value>>) -> Value {
-    if let Some(value) = value {
-        body[field] = value.into();
-    }
-    body
 }
 
 /// Returns the report of a change to `node` in which the request itself has changed no group.
@@ -49,17 +41,7 @@ async fn confirm_removal(session: &Session, nodes: &[u64]) -> Result<(), Failure
             overview.node
         )));
     }
-    let described = nodes.iter().map(|&id| {
-        let Some(node) = overview.nodes.iter().find(|it| it.node == id) else {
-            return format!("node {id} (not a member)");
-        };
-        let state = if node.silent.is_some() {
-            "unreachable"
-        } else {
-            "running"
-        };
-        format!("node {id} ({}, {state})", node.raft)
-    });
+    let described = nodes.iter().map(|&id| describe_node(&overview, id));
     session.confirm(&format!(
         "This permanently removes {} from the cluster {}. An ID can never be used again.",
         list(described),
@@ -67,42 +49,49 @@ async fn confirm_removal(session: &Session, nodes: &[u64]) -> Result<(), Failure
     ))
 }
 
+fn describe_node(overview: &Overview, id: u64) -> String {
+    match overview.nodes.iter().find(|node| node.node == id) {
+        Some(node) if node.silent.is_some() => format!("node {id} ({}, unreachable)", node.raft),
+        Some(node) => format!("node {id} ({}, running)", node.raft),
+        None => format!("node {id} (not a member)"),
+    }
+}
+
 /// Adds a node, and then removes the node `old` if there is one.
 pub(crate) async fn add(session: &Session, old: Option<u64>, new: NewNode) -> Result<(), Failure> {
     let node = new.node;
     let record = json!({ "node": node, "raft": new.address, "http": new.http });
-    let (path, body, subject, text) = match old {
+    let request = match old {
         Some(old) => {
             confirm_removal(session, &[old]).await?;
-            let text = format!("Node {node} has replaced node {old}.");
-            (
-                "/admin/replace",
-                json!({ "old": old, "new": record }),
-                format!("replace node {old} with node {node}"),
-                text,
-            )
+            Request {
+                method: Method::POST,
+                path: "/admin/replace",
+                body: json!({ "old": old, "new": record }),
+                subject: format!("replace node {old} with node {node}"),
+                late_result: unchanged(node),
+            }
         }
-        None => (
-            "/admin/nodes",
-            record,
-            format!("add node {node}"),
-            format!("Node {node} has joined the cluster."),
-        ),
-    };
-    let request = Request {
-        method: Method::POST,
-        path,
-        body,
-        subject,
-        late_result: unchanged(node),
+        None => Request {
+            method: Method::POST,
+            path: "/admin/nodes",
+            body: record,
+            subject: format!("add node {node}"),
+            late_result: unchanged(node),
+        },
     };
     let added = carry_out(session, request).await?;
-    let is_moving = session
-        .overview()
-        .await
-        .is_ok_and(|it| !it.rebalancing.is_done());
-    let hint = " Replicas move in the background; run `quicraft rebalance wait` to follow them.";
-    session.print(&added, &(text + if is_moving { hint } else { "" }))
+
+    let mut text = match old {
+        Some(old) => format!("Node {node} has replaced node {old}."),
+        None => format!("Node {node} has joined the cluster."),
+    };
+    if let Ok(overview) = session.overview().await
+        && !overview.rebalancing.is_done()
+    {
+        text += " Replicas move in the background; run `quicraft rebalance wait` to follow them.";
+    }
+    session.print(&added, &text)
 }
 
 pub(crate) async fn remove(session: &Session, nodes: &[u64]) -> Result<(), Failure> {
@@ -121,31 +110,49 @@ pub(crate) async fn remove(session: &Session, nodes: &[u64]) -> Result<(), Failu
     let removed = try_join_all(removals).await?;
     let lines: Vec<_> = nodes
         .iter()
-        .map(|it| format!("Node {it} has been removed."))
+        .map(|node| format!("Node {node} has been removed."))
         .collect();
     session.print(&removed, &lines.join("\n"))
 }
 
-/// Sends a request whose response has one result for each group. The request is not repeated,
-/// because each result has its own error.
+/// Sends a request whose response has one result for each group. Returns the response as it was
+/// sent, and the decoded results. The request is not repeated, because each result has its own
+/// error.
 async fn for_each_group<T: DeserializeOwned>(
     session: &Session,
     route: &str,
     body: Value,
     timeout: Duration,
 ) -> Result<(Value, Vec<T>), Failure> {
-    let (client, path) = (session.client()?, format!("/admin/{route}"));
+    let client = session.client()?;
+    let path = format!("/admin/{route}");
     let response: Value = client.request(Method::POST, &path, &body, timeout).await?;
-    let results = Vec::deserialize(&response);
-    let invalid = |error| Failure::Problem(format!("the node's response is invalid: {error}"));
-    let results = results.map_err(invalid)?;
+    let results = Vec::deserialize(&response)
+        .map_err(|error| Failure::Problem(format!("the node's response is invalid: {error}")))?;
     Ok((response, results))
 }
 
-/// Drains a node, with or without force, or balances all leaders.
-pub(crate) async fn move_leaders(
+pub(crate) async fn drain(session: &Session, node: u64, is_forced: bool) -> Result<(), Failure> {
+    let mut body = json!({ "node": node });
+    // An earlier version refuses a field that it does not know.
+    if is_forced {
+        body["force"] = true.into();
+    }
+    // A drain keeps trying until its deadline, even if no other node can lead.
+    let timeout = session.timeout().min(DRAIN_TIMEOUT);
+    move_leaders(session, "drain", body, timeout).await
+}
+
+pub(crate) async fn balance(session: &Session) -> Result<(), Failure> {
+    move_leaders(session, "balance", Value::Null, session.timeout()).await
+}
+
+/// Sends a request that moves leaders, and shows how many groups each node leads meanwhile.
+async fn move_leaders(
     session: &Session,
-    drained: Option<(u64, bool)>,
+    route: &str,
+    body: Value,
+    timeout: Duration,
 ) -> Result<(), Failure> {
     #[derive(Deserialize)]
     struct Outcome {
@@ -153,34 +160,27 @@ pub(crate) async fn move_leaders(
         problem: Option<String>,
     }
 
-    let (route, body, timeout) = match drained {
-        // A drain keeps trying until its deadline, even if no other node can lead.
-        Some((node, is_forced)) => (
-            "drain",
-            with(json!({ "node": node }), "force", is_forced.then_some(true)),
-            session.timeout().min(DRAIN_TIMEOUT),
-        ),
-        None => ("balance", Value::Null, session.timeout()),
-    };
     let moving = for_each_group::<Outcome>(session, route, body, timeout);
-    let progress = |it: Overview| {
-        Some(format!(
-            "leaders: {}",
-            list(it.nodes.iter().map(|it| it.leaders))
-        ))
-    };
     let (response, outcomes) = session
-        .with_progress(moving, "/admin/overview", progress)
+        .with_progress(moving, "/admin/overview", |overview: Overview| {
+            let leaders = list(overview.nodes.iter().map(|node| node.leaders));
+            Some(format!("leaders: {leaders}"))
+        })
         .await?;
-    let moved = outcomes.iter().filter(|it| it.moved).count();
+    let moved = outcomes.iter().filter(|outcome| outcome.moved).count();
     session.print(&response, &format!("Leaders moved: {moved}."))?;
-    let problems: Vec<_> = outcomes.into_iter().filter_map(|it| it.problem).collect();
-    problems.first().map_or(Ok(()), |first| {
+
+    let problems: Vec<_> = outcomes
+        .into_iter()
+        .filter_map(|outcome| outcome.problem)
+        .collect();
+    if let Some(first) = problems.first() {
         let count = problems.len();
-        Err(Failure::Problem(format!(
+        return Err(Failure::Problem(format!(
             "{count} leaders could not move; the first error is: {first}"
-        )))
-    })
+        )));
+    }
+    Ok(())
 }
 
 pub(crate) async fn transfer(
@@ -232,15 +232,9 @@ pub(crate) async fn set_zone(session: &Session, node: u64, zone: &Zone) -> Resul
 }
 
 pub(crate) async fn prefer_zones(session: &Session, zones: &[Zone]) -> Result<(), Failure> {
-    let known = Vec::from_iter(
-        session
-            .overview()
-            .await?
-            .zones
-            .into_iter()
-            .map(|it| it.name),
-    );
-    if let Some(unknown) = zones.iter().find(|it| !known.contains(it)) {
+    let overview = session.overview().await?;
+    let known: Vec<_> = overview.zones.into_iter().map(|zone| zone.name).collect();
+    if let Some(unknown) = zones.iter().find(|zone| !known.contains(zone)) {
         session.confirm(&format!(
             "No node is in the zone {unknown}, so this has no effect until one is. The nodes' zones \
              are: {}",
@@ -254,25 +248,27 @@ pub(crate) async fn prefer_zones(session: &Session, zones: &[Zone]) -> Result<()
     )
 }
 
-pub(crate) async fn switch_release(session: &Session, activates: bool) -> Result<(), Failure> {
-    if activates {
+pub(crate) async fn switch_release(session: &Session, action: Upgrade) -> Result<(), Failure> {
+    if action == Upgrade::Activate {
         let own = session.overview().await?.release.own;
         session.confirm(&format!(
             "This switches the cluster to release {own}. Older releases cannot start afterwards."
         ))?;
     }
-    let (action, hold) = match activates {
-        true => ("activate", ""),
-        false => (
-            "hold",
-            ", and stays active until you run `quicraft upgrade activate`",
+    let body = match action {
+        Upgrade::Activate => json!({ "action": "activate" }),
+        Upgrade::Hold => json!({ "action": "hold" }),
+    };
+    let switched = post(session, "release", body).await?;
+
+    let active = &switched["active"];
+    let text = match action {
+        Upgrade::Activate => format!("Release {active} is active."),
+        Upgrade::Hold => format!(
+            "Release {active} is active, and stays active until you run `quicraft upgrade activate`."
         ),
     };
-    let switched = post(session, "release", json!({ "action": action })).await?;
-    session.print(
-        &switched,
-        &format!("Release {} is active{hold}.", switched["active"]),
-    )
+    session.print(&switched, &text)
 }
 
 pub(crate) async fn set_factor(
@@ -286,14 +282,17 @@ pub(crate) async fn set_factor(
             "The factor would only apply to future shards, because {unknown}."
         ))?;
     }
-    match overview.factors.get(name) {
-        Some(&current) if current <= replicas => {}
-        _ => session.confirm(&format!(
+    let may_delete_replicas = overview
+        .factors
+        .get(name)
+        .is_none_or(|&current| current > replicas);
+    if may_delete_replicas {
+        session.confirm(&format!(
             "This keeps each shard of {name} on only {replicas} nodes, and deletes any other \
              replicas. A shard then tolerates {} failed nodes, and the application must be able to \
              read shards that are on other nodes.",
             replicas.saturating_sub(1) / 2
-        ))?,
+        ))?;
     }
     let set = post(
         session,
@@ -309,53 +308,64 @@ pub(crate) async fn set_factor(
 
 pub(crate) async fn pause(session: &Session, is_paused: bool) -> Result<(), Failure> {
     let set = post(session, "rebalancing", json!({ "paused": is_paused })).await?;
-    let text = match is_paused {
-        true => "Rebalancing is paused. Moves that have begun still end.",
-        false => "Rebalancing has resumed.",
+    let text = if is_paused {
+        "Rebalancing is paused. Moves that have begun still end."
+    } else {
+        "Rebalancing has resumed."
     };
     session.print(&set, text)
 }
 
-pub(crate) async fn compare(session: &Session) -> Result<(), Failure> {
-    #[derive(Deserialize)]
-    struct Outcome {
-        group: GroupName,
-        compared: Vec<u64>,
-        differing: Vec<u64>,
-        skipped: BTreeMap<String, String>,
-        problem: Option<String>,
-    }
+/// The result of comparing the replicas of one group.
+#[derive(Deserialize)]
+struct Comparison {
+    group: GroupName,
+    compared: Vec<u64>,
+    differing: Vec<u64>,
+    skipped: BTreeMap<String, String>,
+    problem: Option<String>,
+}
 
+impl Comparison {
+    /// Describes what is wrong, or returns `None` if all replicas were compared and are equal.
+    fn problems(&self) -> Option<String> {
+        let mut problems = Vec::new();
+        if !self.differing.is_empty() {
+            problems.push(format!("differs on {}", list(&self.differing)));
+        }
+        if let Some(problem) = &self.problem {
+            problems.push(problem.clone());
+        }
+        for (node, reason) in &self.skipped {
+            problems.push(format!("node {node} is left out: {reason}"));
+        }
+        if problems.is_empty() {
+            return None;
+        }
+        Some(problems.join("; "))
+    }
+}
+
+pub(crate) async fn compare(session: &Session) -> Result<(), Failure> {
     eprintln!("comparing the replicas of every group");
-    let compared = for_each_group::<Outcome>(session, "compare", Value::Null, session.timeout());
-    let (response, outcomes) = compared.await?;
-    let problem = |it: &Outcome| {
-        let differing =
-            (!it.differing.is_empty()).then(|| format!("differs on {}", list(&it.differing)));
-        let skipped = it
-            .skipped
-            .iter()
-            .map(|(node, why)| format!("node {node} is left out: {why}"));
-        differing
-            .into_iter()
-            .chain(it.problem.clone())
-            .chain(skipped)
-            .reduce(|all, next| all + "; " + &next)
-    };
-    let rows = outcomes.iter().map(|it| {
+    let (response, comparisons) =
+        for_each_group::<Comparison>(session, "compare", Value::Null, session.timeout()).await?;
+    let rows = comparisons.iter().map(|comparison| {
         [
-            it.group.to_string(),
-            list(&it.compared),
-            problem(it).unwrap_or_else(|| "equal".to_owned()),
+            comparison.group.to_string(),
+            list(&comparison.compared),
+            comparison.problems().unwrap_or_else(|| "equal".to_owned()),
         ]
     });
     session.print(&response, &table(["GROUP", "COMPARED", "RESULT"], rows))?;
-    match outcomes.iter().filter_map(problem).count() {
-        0 => Ok(()),
-        count => Err(Failure::Problem(format!(
+
+    let count = comparisons.iter().filter_map(Comparison::problems).count();
+    if count > 0 {
+        return Err(Failure::Problem(format!(
             "the replicas of {count} groups differ or could not all be compared; see docs/replicas.md"
-        ))),
+        )));
     }
+    Ok(())
 }
 
 pub(crate) async fn rebuild(
@@ -365,31 +375,39 @@ pub(crate) async fn rebuild(
     source: Option<u64>,
 ) -> Result<(), Failure> {
     let overview = session.overview().await?;
-    source
-        .into_iter()
-        .chain([node])
-        .try_for_each(|it| check_replica(&overview, group, it))?;
-    let from = source.map_or_else(|| "the leader".to_owned(), |it| format!("node {it}"));
+    let mut body = json!({ "group": group, "node": node });
+    // An earlier version refuses a field that it does not know.
+    if let Some(source) = source {
+        check_replica(&overview, group, source)?;
+        body["source"] = source.into();
+    }
+    check_replica(&overview, group, node)?;
+
     let is_kept = source == Some(node);
-    session.confirm(&match is_kept {
-        true => format!("This accepts the replica of {group} on node {node}, even if it is wrong."),
-        false => format!(
+    if is_kept {
+        session.confirm(&format!(
+            "This accepts the replica of {group} on node {node}, even if it is wrong."
+        ))?;
+    } else {
+        let from = match source {
+            Some(source) => format!("node {source}"),
+            None => "the leader".to_owned(),
+        };
+        session.confirm(&format!(
             "This deletes the replica of {group} on node {node}, and copies it again from {from}."
-        ),
-    })?;
-    if !is_kept {
+        ))?;
         eprintln!("rebuilding the replica");
     }
+
     // A second attempt might delete the new replica, so there is only one.
-    let (client, body) = (
-        session.client()?,
-        with(json!({ "group": group, "node": node }), "source", source),
-    );
-    let rebuilt = client.request(Method::POST, "/admin/rebuild", &body, session.timeout());
-    let rebuilt: Value = rebuilt.await?;
-    let text = match is_kept {
-        true => format!("Node {node} serves its replica of {group}."),
-        false => format!("Node {node} has a new replica of {group}."),
+    let client = session.client()?;
+    let rebuilt: Value = client
+        .request(Method::POST, "/admin/rebuild", &body, session.timeout())
+        .await?;
+    let text = if is_kept {
+        format!("Node {node} serves its replica of {group}.")
+    } else {
+        format!("Node {node} has a new replica of {group}.")
     };
     session.print(&rebuilt, &text)
 }

@@ -23,17 +23,19 @@ pub(crate) async fn backup(
         }
         summary = download => summary?,
     };
-    for group in summary
-        .groups
-        .iter()
-        .filter(|it| is_partial && it.last_index.is_none())
-    {
-        let name = &group.name;
-        eprintln!(
-            "{name} is left out, for a reason in the node's log; restore with --discard {name}"
-        );
+    if is_partial {
+        for group in summary
+            .groups
+            .iter()
+            .filter(|group| group.last_index.is_none())
+        {
+            let name = &group.name;
+            eprintln!(
+                "{name} is left out, for a reason in the node's log; restore with --discard {name}"
+            );
+        }
     }
-    if session.0.json && !is_standard_stream(path) {
+    if session.options.json && !is_standard_stream(path) {
         return session.print(&to_json(&summary), "");
     }
     print_written(path, &summary);
@@ -69,9 +71,17 @@ pub(crate) async fn verify(session: &Session, path: &Path) -> Result<(), Failure
 }
 
 fn to_json(summary: &BackupSummary) -> Value {
-    let groups = summary.groups.iter().map(|it| {
-        json!({ "name": it.name, "last_index": it.last_index, "snapshot_bytes": it.snapshot_bytes })
-    });
+    let groups: Vec<_> = summary
+        .groups
+        .iter()
+        .map(|group| {
+            json!({
+                "name": group.name,
+                "last_index": group.last_index,
+                "snapshot_bytes": group.snapshot_bytes,
+            })
+        })
+        .collect();
     json!({
         "id": format!("{:016x}", summary.header.id),
         "cluster": summary.header.cluster,
@@ -79,6 +89,6 @@ fn to_json(summary: &BackupSummary) -> Value {
         "began": summary.header.began,
         "bytes": summary.bytes,
         "missing": summary.missing().collect::<Vec<_>>(),
-        "groups": groups.collect::<Vec<_>>(),
+        "groups": groups,
     })
 }

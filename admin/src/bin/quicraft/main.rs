@@ -8,6 +8,7 @@ mod arguments;
 mod bug_report;
 mod changes;
 mod files;
+mod labels;
 mod names;
 mod operations;
 mod repair;
@@ -21,7 +22,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use quicraft_admin::one_line;
 
-use self::arguments::{Arguments, Command, Rebalance, Shards, Upgrade, Zones};
+use self::arguments::{Arguments, Command, Rebalance, Shards, Zones};
 use self::session::{Failure, Session, printable};
 
 #[tokio::main(flavor = "current_thread")]
@@ -35,16 +36,17 @@ async fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
-    let failure = match command {
+    let failure_code = match command {
         Command::Status { check: true, .. } => ExitCode::from(status::UNKNOWN),
         _ => ExitCode::FAILURE,
     };
-    Box::pin(run(&Session(options), command))
-        .await
-        .unwrap_or_else(|error| {
+    match Box::pin(run(&Session { options }, command)).await {
+        Ok(code) => code,
+        Err(error) => {
             eprintln!("{}", printable(&one_line(&error)));
-            failure
-        })
+            failure_code
+        }
+    }
 }
 
 fn is_check(argument: impl AsRef<OsStr>) -> bool {
@@ -60,10 +62,10 @@ async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {
         Command::Add(new) => changes::add(session, None, new).await,
         Command::Replace { old, new } => changes::add(session, Some(old), new).await,
         Command::Remove { nodes } => changes::remove(session, &nodes).await,
-        Command::Drain { node, force } => changes::move_leaders(session, Some((node, force))).await,
+        Command::Drain { node, force } => changes::drain(session, node, force).await,
         Command::Operations => operations::show(session).await,
         Command::Cancel { id } => operations::cancel(session, id).await,
-        Command::Balance => changes::move_leaders(session, None).await,
+        Command::Balance => changes::balance(session).await,
         Command::Transfer { group, node } => changes::transfer(session, &group, node).await,
         Command::Address { node, address } => changes::set_address(session, node, &address).await,
         Command::Shards {
@@ -82,7 +84,7 @@ async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {
         Command::Upgrade { action: None } => reports::releases(session).await,
         Command::Upgrade {
             action: Some(action),
-        } => changes::switch_release(session, action == Upgrade::Activate).await,
+        } => changes::switch_release(session, action).await,
         Command::Replicas { name, replicas } => changes::set_factor(session, &name, replicas).await,
         Command::Rebalance { action: None } => reports::rebalancing(session).await,
         Command::Rebalance {

@@ -12,32 +12,39 @@ const LISTED_MAX: usize = 10;
 
 /// Returns the names of the sets of shards, including `meta`.
 fn sets(overview: &Overview) -> BTreeSet<&str> {
-    overview.groups.iter().map(|it| it.name.family()).collect()
+    overview
+        .groups
+        .iter()
+        .map(|group| group.name.family())
+        .collect()
 }
 
 /// Returns the number of shards in the set `name`.
 pub(crate) fn count_shards(overview: &Overview, name: &str) -> Result<usize, Failure> {
-    match overview
+    let count = overview
         .groups
         .iter()
-        .filter(|it| it.name.family() == name)
-        .count()
-    {
-        0 => Err(Failure::Problem(format!(
+        .filter(|group| group.name.family() == name)
+        .count();
+    if count == 0 {
+        return Err(Failure::Problem(format!(
             "the cluster has no shards named {name:?}; it has {}",
             list(sets(overview).into_iter().take(LISTED_MAX))
-        ))),
-        count => Ok(count),
+        )));
     }
+    Ok(count)
 }
 
 fn find_group<'a>(overview: &'a Overview, name: &GroupName) -> Result<&'a GroupSeen, Failure> {
-    let found = overview.groups.iter().find(|it| it.name == *name);
-    found.ok_or_else(|| {
-        Failure::Problem(format!(
-            "the cluster has no group {name}; `quicraft groups` lists its groups"
-        ))
-    })
+    overview
+        .groups
+        .iter()
+        .find(|group| group.name == *name)
+        .ok_or_else(|| {
+            Failure::Problem(format!(
+                "the cluster has no group {name}; `quicraft groups` lists its groups"
+            ))
+        })
 }
 
 /// Checks that `node` has a replica of the group `name`.
@@ -46,12 +53,12 @@ pub(crate) fn check_replica(
     name: &GroupName,
     node: u64,
 ) -> Result<(), Failure> {
-    let members = find_group(overview, name)?.members.iter().map(|it| it.node);
-    match members.clone().any(|it| it == node) {
-        true => Ok(()),
-        false => Err(Failure::Problem(format!(
-            "node {node} has no replica of {name}; its replicas are on {}",
-            list(members)
-        ))),
+    let group = find_group(overview, name)?;
+    if group.members.iter().any(|member| member.node == node) {
+        return Ok(());
     }
+    Err(Failure::Problem(format!(
+        "node {node} has no replica of {name}; its replicas are on {}",
+        list(group.members.iter().map(|member| member.node))
+    )))
 }

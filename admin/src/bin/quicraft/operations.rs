@@ -1,10 +1,15 @@
 //! The commands that list and cancel operations, and the waiting for an operation.
+//!
+//! A node does not return the ID of the operation that a request begins, and lists only a
+//! description of each operation. This module therefore parses the descriptions to find the
+//! operation of its request.
 
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use crate::labels::OperationState;
 use crate::session::{Failure, PAUSE, Session, printable, table};
 
 const ROUTE: &str = "/admin/operations";
@@ -19,9 +24,45 @@ struct Listed {
 struct Operation {
     id: u64,
     operation: String,
-    state: String,
+    state: OperationState,
     detail: String,
     can_cancel: bool,
+}
+
+impl Operation {
+    fn is_running(&self) -> bool {
+        self.state == OperationState::Running
+    }
+
+    /// Returns whether the description begins with the complete words in `subject`.
+    fn has_subject(&self, subject: &str) -> bool {
+        self.operation
+            .strip_prefix(subject)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    }
+
+    fn describe(&self) -> String {
+        let name = format!("operation {} ({})", self.id, self.operation);
+        match &self.state {
+            OperationState::Running => format!("{name} is in progress: {}", self.detail),
+            OperationState::Failed => format!("{name} has failed: {}", self.detail),
+            state => format!("{name} was {state}"),
+        }
+    }
+
+    fn row(&self) -> [String; 4] {
+        let state = if self.is_running() && !self.can_cancel {
+            "finishing".to_owned()
+        } else {
+            self.state.to_string()
+        };
+        [
+            self.id.to_string(),
+            self.operation.clone(),
+            state,
+            self.detail.clone(),
+        ]
+    }
 }
 
 /// The number of ended operations that the table shows.
@@ -48,25 +89,29 @@ pub(crate) async fn carry_out(session: &Session, request: Request<'_>) -> Result
         subject,
         late_result,
     } = request;
-    let (client, deadline) = (session.client()?, Instant::now() + session.timeout());
-    let before = session.get::<Listed>(ROUTE).await.ok();
-    let Some(before) = before.filter(|it| it.recorded) else {
-        return session.change(method, path, body).await;
+    let client = session.client()?;
+    let deadline = Instant::now() + session.timeout();
+    let before = match session.get::<Listed>(ROUTE).await {
+        Ok(listed) if listed.recorded => listed.operations,
+        _ => return session.change(method, path, body).await,
     };
-    let ended = before.operations.iter().filter(|it| it.state != "running");
-    let ended = Vec::from_iter(ended.map(|it| it.id));
-    let find = |listed: Listed| {
-        let mut operations = listed
-            .operations
-            .into_iter()
-            .filter(|it| !ended.contains(&it.id));
-        operations.find(|it| format!("{} ", it.operation).starts_with(&format!("{subject} ")))
+
+    // An operation that had already ended cannot be that of this request.
+    let ended_before: Vec<_> = before
+        .iter()
+        .filter(|operation| !operation.is_running())
+        .map(|operation| operation.id)
+        .collect();
+    let find_own = |listed: Listed| {
+        listed.operations.into_iter().find(|operation| {
+            !ended_before.contains(&operation.id) && operation.has_subject(&subject)
+        })
     };
     let progress = |listed| {
-        find(listed)
-            .filter(|it| it.state == "running")
-            .map(|it| describe(&it))
+        let operation = find_own(listed)?;
+        operation.is_running().then(|| operation.describe())
     };
+
     loop {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let sent = client.request(method.clone(), path, &body, timeout);
@@ -75,7 +120,7 @@ pub(crate) async fn carry_out(session: &Session, request: Request<'_>) -> Result
             result => return Ok(result?),
         };
         sleep(PAUSE).await;
-        if let Some(operation) = find(session.get(ROUTE).await?) {
+        if let Some(operation) = find_own(session.get(ROUTE).await?) {
             let ended = follow(session, operation.id, deadline);
             session.with_progress(ended, ROUTE, progress).await?;
             return Ok(late_result);
@@ -88,66 +133,49 @@ pub(crate) async fn carry_out(session: &Session, request: Request<'_>) -> Result
 async fn follow(session: &Session, id: u64, deadline: Instant) -> Result<(), Failure> {
     loop {
         let listed: Listed = session.get(ROUTE).await?;
-        let problem = match listed.operations.iter().find(|it| it.id == id) {
-            Some(it) if it.state == "done" => return Ok(()),
-            Some(it) if it.state == "running" && Instant::now() < deadline => {
-                sleep(PAUSE).await;
-                continue;
-            }
-            Some(it) => describe(it),
-            None => format!("operation {id} has ended, but its outcome is no longer known"),
+        let Some(operation) = listed
+            .operations
+            .iter()
+            .find(|operation| operation.id == id)
+        else {
+            return Err(Failure::Problem(format!(
+                "operation {id} has ended, but its outcome is no longer known"
+            )));
         };
-        return Err(Failure::Problem(problem));
-    }
-}
-
-fn describe(
-    Operation {
-        id,
-        operation,
-        state,
-        detail,
-        ..
-    }: &Operation,
-) -> String {
-    match &**state {
-        "running" => format!("operation {id} ({operation}) is in progress: {detail}"),
-        "failed" => format!("operation {id} ({operation}) has failed: {detail}"),
-        _ => format!("operation {id} ({operation}) was {state}"),
+        match operation.state {
+            OperationState::Done => return Ok(()),
+            OperationState::Running if Instant::now() < deadline => sleep(PAUSE).await,
+            _ => return Err(Failure::Problem(operation.describe())),
+        }
     }
 }
 
 pub(crate) async fn show(session: &Session) -> Result<(), Failure> {
     let listed: Listed = session.get(ROUTE).await?;
-    let (running, ended): (Vec<_>, Vec<_>) = listed
-        .operations
-        .iter()
-        .partition(|it| it.state == "running");
-    let shown = ended[ended.len().saturating_sub(ENDED_SHOWN)..]
-        .iter()
-        .chain(&running);
-    let rows = shown.map(|it| {
-        let state = match it.state == "running" && !it.can_cancel {
-            true => "finishing",
-            false => &it.state,
-        };
-        [
-            it.id.to_string(),
-            it.operation.clone(),
-            state.to_owned(),
-            it.detail.clone(),
-        ]
-    });
-    let text = match (listed.recorded, listed.operations.is_empty()) {
-        (false, _) => {
-            "This cluster does not record operations yet, so an interrupted command must be \
-                       repeated. Upgrade all nodes, and then run `quicraft upgrade activate`."
-                .to_owned()
-        }
-        (true, true) => "No operation has been recorded.".to_owned(),
-        (true, false) => table(["ID", "OPERATION", "STATE", "PROGRESS"], rows),
+    let text = if !listed.recorded {
+        "This cluster does not record operations yet, so an interrupted command must be \
+         repeated. Upgrade all nodes, and then run `quicraft upgrade activate`."
+            .to_owned()
+    } else if listed.operations.is_empty() {
+        "No operation has been recorded.".to_owned()
+    } else {
+        operations_table(&listed.operations)
     };
     session.print(&listed, &text)
+}
+
+/// Lists the operations that have ended last, and then all that are running.
+fn operations_table(operations: &[Operation]) -> String {
+    let (running, ended): (Vec<_>, Vec<_>) = operations
+        .iter()
+        .partition(|operation| operation.is_running());
+    let hidden = ended.len().saturating_sub(ENDED_SHOWN);
+    let rows = ended
+        .into_iter()
+        .skip(hidden)
+        .chain(running)
+        .map(Operation::row);
+    table(["ID", "OPERATION", "STATE", "PROGRESS"], rows)
 }
 
 pub(crate) async fn cancel(session: &Session, id: u64) -> Result<(), Failure> {
@@ -155,7 +183,7 @@ pub(crate) async fn cancel(session: &Session, id: u64) -> Result<(), Failure> {
     let found = listed
         .operations
         .iter()
-        .find(|it| it.id == id && it.can_cancel);
+        .find(|operation| operation.id == id && operation.can_cancel);
     // The node explains why any other operation cannot be cancelled.
     if let Some(Operation { operation, .. }) = found {
         session.confirm(&format!(

@@ -18,9 +18,9 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     // The node reads the file, and has another working directory.
     let backup = backup.map(std::path::absolute).transpose()?;
-    let backup = backup.as_ref().map(|it| it.to_string_lossy());
-    let request = |dry_run| json!({ "nodes": nodes, "backup": backup, "dry_run": dry_run });
-    let plan = session.change(Method::POST, ROUTE, request(true)).await?;
+    let backup = backup.as_ref().map(|path| path.to_string_lossy());
+    let mut body = json!({ "nodes": nodes, "backup": backup, "dry_run": true });
+    let plan = session.change(Method::POST, ROUTE, body.clone()).await?;
     let report = plan["text"].as_str().unwrap_or_default();
     if is_dry {
         return session.print(&plan, report);
@@ -29,10 +29,12 @@ pub(crate) async fn run(
     session.confirm(
         "This removes the lost nodes for good, and can be neither cancelled nor undone.",
     )?;
+    body["dry_run"] = false.into();
     // Only the deletions that the operator has just seen are permitted.
-    let mut body = request(false);
     for group in plan["groups"].as_array().into_iter().flatten() {
-        if let (Some(name), Some(node)) = (group["group"].as_str(), group["failed"].as_u64()) {
+        if let Some(name) = group["group"].as_str()
+            && let Some(node) = group["failed"].as_u64()
+        {
             body["delete"][name] = node.into();
         }
     }

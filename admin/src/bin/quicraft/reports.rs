@@ -1,11 +1,12 @@
 //! The commands that only show the state of the cluster.
 
-use quicraft_admin::overview::{NodeSeen, Overview};
+use quicraft_admin::overview::{MemberSeen, NodeSeen, Overview};
 use quicraft_manager::replication::{MoveStage, Rebalancing};
 use quicraft_transport::frame::PROTOCOL_VERSION;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use crate::labels::MemberState;
 use crate::session::{Failure, PAUSE, Session, list, table};
 
 /// The number of groups that an event names.
@@ -17,9 +18,12 @@ pub(crate) async fn members(session: &Session) -> Result<(), Failure> {
 }
 
 pub(crate) fn state_of(node: &NodeSeen) -> String {
-    let standing = node.standing.as_deref().unwrap_or("unknown");
-    let reach = node.silent.as_ref().map_or("", |_| ", unreachable");
-    format!("{standing}{reach}")
+    let membership = node.standing.as_deref().unwrap_or("unknown");
+    if node.silent.is_some() {
+        format!("{membership}, unreachable")
+    } else {
+        membership.to_owned()
+    }
 }
 
 fn members_table(overview: &Overview) -> String {
@@ -45,18 +49,12 @@ fn members_table(overview: &Overview) -> String {
 pub(crate) async fn groups(session: &Session) -> Result<(), Failure> {
     let groups = session.overview().await?.groups;
     let rows = groups.iter().map(|group| {
-        let members = group.members.iter().map(|it| match (&*it.life, &*it.role) {
-            (life @ ("dead" | "failed"), _) => format!("{} ({life})", it.node),
-            (_, "learner") => format!("{} (learner)", it.node),
-            (_, "coming") => format!("{} (joining)", it.node),
-            _ => it.node.to_string(),
-        });
-        let lag = group.members.iter().filter_map(|it| it.lag).max();
+        let lag = group.members.iter().filter_map(|member| member.lag).max();
         [
             group.name.to_string(),
             group.health.clone(),
             list(group.leader),
-            list(members),
+            list(group.members.iter().map(describe_member)),
             list(lag),
         ]
     });
@@ -66,24 +64,36 @@ pub(crate) async fn groups(session: &Session) -> Result<(), Failure> {
     )
 }
 
+fn describe_member(member: &MemberSeen) -> String {
+    let node = member.node;
+    match MemberState::of(member) {
+        MemberState::Dead => format!("{node} (dead)"),
+        MemberState::Failed => format!("{node} (failed)"),
+        MemberState::Learner => format!("{node} (learner)"),
+        MemberState::Joining => format!("{node} (joining)"),
+        MemberState::Voter => node.to_string(),
+    }
+}
+
+fn event_row(event: &Value) -> [String; 4] {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let age_seconds = event["ago_ms"].as_u64().unwrap_or_default() / 1_000;
+    let groups = event["groups"].as_array().into_iter().flatten();
+    [
+        format!("{age_seconds} s"),
+        text(&event["weight"]),
+        list(groups.take(GROUPS_NAMED_MAX).map(text)),
+        text(&event["what"]),
+    ]
+}
+
 pub(crate) async fn events(session: &Session) -> Result<(), Failure> {
     let recent: Value = session.get("/admin/events").await?;
     let rows = recent["events"]
         .as_array()
         .into_iter()
         .flatten()
-        .map(|event| {
-            let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-            let groups = event["groups"].as_array().into_iter().flatten();
-            let age = event["ago_ms"].as_u64().unwrap_or_default() / 1_000;
-            let groups = list(groups.take(GROUPS_NAMED_MAX).map(text));
-            [
-                format!("{age} s"),
-                text(&event["weight"]),
-                groups,
-                text(&event["what"]),
-            ]
-        });
+        .map(event_row);
     session.print(
         &recent["events"],
         &table(["AGE", "SEVERITY", "GROUPS", "EVENT"], rows),
@@ -93,18 +103,18 @@ pub(crate) async fn events(session: &Session) -> Result<(), Failure> {
 pub(crate) async fn zones(session: &Session) -> Result<(), Failure> {
     let Overview { zones, .. } = session.overview().await?;
     let rows = zones.iter().map(|zone| {
-        let [leaders, needed_by] = [zone.leaders, zone.needed_by].map(|it| it.to_string());
         [
             zone.name.to_string(),
             list(&zone.nodes),
-            leaders,
+            zone.leaders.to_string(),
             list(zone.preference),
-            needed_by,
+            zone.needed_by.to_string(),
         ]
     });
-    let text = match zones.is_empty() {
-        true => "No node has a zone.".to_owned(),
-        false => table(
+    let text = if zones.is_empty() {
+        "No node has a zone.".to_owned()
+    } else {
+        table(
             [
                 "ZONE",
                 "NODES",
@@ -113,7 +123,7 @@ pub(crate) async fn zones(session: &Session) -> Result<(), Failure> {
                 "GROUPS THAT NEED IT",
             ],
             rows,
-        ),
+        )
     };
     session.print(&zones, &text)
 }
@@ -143,15 +153,15 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
     };
     let rows = nodes
         .iter()
-        .map(|it| [it.node.to_string(), list(it.release)]);
+        .map(|node| [node.node.to_string(), list(node.release)]);
     let text = format!(
         "Release {active_release} is active.{hold}\n{protocol}\n\n{}",
         table(["NODE", "RELEASE"], rows)
     );
-    let nodes = nodes
+    let nodes: Vec<_> = nodes
         .iter()
-        .map(|it| json!({ "node": it.node, "release": it.release }));
-    let nodes: Vec<_> = nodes.collect();
+        .map(|node| json!({ "node": node.node, "release": node.release }))
+        .collect();
     let report = json!({
         "active": active_release,
         "held": is_release_held,
@@ -223,14 +233,16 @@ pub(crate) async fn rebalancing(session: &Session) -> Result<(), Failure> {
 }
 
 pub(crate) async fn wait_for_balance(session: &Session) -> Result<(), Failure> {
-    let (deadline, mut printed) = (Instant::now() + session.timeout(), String::new());
+    let deadline = Instant::now() + session.timeout();
+    let mut printed = String::new();
     loop {
         let progress = session.overview().await?.rebalancing;
         let text = describe_rebalancing(&progress);
         if progress.is_done() && progress.held.is_empty() {
             return session.print(&progress, &text);
         }
-        let needs_operator = progress.is_done() || progress.is_paused && progress.moves.is_empty();
+        let needs_operator =
+            progress.is_done() || (progress.is_paused && progress.moves.is_empty());
         if needs_operator || Instant::now() >= deadline {
             return Err(Failure::Problem(format!(
                 "The cluster is not balanced. {text}"

@@ -51,17 +51,21 @@ pub(crate) enum Failure {
 /// Replaces the control characters in text from the cluster, which a terminal would act on. That
 /// includes those that change the direction of the text that follows.
 pub(crate) fn printable(text: &str) -> String {
-    let is_directional = |it| matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let is_unsafe = |it: char| (it.is_control() && it != '\n') || is_directional(it);
-    text.replace(is_unsafe, "\u{fffd}")
+    text.replace(is_terminal_control, "\u{fffd}")
+}
+
+fn is_terminal_control(character: char) -> bool {
+    let is_directional = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    is_directional || (character.is_control() && character != '\n')
 }
 
 /// Formats values as a comma-separated list, or as a dash if there are none.
 pub(crate) fn list(values: impl IntoIterator<Item = impl ToString>) -> String {
-    let values: Vec<_> = values.into_iter().map(|it| it.to_string()).collect();
-    match values.is_empty() {
-        true => "-".to_owned(),
-        false => values.join(", "),
+    let values: Vec<_> = values.into_iter().map(|value| value.to_string()).collect();
+    if values.is_empty() {
+        "-".to_owned()
+    } else {
+        values.join(", ")
     }
 }
 
@@ -80,12 +84,18 @@ pub(crate) fn table<const N: usize>(
 }
 
 /// One invocation of the command.
-pub(crate) struct Session(pub(crate) Options);
+pub(crate) struct Session {
+    pub(crate) options: Options,
+}
 
 impl Session {
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let default = || std::env::var_os("QUICRAFT_DATA").map(PathBuf::from);
-        match (&self.0.url, self.0.data.clone().or_else(default)) {
+        let directory = self
+            .options
+            .data
+            .clone()
+            .or_else(|| std::env::var_os("QUICRAFT_DATA").map(PathBuf::from));
+        match (&self.options.url, directory) {
             (Some(address), _) => Ok(Client::of_address(address)?),
             #[cfg(unix)]
             (None, Some(directory)) => Ok(Client::of_directory(&directory)?),
@@ -94,7 +104,7 @@ impl Session {
     }
 
     pub(crate) fn timeout(&self) -> Duration {
-        Duration::from_secs(self.0.timeout.into())
+        Duration::from_secs(self.options.timeout.into())
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
@@ -115,7 +125,8 @@ impl Session {
         path: &str,
         body: Value,
     ) -> Result<Value, Failure> {
-        let (client, deadline) = (self.client()?, Instant::now() + self.timeout());
+        let client = self.client()?;
+        let deadline = Instant::now() + self.timeout();
         loop {
             let timeout = ATTEMPT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
             match client.request(method.clone(), path, &body, timeout).await {
@@ -136,39 +147,45 @@ impl Session {
         path: &str,
         progress: impl Fn(R) -> Option<String>,
     ) -> T {
-        let (mut work, mut printed) = (Box::pin(work), String::new());
+        let mut work = Box::pin(work);
+        let mut printed = String::new();
         loop {
             let check = async {
                 sleep(PAUSE).await;
                 self.get(path).await.ok().and_then(&progress)
             };
-            tokio::select! {
+            let line = tokio::select! {
                 output = &mut work => return output,
-                // The work itself reports it if the node stops responding.
-                line = check => if let Some(line) = line && line != printed {
-                    eprintln!("{}", printable(&line));
-                    printed = line;
-                },
+                line = check => line,
+            };
+            // The work itself reports it if the node stops responding.
+            if let Some(line) = line
+                && line != printed
+            {
+                eprintln!("{}", printable(&line));
+                printed = line;
             }
         }
     }
 
     /// Describes the `consequence` of a change, and fails unless the operator confirms it.
     pub(crate) fn confirm(&self, consequence: &str) -> Result<(), Failure> {
-        if self.0.yes {
+        if self.options.yes {
             return Ok(());
         }
         eprintln!("{}", printable(consequence));
-        quicraft_admin::confirm()
-            .then_some(())
-            .ok_or(Failure::NotConfirmed)
+        if !quicraft_admin::confirm() {
+            return Err(Failure::NotConfirmed);
+        }
+        Ok(())
     }
 
     /// Prints the command's result, as `value` with `--json` and otherwise as `text`.
     pub(crate) fn print(&self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
-        let text = match self.0.json {
-            true => serde_json::to_string_pretty(value).map_err(io::Error::from)?,
-            false => printable(text),
+        let text = if self.options.json {
+            serde_json::to_string_pretty(value).map_err(io::Error::from)?
+        } else {
+            printable(text)
         };
         match writeln!(io::stdout(), "{text}") {
             // A reader such as `head` has seen enough.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quicraft_admin::approximately;
 use quicraft_admin::diagnosis::{Diagnosis, Finding, Severity};
-use quicraft_admin::overview::{CopySeen, GroupSeen, NodeSeen, Overview};
+use quicraft_admin::overview::{CopySeen, GroupSeen, NodeSeen, OperationSeen, Overview};
 
 use crate::reports::{describe_rebalancing, state_of};
 use crate::session::{Failure, Session, list, table};
@@ -34,19 +34,22 @@ pub(crate) async fn run(
         .diagnosis
         .clone()
         .unwrap_or_else(|| Diagnosis::of(&overview));
-    let (text, severity) = (
-        render(&overview, &diagnosis, is_verbose),
-        diagnosis.severity,
-    );
+    let text = render(&overview, &diagnosis, is_verbose);
+    let severity = diagnosis.severity;
     overview.diagnosis = Some(diagnosis);
     session.print(&overview, &text)?;
-    let is_served = !overview.groups.is_empty() && overview.groups.iter().all(GroupSeen::is_served);
-    Ok(ExitCode::from(match (is_check, severity) {
-        (false, _) => u8::from(!is_served),
-        (true, Severity::Ok) => 0,
-        (true, Severity::Warning) => 1,
-        (true, Severity::Critical) => 2,
-    }))
+
+    if is_check {
+        return Ok(ExitCode::from(match severity {
+            Severity::Ok => 0,
+            Severity::Warning => 1,
+            Severity::Critical => 2,
+        }));
+    }
+    if overview.groups.is_empty() || !overview.groups.iter().all(GroupSeen::is_served) {
+        return Ok(ExitCode::FAILURE);
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) fn render(overview: &Overview, diagnosis: &Diagnosis, is_verbose: bool) -> String {
@@ -58,29 +61,42 @@ pub(crate) fn render(overview: &Overview, diagnosis: &Diagnosis, is_verbose: boo
     let mut lines = wrap(&format!("{severity}: {}", diagnosis.headline), "", "");
     lines.extend(wrap(&diagnosis.tolerance, "", ""));
     let activities = activities(overview, is_verbose);
-    let led = overview
-        .groups
-        .iter()
-        .filter(|it| it.leader.is_some())
-        .count();
-    let (cluster, node, groups) = (&overview.cluster, overview.node, overview.groups.len());
-    let source = format!(
-        "Cluster {cluster}, as seen by node {node}: {led} of {groups} groups have a leader."
-    );
-    let source = wrap(&source, "", "");
+    let source = wrap(&describe_source(overview), "", "");
 
-    // The table has a blank line and a header, and may end with the number of nodes left out.
-    let limit = if is_verbose { usize::MAX } else { LINES_MAX };
-    let room = |used: usize| limit.saturating_sub(used + activities.len() + source.len() + 2);
-    let rows = overview.nodes.len().min(NODES_SHOWN_MIN + 1);
-    let findings = findings(&diagnosis.findings, room(lines.len() + rows), is_verbose);
+    // The table of nodes has a blank line and a header, and may end with the number of nodes left
+    // out.
+    let lines_max = if is_verbose { usize::MAX } else { LINES_MAX };
+    let fixed_lines = lines.len() + activities.len() + source.len() + 2;
+    let room = lines_max.saturating_sub(fixed_lines);
+    let node_rows_min = overview.nodes.len().min(NODES_SHOWN_MIN + 1);
+    let findings = findings(
+        &diagnosis.findings,
+        room.saturating_sub(node_rows_min),
+        is_verbose,
+    );
+    let node_rows = room.saturating_sub(findings.len()).max(node_rows_min);
+
     lines.extend(findings);
-    let rows = room(lines.len()).max(rows);
     lines.extend(activities);
     lines.push(String::new());
     lines.extend(source);
-    lines.extend(nodes(overview, rows));
+    lines.extend(nodes(overview, node_rows));
     lines.join("\n")
+}
+
+/// Names the cluster, and the node that has described it.
+fn describe_source(overview: &Overview) -> String {
+    let led = overview
+        .groups
+        .iter()
+        .filter(|group| group.leader.is_some())
+        .count();
+    format!(
+        "Cluster {}, as seen by node {}: {led} of {} groups have a leader.",
+        overview.cluster,
+        overview.node,
+        overview.groups.len()
+    )
 }
 
 /// Describes as many of the findings as fit into `room` lines, but at least one.
@@ -88,19 +104,25 @@ fn findings(findings: &[Finding], room: usize, is_verbose: bool) -> Vec<String> 
     let mut lines = Vec::new();
     for (shown, finding) in findings.iter().enumerate() {
         let mut block = wrap(&finding.cause, "- ", "  ");
-        block.extend(
-            finding
-                .effects
-                .iter()
-                .flat_map(|it| wrap(it, "    ", "      ")),
-        );
+        for effect in &finding.effects {
+            block.extend(wrap(effect, "    ", "      "));
+        }
         block.extend(wrap(&finding.remedy, "  ", "  "));
-        let details = finding.details.iter().filter(|_| is_verbose);
-        block.extend(details.flat_map(|it| wrap(it, "  > ", "    ")));
+        if is_verbose {
+            for detail in &finding.details {
+                block.extend(wrap(detail, "  > ", "    "));
+            }
+        }
+
         let remaining = findings.len() - shown;
+        let mut needed = lines.len() + block.len();
+        if remaining > 1 {
+            // The line that counts the findings left out must still fit.
+            needed += 1;
+        }
         if shown == 0 {
             lines = vec![String::new(), "Problems:".to_owned()];
-        } else if lines.len() + block.len() + usize::from(remaining > 1) > room {
+        } else if needed > room {
             lines.push(format!("- Use --verbose to see {remaining} more."));
             break;
         }
@@ -111,53 +133,56 @@ fn findings(findings: &[Finding], room: usize, is_verbose: bool) -> Vec<String> 
 
 /// Describes the work in progress, in one line for each piece unless it `is_verbose`.
 fn activities(overview: &Overview, is_verbose: bool) -> Vec<String> {
-    let operations = overview
-        .operations
-        .iter()
-        .map(|it| match it.progress.is_empty() {
-            true => format!("Operation {} is in progress: {}.", it.id, it.operation),
-            false => format!(
-                "Operation {} is in progress: {} ({}).",
-                it.id, it.operation, it.progress
-            ),
-        });
-    let moves = &overview.rebalancing;
-    let moves = (!moves.is_done() || moves.is_paused).then(|| describe_rebalancing(moves));
-    let mut lines = Vec::from_iter(
-        operations
-            .chain(moves)
-            .chain(overview.copies.iter().map(describe_copy)),
-    );
+    let mut lines: Vec<_> = overview.operations.iter().map(describe_operation).collect();
+    if !overview.rebalancing.is_done() || overview.rebalancing.is_paused {
+        lines.push(describe_rebalancing(&overview.rebalancing));
+    }
+    lines.extend(overview.copies.iter().map(describe_copy));
+
     if !is_verbose {
         if lines.len() > ACTIVITIES_SHOWN_MAX {
-            let more = lines.drain(ACTIVITIES_SHOWN_MAX - 1..).count();
+            let shown = ACTIVITIES_SHOWN_MAX - 1;
+            let more = lines.len() - shown;
+            lines.truncate(shown);
             lines.push(format!(
                 "Use --verbose to see {more} more operations and copies."
             ));
         }
-        for line in lines
-            .iter_mut()
-            .filter(|it| it.chars().count() > COLUMNS_MAX)
-        {
-            *line = line
-                .chars()
-                .take(COLUMNS_MAX - 3)
-                .chain("...".chars())
-                .collect();
+        for line in &mut lines {
+            if line.chars().count() > COLUMNS_MAX {
+                *line = line.chars().take(COLUMNS_MAX - 3).collect();
+                line.push_str("...");
+            }
         }
     }
-    let blank = lines.first().map(|_| String::new());
-    blank.into_iter().chain(lines).collect()
+    if !lines.is_empty() {
+        lines.insert(0, String::new());
+    }
+    lines
+}
+
+fn describe_operation(operation: &OperationSeen) -> String {
+    let start = format!(
+        "Operation {} is in progress: {}",
+        operation.id, operation.operation
+    );
+    if operation.progress.is_empty() {
+        format!("{start}.")
+    } else {
+        format!("{start} ({}).", operation.progress)
+    }
 }
 
 fn describe_copy(copy: &CopySeen) -> String {
-    let left = copy
-        .remaining_ms
-        .map(|it| approximately(Duration::from_secs(it.div_ceil(1_000))));
-    let left = left
-        .map(|it| format!(", about {it} left"))
-        .unwrap_or_default();
-    let (done, total) = (bytes(copy.bytes), bytes(copy.total));
+    let left = match copy.remaining_ms {
+        Some(millis) => {
+            let time = approximately(Duration::from_secs(millis.div_ceil(1_000)));
+            format!(", about {time} left")
+        }
+        None => String::new(),
+    };
+    let done = bytes(copy.bytes);
+    let total = bytes(copy.total);
     format!(
         "Node {} is {} {}: {done} of {total}{left}.",
         copy.node, copy.stage, copy.group
@@ -166,26 +191,35 @@ fn describe_copy(copy: &CopySeen) -> String {
 
 /// Lists the nodes in at most `room` lines after the header. Nodes with a problem are preferred.
 fn nodes(overview: &Overview, room: usize) -> Vec<String> {
-    let mut nodes = Vec::from_iter(&overview.nodes);
-    let mut more = None;
+    let mut nodes: Vec<_> = overview.nodes.iter().collect();
+    let mut footer = None;
     if nodes.len() > room {
-        nodes.sort_by_key(|it| it.vitals.as_ref().is_some_and(|it| it.symptoms.is_empty()));
-        let count = nodes.drain(room.saturating_sub(1)..).count();
-        nodes.sort_by_key(|it| it.node);
-        more = Some(format!("Use --verbose to see {count} more nodes."));
+        // The sort puts `false` first.
+        nodes.sort_by_key(|node| is_healthy(node));
+        nodes.truncate(room.saturating_sub(1));
+        nodes.sort_by_key(|node| node.node);
+        let more = overview.nodes.len() - nodes.len();
+        footer = Some(format!("Use --verbose to see {more} more nodes."));
     }
+
     let header = [
         "NODE", "ADDRESS", "STATE", "READY", "LEADS", "DATA", "FREE", "VERSION", "EXPIRY",
     ];
-    let rows = Vec::from_iter(nodes.iter().map(|it| row(it)));
+    let rows: Vec<_> = nodes.into_iter().map(row).collect();
     let mut text = table(header, rows.clone());
-    if text.lines().any(|it| it.chars().count() > COLUMNS_MAX) {
+    if text.lines().any(|line| line.chars().count() > COLUMNS_MAX) {
         text = table(
             without_address(header),
             rows.into_iter().map(without_address),
         );
     }
-    text.lines().map(str::to_owned).chain(more).collect()
+    text.lines().map(str::to_owned).chain(footer).collect()
+}
+
+fn is_healthy(node: &NodeSeen) -> bool {
+    node.vitals
+        .as_ref()
+        .is_some_and(|vitals| vitals.symptoms.is_empty())
 }
 
 /// Leaves out the widest column, which `quicraft members` also has.
@@ -196,12 +230,20 @@ fn without_address<T>(row: [T; 9]) -> [T; 8] {
 
 fn row(node: &NodeSeen) -> [String; 9] {
     let vitals = node.vitals.clone().unwrap_or_default();
-    let expiry = vitals.expiries.iter().map(|it| it.seconds_left).min();
+    let expiry = vitals
+        .expiries
+        .iter()
+        .map(|expiry| expiry.seconds_left)
+        .min();
     [
         node.node.to_string(),
         node.raft.clone(),
         state_of(node),
-        list(vitals.is_ready.map(|it| if it { "yes" } else { "no" })),
+        list(
+            vitals
+                .is_ready
+                .map(|is_ready| if is_ready { "yes" } else { "no" }),
+        ),
         format!("{}/{}", node.leaders, node.replicas),
         list(vitals.data_bytes.map(bytes)),
         list(vitals.free_bytes.map(bytes)),
@@ -214,14 +256,20 @@ fn row(node: &NodeSeen) -> [String; 9] {
 }
 
 fn bytes(number: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB")];
-    let (shift, unit) = units
+    const KIB: u64 = 1 << 10;
+    const LARGER_UNITS: [(u64, &str); 3] = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB")];
+
+    // Use the largest unit in which the number has at least two digits.
+    let (size, unit) = LARGER_UNITS
         .into_iter()
-        .find(|it| number >> it.0 >= 10)
-        .unwrap_or((10, "KiB"));
+        .find(|(size, _)| number / size >= 10)
+        .unwrap_or((KIB, "KiB"));
     // Round as the status page does, but show only nothing as zero.
-    let rounded = number.saturating_add(1 << (shift - 1)) >> shift;
-    format!("{} {unit}", rounded.max(number.min(1)))
+    let mut rounded = number.saturating_add(size / 2) / size;
+    if rounded == 0 && number > 0 {
+        rounded = 1;
+    }
+    format!("{rounded} {unit}")
 }
 
 /// Breaks `text` into lines that fit the screen. The first line starts with `first`, and the others
@@ -231,7 +279,8 @@ fn wrap(text: &str, first: &str, indent: &str) -> Vec<String> {
     for word in text.split_whitespace() {
         match lines.last_mut() {
             Some(line) if line.chars().count() + word.chars().count() < COLUMNS_MAX => {
-                line.extend([" ", word]);
+                line.push(' ');
+                line.push_str(word);
             }
             Some(_) => lines.push(format!("{indent}{word}")),
             None => lines.push(format!("{first}{word}")),
