@@ -14,11 +14,13 @@ use crate::{Application, ServeError, Server, server};
 
 /// The operator's tools for one node. May be cloned to obtain another handle to the same tools.
 #[derive(Clone)]
-pub struct Admin(Context);
+pub struct Admin {
+    context: Context,
+}
 
 impl fmt::Debug for Admin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Admin").field(&self.0.manager).finish()
+        f.debug_tuple("Admin").field(&self.context.manager).finish()
     }
 }
 
@@ -29,13 +31,15 @@ impl Admin {
     ///
     /// Panics if it is called outside a tokio runtime.
     pub fn new(manager: RaftManager) -> Self {
-        Self(Context::new(manager))
+        Self {
+            context: Context::new(manager),
+        }
     }
 
     /// Adapts the routes to `application`.
     #[must_use]
     pub fn with_application(mut self, application: impl Application) -> Self {
-        self.0.set_application(Arc::new(application));
+        self.context.set_application(Arc::new(application));
         self
     }
 
@@ -44,13 +48,13 @@ impl Admin {
     /// refused, as a defence against [DNS rebinding](crate::origin).
     #[must_use]
     pub fn with_host_name(mut self, name: impl Into<String>) -> Self {
-        self.0.host_name = Some(name.into().into());
+        self.context.host_name = Some(Arc::from(name.into()));
         self
     }
 
     /// Returns the node's recent events.
     pub const fn events(&self) -> &Events {
-        &self.0.events
+        &self.context.events
     }
 
     /// Returns a router for `/healthz`, `/readyz`, `/metrics`, the status page at `/`, and the routes
@@ -60,14 +64,14 @@ impl Admin {
     /// The routes cannot change the cluster or read the application's data. They do reveal the
     /// nodes' addresses and the groups' names.
     pub fn router<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
-        routes::router(self.0.clone(), Access::ReadOnly).with_state(())
+        routes::router(self.context.clone(), Access::ReadOnly).with_state(())
     }
 
     /// Returns a router like [`Admin::router`], whose callers can also **change the cluster and
     /// download all data**. The router authenticates no caller, so mount it only behind the
     /// application's own authorisation.
     pub fn control_router<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
-        routes::router(self.0.clone(), Access::Full).with_state(())
+        routes::router(self.context.clone(), Access::Full).with_state(())
     }
 
     /// Serves [`Admin::router`] on a TCP port, until the result is dropped.
@@ -98,7 +102,7 @@ impl Admin {
     ///
     /// This method is cancel safe.
     pub async fn serve_socket(&self, directory: &Path) -> Result<Server, ServeError> {
-        let tasks = self.0.manager.transport().task_owner().clone();
+        let tasks = self.context.manager.transport().task_owner().clone();
         server::on_socket(directory, self.control_router(), tasks).await
     }
 }

@@ -22,6 +22,9 @@ use crate::socket_path::SocketPath;
 /// The time allowed for connecting, and for a response to arrive after the node's own timeout.
 const GRACE: Duration = Duration::from_secs(10);
 
+/// The size in bytes after which the rest of an error response is not read.
+const ERROR_BODY_BYTES_MAX: usize = 1 << 20;
+
 /// An error from a request to a node.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -95,14 +98,13 @@ impl Client {
     /// Returns an error if the HTTP client cannot be created.
     #[cfg(unix)]
     pub fn of_directory(directory: &Path) -> Result<Self, ClientError> {
-        let socket = directory.join(crate::SOCKET);
-        let (base, node) = ("http://localhost".to_owned(), socket.display().to_string());
+        let node = directory.join(crate::SOCKET).display().to_string();
         let advice = "check that the node is running with its tools enabled, that this is its data \
                       directory, and that you are the user that runs it";
         let socket = SocketPath::new(directory);
         let client = Self::new(
             ClientBuilder::new().unix_socket(socket.path.clone()),
-            base,
+            "http://localhost".to_owned(),
             node,
             advice,
         )?;
@@ -154,15 +156,19 @@ impl Client {
         timeout: Duration,
     ) -> Result<T, ClientError> {
         let timeout = timeout.clamp(Duration::from_millis(1), TIMEOUT_MAX);
-        let mut request = self.http.request(method, format!("{}{path}", self.base));
-        request = request
+        let mut request = self
+            .http
+            .request(method, format!("{}{path}", self.base))
             .header(HEADER, millis(timeout))
             .timeout(timeout + GRACE);
         if !body.is_null() {
             request = request.json(body);
         }
-        let response = self.send(request).await?.json().await;
-        response.map_err(|source| self.unreachable(source))
+        let response = self.send(request).await?;
+        response
+            .json()
+            .await
+            .map_err(|source| self.unreachable(source))
     }
 
     /// Starts a backup, and returns the response whose body is the backup.
@@ -183,30 +189,35 @@ impl Client {
             if let Ok(output) = timeout(STEP_TIMEOUT, &mut work).await {
                 return Ok(output);
             }
-            let check = self.request::<Value>(Method::GET, "/admin/events", &Value::Null, GRACE);
-            check.await?;
+            self.request::<Value>(Method::GET, "/admin/events", &Value::Null, GRACE)
+                .await?;
         }
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, ClientError> {
-        let again = request.try_clone();
-        let mut response = request.send().await.map_err(|it| self.unreachable(it))?;
+        let retry = request.try_clone();
+        let mut response = request
+            .send()
+            .await
+            .map_err(|error| self.unreachable(error))?;
         // A node refuses names that it does not know to protect browsers, which cannot do this.
-        if let Some(again) = again.filter(|_| response.status() == StatusCode::MISDIRECTED_REQUEST)
+        if response.status() == StatusCode::MISDIRECTED_REQUEST
+            && let Some(retry) = retry
         {
-            let sent = again
+            response = retry
                 .header(reqwest::header::HOST, "localhost")
                 .send()
-                .await;
-            response = sent.map_err(|it| self.unreachable(it))?;
+                .await
+                .map_err(|error| self.unreachable(error))?;
         }
+
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
         // Another kind of server may send a body of any length.
         let mut body = Vec::new();
-        while body.len() < 1 << 20
+        while body.len() < ERROR_BODY_BYTES_MAX
             && let Ok(Some(chunk)) = response.chunk().await
         {
             body.extend(chunk);
@@ -214,8 +225,8 @@ impl Client {
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let reason = body["error"]
             .as_str()
-            .unwrap_or("the server may not be a Quicraft node");
-        let reason = reason.to_owned();
+            .unwrap_or("the server may not be a Quicraft node")
+            .to_owned();
         Err(ClientError::Refused { status, reason })
     }
 

@@ -21,21 +21,25 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 ///
 /// Returns a 400 response unless the header is a number from 1 to 600,000.
 pub fn deadline_of(headers: &HeaderMap, default: Duration) -> Result<Instant, Refusal> {
-    let refused = |error| Refusal::new(StatusCode::BAD_REQUEST, error);
-    let wait = wait_of(headers, default).map_err(refused)?;
+    let wait = wait_of(headers, default)
+        .map_err(|error| Refusal::new(StatusCode::BAD_REQUEST, error.to_string()))?;
     Ok(Instant::now() + wait)
 }
 
-fn wait_of(headers: &HeaderMap, default: Duration) -> Result<Duration, String> {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{HEADER} must be a number from 1 to {}", TIMEOUT_MAX.as_millis())]
+struct InvalidTimeout;
+
+fn wait_of(headers: &HeaderMap, default: Duration) -> Result<Duration, InvalidTimeout> {
     let Some(value) = headers.get(HEADER) else {
         return Ok(default);
     };
-    let millis = value.to_str().ok().and_then(|text| text.parse().ok());
-    let most = crate::millis(TIMEOUT_MAX);
-    let millis = millis.filter(|millis| (1..=most).contains(millis));
-    millis
-        .map(Duration::from_millis)
-        .ok_or_else(|| format!("{HEADER} must be a number from 1 to {most}"))
+    let text = value.to_str().map_err(|_| InvalidTimeout)?;
+    let wait = Duration::from_millis(text.parse().map_err(|_| InvalidTimeout)?);
+    if wait.is_zero() || wait > TIMEOUT_MAX {
+        return Err(InvalidTimeout);
+    }
+    Ok(wait)
 }
 
 #[cfg(test)]

@@ -121,24 +121,30 @@ impl ReleaseStatus {
 /// Returns the status of the link to each peer.
 pub fn all(transport: &TransportHandle) -> Vec<LinkStatus> {
     // The transport remembers removed nodes, but they are no longer peers.
-    let (own, links) = (transport.node_id().get(), transport.status().into_iter());
-    let links = links.filter(|link| transport.roster().get(link.peer).is_some());
-    links.map(|link| link_status(own, link)).collect()
+    let own = transport.node_id().get();
+    transport
+        .status()
+        .into_iter()
+        .filter(|link| transport.roster().get(link.peer).is_some())
+        .map(|link| link_status(own, link))
+        .collect()
 }
 
 /// Lets a peer that was restored from a copy of its data directory connect again. Returns `false` if
 /// `peer` is not a known peer. The operator must first make sure that no newer incarnation of the
 /// peer is running.
 pub fn forget(transport: &TransportHandle, peer: u64) -> bool {
-    let known = NodeId::new(peer).ok();
-    let known = known.filter(|&peer| transport.roster().get(peer).is_some());
-    if let Some(id) = known {
-        transport.forget_peer(id);
-        // The peer may be backing off after a fatal refusal, and would not reconnect by itself.
-        transport.unpark(id);
-        tracing::warn!(target: "quicraft::admin", peer, "forgot the peer's previous incarnations");
+    let Ok(id) = NodeId::new(peer) else {
+        return false;
+    };
+    if transport.roster().get(id).is_none() {
+        return false;
     }
-    known.is_some()
+    transport.forget_peer(id);
+    // The peer may be backing off after a fatal refusal, and would not reconnect by itself.
+    transport.unpark(id);
+    tracing::warn!(target: "quicraft::admin", peer, "forgot the peer's previous incarnations");
+    true
 }
 
 /// Lets this node vote again after it was restored from a copy, without waiting for it to catch up.
@@ -150,12 +156,17 @@ pub fn finish_restore(transport: &TransportHandle) {
     tracing::warn!(target: "quicraft::admin", "an operator has finished the restore of this node");
 }
 
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
 fn link_status(own: u64, link: quicraft_transport::LinkStatus) -> LinkStatus {
-    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let peer = link.peer.get();
+    let connected = link.boot.is_some();
+    let dialler = if link.dialled { own } else { peer };
     LinkStatus {
         peer,
-        connected: link.boot.is_some(),
+        connected,
         state: match link.state {
             LinkState::Up => "up",
             LinkState::Dialling => "dialling",
@@ -171,7 +182,7 @@ fn link_status(own: u64, link: quicraft_transport::LinkStatus) -> LinkStatus {
         bytes_received: link.received_bytes,
         avoids_batches: link.avoids_batches,
         avoids_ecn: link.avoids_ecn,
-        dialled_by: link.boot.map(|_| if link.dialled { own } else { peer }),
+        dialled_by: connected.then_some(dialler),
         link_id: link.link_id.map(|id| format!("{id:032x}")),
         links: link.links,
         draining: link.draining,
@@ -183,16 +194,20 @@ fn link_status(own: u64, link: quicraft_transport::LinkStatus) -> LinkStatus {
         established_in_ms: link.established_in.map(millis),
         handshake_ms: link.handshake.map(millis),
         probes: link.probes,
-        issuer: link.certificate.as_ref().map(|of| of.issuer().to_owned()),
-        certificate: link.certificate.map(|of| of.serial().to_string()),
+        issuer: link
+            .certificate
+            .as_ref()
+            .map(|certificate| certificate.issuer().to_owned()),
+        certificate: link
+            .certificate
+            .map(|certificate| certificate.serial().to_string()),
         certificate_ends: link.certificate_ends,
         last_problem: link.last_problem,
         undecodable: link.undecodable.map(|entry| {
             let reader = if entry.sent { peer } else { own };
-            let (index, group) = (entry.index, entry.group);
             format!(
-                "node {reader} cannot read entry {index} of group {group}: {}",
-                entry.reason
+                "node {reader} cannot read entry {} of group {}: {}",
+                entry.index, entry.group, entry.reason
             )
         }),
         last_code: link

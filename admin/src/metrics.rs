@@ -32,11 +32,11 @@ const BUCKETS: [f64; 8] = [0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 pub fn start() {
     RECORDER.get_or_init(|| {
         let recorder = builder()?.install_recorder().ok()?;
-        let (thread, handle) = (
-            thread::Builder::new().name("metrics".into()),
-            recorder.clone(),
-        );
-        if let Err(error) = thread.spawn(move || keep_up(&handle)) {
+        let handle = recorder.clone();
+        let spawned = thread::Builder::new()
+            .name("metrics".into())
+            .spawn(move || keep_up(&handle));
+        if let Err(error) = spawned {
             tracing::warn!(
                 target: "quicraft::admin", %error,
                 "cannot start a thread, so metrics use memory until they are scraped"

@@ -23,8 +23,10 @@ use crate::Refusal;
 ///
 /// Returns a 403 response.
 pub fn check_page(headers: &HeaderMap, own: &str) -> Result<(), Refusal> {
-    let refuse = |error| Err(Refusal::new(StatusCode::FORBIDDEN, error));
-    foreign_page(headers, own).map_or(Ok(()), refuse)
+    match foreign_page(headers, own) {
+        Some(error) => Err(Refusal::new(StatusCode::FORBIDDEN, error)),
+        None => Ok(()),
+    }
 }
 
 /// Checks that the `Host` header of a request is the node's host name `own`, an IP address or
@@ -34,31 +36,40 @@ pub fn check_page(headers: &HeaderMap, own: &str) -> Result<(), Refusal> {
 ///
 /// Returns a 421 response.
 pub fn check_name(headers: &HeaderMap, own: &str) -> Result<(), Refusal> {
-    let refuse = |error| Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, error));
-    foreign_name(headers, own).map_or(Ok(()), refuse)
+    match foreign_name(headers, own) {
+        Some(error) => Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, error)),
+        None => Ok(()),
+    }
 }
 
+/// Returns the message for a request that comes from a page of another origin.
 fn foreign_page(headers: &HeaderMap, own: &str) -> Option<String> {
     let origin = headers.get(ORIGIN)?;
     let origin = String::from_utf8_lossy(origin.as_bytes());
-    let from = origin.parse::<Uri>().ok();
-    let from = from.and_then(|uri| uri.into_parts().authority);
-    let is_own = from.is_some_and(|from| is_name(&from, own) && Some(from) == host(headers));
-    (!is_own).then(|| format!("cross-origin requests from {origin} are not allowed"))
+    if let Ok(uri) = origin.parse::<Uri>()
+        && let Some(authority) = uri.authority()
+        && is_name(authority, own)
+        && host(headers).as_ref() == Some(authority)
+    {
+        return None;
+    }
+    Some(format!(
+        "cross-origin requests from {origin} are not allowed"
+    ))
 }
 
+/// Returns the message for a request whose `Host` header does not name this node.
 fn foreign_name(headers: &HeaderMap, own: &str) -> Option<String> {
     // A client that sends no `Host` header is not a browser.
     let asked = headers.get(HOST)?;
-    let known = host(headers).is_some_and(|host| is_name(&host, own));
-    let error = || {
-        let asked = String::from_utf8_lossy(asked.as_bytes());
-        format!(
-            "{asked} is not a name of this node; use {own}, localhost or an IP address (see \
-             docs/tools.md)"
-        )
-    };
-    (!known).then(error)
+    if host(headers).is_some_and(|host| is_name(&host, own)) {
+        return None;
+    }
+    let asked = String::from_utf8_lossy(asked.as_bytes());
+    Some(format!(
+        "{asked} is not a name of this node; use {own}, localhost or an IP address (see \
+         docs/tools.md)"
+    ))
 }
 
 fn host(headers: &HeaderMap) -> Option<Authority> {

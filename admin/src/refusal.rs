@@ -57,7 +57,7 @@ impl Refusal {
     /// Converts the error of a failed request to `group` into a response.
     pub fn request(group: u64, error: &RequestError) -> Self {
         let text = format!("{error:#}");
-        match error {
+        let refusal = match error {
             RequestError::NoLeader { leader, .. } => Self {
                 leader: leader.map(|leader| leader.node),
                 ..Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
@@ -77,8 +77,8 @@ impl Refusal {
             | RequestError::OtherCluster { .. } => Self::new(StatusCode::SERVICE_UNAVAILABLE, text),
             // For variants added later, we cannot tell whether the request took effect.
             _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, text),
-        }
-        .of(group)
+        };
+        refusal.of(group)
     }
 }
 

@@ -89,8 +89,10 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.task.abort();
-        // The next start replaces a socket that cannot be removed.
-        drop(self.socket.as_ref().map(std::fs::remove_file));
+        if let Some(socket) = &self.socket {
+            // The next start replaces a socket that cannot be removed.
+            drop(std::fs::remove_file(socket));
+        }
     }
 }
 
@@ -99,8 +101,9 @@ type Starting<'a> = Pin<Box<dyn Future<Output = Result<Server, ServeError>> + Se
 
 pub(crate) fn on_port(address: SocketAddr, router: Router) -> Starting<'static> {
     Box::pin(async move {
-        let listener = TcpListener::bind(address).await;
-        let listener = listener.map_err(|source| ServeError::Port { address, source })?;
+        let listener = TcpListener::bind(address)
+            .await
+            .map_err(|source| ServeError::Port { address, source })?;
         Ok(Server {
             address: listener.local_addr().ok(),
             // This task needs no owner, because `/healthz` fails without it.
@@ -138,7 +141,7 @@ async fn bind_socket(directory: &Path) -> io::Result<tokio::net::UnixListener> {
     let path = &short.path;
     // A process that was killed has left its socket behind.
     let existing = fs::symlink_metadata(path).await;
-    if existing.is_ok_and(|it| it.file_type().is_socket())
+    if existing.is_ok_and(|metadata| metadata.file_type().is_socket())
         && let Err(error) = UnixStream::connect(path).await
         && error.kind() == io::ErrorKind::ConnectionRefused
     {
@@ -168,7 +171,7 @@ impl Listener for TcpListener {
     type Stream = tokio::net::TcpStream;
 
     fn poll_stream(&self, cx: &mut Context<'_>) -> Poll<io::Result<Self::Stream>> {
-        self.poll_accept(cx).map_ok(|it| it.0)
+        self.poll_accept(cx).map_ok(|(stream, _address)| stream)
     }
 }
 
@@ -177,7 +180,7 @@ impl Listener for tokio::net::UnixListener {
     type Stream = tokio::net::UnixStream;
 
     fn poll_stream(&self, cx: &mut Context<'_>) -> Poll<io::Result<Self::Stream>> {
-        self.poll_accept(cx).map_ok(|it| it.0)
+        self.poll_accept(cx).map_ok(|(stream, _address)| stream)
     }
 }
 
@@ -203,6 +206,18 @@ async fn accept<L: Listener>(listener: &L) -> (L::Stream, bool) {
     }
 }
 
+/// A connection that may not have sent its request yet.
+struct NewConnection {
+    task: AbortHandle,
+    has_request: Arc<AtomicBool>,
+}
+
+impl NewConnection {
+    fn is_silent(&self) -> bool {
+        !self.has_request.load(Ordering::Relaxed)
+    }
+}
+
 async fn serve(listener: impl Listener, router: Router, lifetime: Duration) {
     let unknown = "unknown path; use /, /healthz, /readyz, /metrics or /admin/...";
     let router = router.fallback(async move || Refusal::new(StatusCode::NOT_FOUND, unknown));
@@ -210,31 +225,46 @@ async fn serve(listener: impl Listener, router: Router, lifetime: Duration) {
     http.timer(TokioTimer::new());
     http.header_read_timeout(REQUEST_TIMEOUT).keep_alive(false);
     // The connections that may not have sent a request yet, oldest first.
-    let mut silent = VecDeque::<(AbortHandle, Arc<AtomicBool>)>::new();
+    let mut silent = VecDeque::<NewConnection>::new();
     let mut connections = JoinSet::new();
     loop {
-        silent
-            .retain(|(task, has_asked)| !task.is_finished() && !has_asked.load(Ordering::Relaxed));
-        let has_room = connections.len() < CONNECTIONS_MAX + usize::from(!silent.is_empty());
-        tokio::select! {
-            Some(_) = connections.join_next() => {}
-            (stream, is_scarce) = accept(&listener), if has_room => {
-                if connections.len() >= if is_scarce { SCARCE_CONNECTIONS_MAX } else { CONNECTIONS_MAX } {
-                    // A request that has already arrived is read first.
-                    tokio::task::yield_now().await;
-                    let oldest = silent.iter().find(|it| !it.1.load(Ordering::Relaxed));
-                    oldest.inspect(|(task, _)| task.abort());
-                }
-                let has_asked = Arc::new(AtomicBool::new(false));
-                let (asked, routes) = (Arc::clone(&has_asked), TowerToHyperService::new(router.clone()));
-                let service = service_fn(move |request| {
-                    asked.store(true, Ordering::Relaxed);
-                    routes.call(request)
-                });
-                let connection = http.serve_connection(TokioIo::new(stream), service);
-                silent.push_back((connections.spawn(timeout(lifetime, connection)), has_asked));
+        silent.retain(|connection| !connection.task.is_finished() && connection.is_silent());
+        // One more connection is accepted at the limit if a silent one can be closed for it.
+        let has_room = if silent.is_empty() {
+            connections.len() < CONNECTIONS_MAX
+        } else {
+            connections.len() <= CONNECTIONS_MAX
+        };
+        let (stream, is_scarce) = tokio::select! {
+            Some(_) = connections.join_next() => continue,
+            accepted = accept(&listener), if has_room => accepted,
+        };
+
+        let limit = if is_scarce {
+            SCARCE_CONNECTIONS_MAX
+        } else {
+            CONNECTIONS_MAX
+        };
+        if connections.len() >= limit {
+            // A request that has already arrived is read first.
+            tokio::task::yield_now().await;
+            if let Some(oldest) = silent.iter().find(|connection| connection.is_silent()) {
+                oldest.task.abort();
             }
         }
+
+        let has_request = Arc::new(AtomicBool::new(false));
+        let service = service_fn({
+            let has_request = Arc::clone(&has_request);
+            let routes = TowerToHyperService::new(router.clone());
+            move |request| {
+                has_request.store(true, Ordering::Relaxed);
+                routes.call(request)
+            }
+        });
+        let connection = http.serve_connection(TokioIo::new(stream), service);
+        let task = connections.spawn(timeout(lifetime, connection));
+        silent.push_back(NewConnection { task, has_request });
     }
 }
 

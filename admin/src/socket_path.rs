@@ -20,12 +20,18 @@ impl SocketPath {
     /// Reaches a directory with a long path through a file descriptor, where that is possible.
     pub(crate) fn new(directory: &Path) -> Self {
         let path = directory.join(SOCKET);
-        let is_long = path.as_os_str().len() > PATH_BYTES_MAX;
-        let opened = is_long.then(|| File::open(directory).ok()).flatten();
-        let alias = opened.as_ref().and_then(path_of);
+        if path.as_os_str().len() > PATH_BYTES_MAX
+            && let Ok(opened) = File::open(directory)
+            && let Some(alias) = path_of(&opened)
+        {
+            return Self {
+                path: alias.join(SOCKET),
+                _directory: Some(opened),
+            };
+        }
         Self {
-            path: alias.map_or(path, |it| it.join(SOCKET)),
-            _directory: opened,
+            path,
+            _directory: None,
         }
     }
 }

@@ -10,6 +10,7 @@
 )]
 
 use std::error::Error;
+use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -128,13 +129,17 @@ impl Task {
     pub fn split(
         arguments: impl IntoIterator<Item = String>,
     ) -> (Option<Self>, std::vec::IntoIter<String>) {
-        let mut arguments = Vec::from_iter(arguments);
-        let start = arguments.iter().position(|it| Self::has_subcommand(it));
-        let task = start.map(|start| {
-            let program = std::env::args_os().take(1);
-            Arguments::parse_from(program.chain(arguments.drain(start..).map(Into::into))).task
-        });
-        (task, arguments.into_iter())
+        let mut arguments: Vec<_> = arguments.into_iter().collect();
+        let Some(start) = arguments
+            .iter()
+            .position(|argument| Self::has_subcommand(argument))
+        else {
+            return (None, arguments.into_iter());
+        };
+        let program = std::env::args_os().take(1);
+        let task_arguments = arguments.drain(start..).map(OsString::from);
+        let Arguments { task } = Arguments::parse_from(program.chain(task_arguments));
+        (Some(task), arguments.into_iter())
     }
 
     /// Runs the task, and prints its progress and its result. A recovery asks for confirmation on
@@ -181,8 +186,8 @@ async fn restore(
     eprintln!("restoring {}", describe(input.file.summary()));
     let uid = with_node(app, discard, async |app, node| {
         run(app, restore.plan(node).await?).await
-    });
-    let uid = uid.await?;
+    })
+    .await?;
     println!(
         "Restored as the new cluster {uid:032x}. Start node {}, and then the other members as new \
          nodes (docs/runbook/backup.md). {REPLACE_INSTEAD}",
@@ -198,28 +203,29 @@ async fn recover(
     is_confirmed: bool,
     discard: Vec<GroupName>,
 ) -> Result<(), TaskError> {
-    let (mut inputs, me) = (Vec::new(), app.spec().me);
+    let me = app.spec().me;
+    let mut inputs = Vec::new();
     for path in paths {
         inputs.push(Input::open(path, &mut app.inspector()).await?);
     }
-    let files = inputs.iter().map(|input| input.file.clone());
-    let recovery = Recovery::from_survivors(app.spec(), files.collect())?;
+    let files = inputs.iter().map(|input| input.file.clone()).collect();
+    let recovery = Recovery::from_survivors(app.spec(), files)?;
     let uid = with_node(app, discard, async |app, node| {
         let plan = recovery.plan(node).await?;
         println!("{}\n", plan.report());
         println!(
-            "Node {me} will become a new cluster, which refuses the lost nodes forever. This cannot \
-             be undone."
+            "Node {me} will become a new cluster, which refuses the lost nodes forever. This \
+             cannot be undone."
         );
         if !is_confirmed && !confirm() {
             return Err(TaskError::NotConfirmed);
         }
         run(app, plan).await
-    });
+    })
+    .await?;
     println!(
-        "Recovered as the new cluster {:032x}. Start node {me}, and then add the other survivors \
-         and new nodes (docs/runbook/lost-majority.md). {REPLACE_INSTEAD}",
-        uid.await?,
+        "Recovered as the new cluster {uid:032x}. Start node {me}, and then add the other survivors \
+         and new nodes (docs/runbook/lost-majority.md). {REPLACE_INSTEAD}"
     );
     Ok(())
 }
@@ -233,8 +239,8 @@ async fn export(
     let mut output = Output::create(path)?;
     let summary = with_node(app, discard, async |app, node| {
         Ok(node.export(&app.cluster_name(), output.writer()).await?)
-    });
-    let summary = summary.await?;
+    })
+    .await?;
     output.finish().await?;
     print_written(path, &summary);
     Ok(())

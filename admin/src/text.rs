@@ -8,13 +8,13 @@ use std::time::Duration;
 /// included.
 pub fn one_line(error: &dyn Error) -> String {
     let mut line = error.to_string();
-    let mut reason = error.source();
-    while let Some(error) = reason {
+    let mut source = error.source();
+    while let Some(error) = source {
         let text = error.to_string();
         if !line.contains(&text) {
             line = format!("{line}: {text}");
         }
-        reason = error.source();
+        source = error.source();
     }
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }

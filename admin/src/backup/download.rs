@@ -4,8 +4,10 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use quicraft_manager::backup::{BackupProgress, BackupSummary, verify};
-use tokio::io::AsyncWriteExt as _;
+use reqwest::Response;
+use tokio::io::{AsyncWriteExt as _, DuplexStream};
 use tokio::time::Instant;
 
 use super::{FileError, Inspect, Output};
@@ -35,48 +37,68 @@ pub async fn download(
     is_partial: bool,
     inspect: Inspect<'_>,
 ) -> Result<BackupSummary, FileError> {
-    let lost = |source: Box<dyn Error + Send + Sync>| FileError::Download {
-        from: client.to_string(),
-        source,
-    };
     let mut output = Output::create(path)?;
-    let mut response = client
+    let response = client
         .backup(is_partial)
         .await
-        .map_err(|it| lost(it.into()))?;
-    let (mut copy, input) = tokio::io::duplex(BUFFER_BYTES);
-    let saving = async move {
-        loop {
-            let chunk = client.while_responsive(response.chunk()).await;
-            let chunk = chunk.map_err(|it| lost(it.into()))?;
-            let Some(chunk) = chunk.map_err(|it| lost(it.into()))? else {
-                break;
-            };
-            let written = output.writer().write_all(&chunk).await;
-            written.map_err(|error| output.error(error))?;
-            // The verification stops reading only when it fails, and then reports why.
-            drop(copy.write_all(&chunk).await);
-        }
-        Ok::<_, FileError>(output)
-    };
-    let mut printed = Instant::now();
-    let verifying = verify(input, |progress, chunk| {
+        .map_err(|error| download_error(client, error))?;
+
+    // The verification reads a copy of every byte that is saved.
+    let (copy_writer, copy_reader) = tokio::io::duplex(BUFFER_BYTES);
+    let saving = save(client, response, &mut output, copy_writer);
+    let mut last_printed = Instant::now();
+    let verifying = verify(copy_reader, |progress, chunk| {
         let is_complete = progress.bytes == progress.group.snapshot_bytes;
-        if is_complete || printed.elapsed() >= PROGRESS_INTERVAL {
-            printed = Instant::now();
+        if is_complete || last_printed.elapsed() >= PROGRESS_INTERVAL {
+            last_printed = Instant::now();
             print_progress(progress);
         }
         inspect(progress, chunk)
-    });
-    let verifying = async { verifying.await.map_err(|error| lost(error.into())) };
-    let (output, summary) = tokio::try_join!(saving, verifying)?;
+    })
+    .map_err(|error| download_error(client, error));
+    let ((), summary) = tokio::try_join!(saving, verifying)?;
+
     output.finish().await?;
     Ok(summary)
 }
 
+/// Writes the body of `response` to both `output` and `copy`.
+async fn save(
+    client: &Client,
+    mut response: Response,
+    output: &mut Output,
+    mut copy: DuplexStream,
+) -> Result<(), FileError> {
+    loop {
+        let chunk = match client.while_responsive(response.chunk()).await {
+            Ok(Ok(Some(chunk))) => chunk,
+            Ok(Ok(None)) => return Ok(()),
+            Ok(Err(read_error)) => return Err(download_error(client, read_error)),
+            Err(unresponsive) => return Err(download_error(client, unresponsive)),
+        };
+        if let Err(error) = output.writer().write_all(&chunk).await {
+            return Err(output.error(error));
+        }
+        // The verification stops reading only when it fails, and then reports why.
+        drop(copy.write_all(&chunk).await);
+    }
+}
+
+fn download_error(client: &Client, source: impl Error + Send + Sync + 'static) -> FileError {
+    FileError::Download {
+        from: client.to_string(),
+        source: Box::new(source),
+    }
+}
+
 #[expect(clippy::print_stderr, reason = "this is a command's progress")]
 fn print_progress(progress: BackupProgress<'_>) {
-    let (group, position, groups) = (progress.group, progress.position, progress.groups);
-    let (name, bytes, total) = (&group.name, progress.bytes, group.snapshot_bytes);
-    eprintln!("[{position}/{groups}] {name}: {bytes} of {total} bytes");
+    eprintln!(
+        "[{}/{}] {}: {} of {} bytes",
+        progress.position,
+        progress.groups,
+        progress.group.name,
+        progress.bytes,
+        progress.group.snapshot_bytes
+    );
 }

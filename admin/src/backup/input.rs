@@ -10,8 +10,8 @@ use tokio::io::AsyncRead;
 
 use super::{FileError, Inspect, is_standard_stream};
 
-fn unusable(path: &Path) -> impl Fn(BackupError) -> FileError {
-    move |source| FileError::Input {
+fn unusable(path: &Path, source: BackupError) -> FileError {
+    FileError::Input {
         path: path.to_owned(),
         source,
     }
@@ -21,8 +21,10 @@ async fn open(path: &Path) -> Result<Box<dyn AsyncRead + Send + Unpin>, FileErro
     if is_standard_stream(path) {
         return Ok(Box::new(tokio::io::stdin()));
     }
-    let file = File::open(path).await.map_err(BackupError::Read);
-    Ok(Box::new(file.map_err(unusable(path))?))
+    match File::open(path).await {
+        Ok(file) => Ok(Box::new(file)),
+        Err(error) => Err(unusable(path, BackupError::Read(error))),
+    }
 }
 
 /// Reads the whole backup at `path`, and returns its contents if it is intact.
@@ -35,8 +37,10 @@ async fn open(path: &Path) -> Result<Box<dyn AsyncRead + Send + Unpin>, FileErro
 ///
 /// This function is cancel safe.
 pub async fn verify(path: &Path, inspect: Inspect<'_>) -> Result<BackupSummary, FileError> {
-    let verified = quicraft_manager::backup::verify(open(path).await?, inspect).await;
-    verified.map_err(unusable(path))
+    let input = open(path).await?;
+    quicraft_manager::backup::verify(input, inspect)
+        .await
+        .map_err(|error| unusable(path, error))
 }
 
 /// A verified backup that can be read repeatedly.
@@ -79,30 +83,40 @@ impl Input {
         inspect: Inspect<'a>,
     ) -> BoxFuture<'a, Result<Self, FileError>> {
         Box::pin(async move {
-            let is_pipe = |it: std::fs::Metadata| !it.is_file() && !it.is_dir();
-            let copy = match is_standard_stream(path) || fs::metadata(path).await.is_ok_and(is_pipe)
-            {
-                true => Some(spool(open(path).await?).await?),
-                false => None,
+            let copy = if is_standard_stream(path) || is_pipe(path).await {
+                Some(spool(open(path).await?).await?)
+            } else {
+                None
             };
-            let file = BackupFile::open(copy.as_ref().map_or(path, |it| &it.path), inspect).await;
-            Ok(Self {
-                file: file.map_err(unusable(path))?,
-                _copy: copy,
-            })
+            let readable_path = match &copy {
+                Some(copy) => copy.path.as_path(),
+                None => path,
+            };
+            let file = BackupFile::open(readable_path, inspect)
+                .await
+                .map_err(|error| unusable(path, error))?;
+            Ok(Self { file, _copy: copy })
         })
     }
 }
 
+/// Returns whether `path` is something that can be read only once.
+async fn is_pipe(path: &Path) -> bool {
+    fs::metadata(path)
+        .await
+        .is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
+}
+
 /// Copies `input` to a temporary file that only this user can read.
 async fn spool(mut input: impl AsyncRead + Unpin) -> Result<Spooled, FileError> {
-    let copied = async {
-        let copy = Spooled::new()?;
-        tokio::io::copy(&mut input, &mut File::from_std(copy.file.try_clone()?)).await?;
-        Ok(copy)
+    let spool_error = |source| FileError::Spool {
+        directory: std::env::temp_dir(),
+        source,
     };
-    let directory = std::env::temp_dir();
-    copied
+    let copy = Spooled::new().map_err(spool_error)?;
+    let mut file = File::from_std(copy.file.try_clone().map_err(spool_error)?);
+    tokio::io::copy(&mut input, &mut file)
         .await
-        .map_err(|source| FileError::Spool { directory, source })
+        .map_err(spool_error)?;
+    Ok(copy)
 }

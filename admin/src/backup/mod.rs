@@ -73,14 +73,15 @@ pub enum FileError {
 pub fn is_standard_stream(path: &Path) -> bool {
     ["-", "/dev/stdin", "/dev/stdout"]
         .iter()
-        .any(|it| path.as_os_str() == *it)
+        .any(|name| path.as_os_str() == *name)
 }
 
 /// Returns `stream` if `path` stands for it, and otherwise the path.
 fn name_of<'a>(path: &'a Path, stream: &'a str) -> Cow<'a, str> {
-    match is_standard_stream(path) {
-        true => stream.into(),
-        false => path.to_string_lossy(),
+    if is_standard_stream(path) {
+        stream.into()
+    } else {
+        path.to_string_lossy()
     }
 }
 
@@ -93,34 +94,45 @@ pub fn describe(summary: &BackupSummary) -> String {
     };
     let age = header
         .began
-        .and_then(|it| WallClock::system().now().as_secs().checked_sub(it));
-    let began = age.map(|it| format!(", begun {} ago", approximately(Duration::from_secs(it))));
-    let missing = match summary.missing().count() {
-        missing @ 1.. if header.kind == BackupKind::Online => {
-            format!(" ({missing} of them missing)")
-        }
-        _ => String::new(),
+        .and_then(|began| WallClock::system().now().as_secs().checked_sub(began));
+    let began = match age {
+        Some(seconds) => format!(
+            ", begun {} ago",
+            approximately(Duration::from_secs(seconds))
+        ),
+        None => String::new(),
+    };
+    let missing_count = summary.missing().count();
+    let missing = if missing_count > 0 && header.kind == BackupKind::Online {
+        format!(" ({missing_count} of them missing)")
+    } else {
+        String::new()
     };
     format!(
-        "{kind} of cluster {} ({:032x}), {} groups{missing}, {} bytes, format {FORMAT_VERSION}{}",
+        "{kind} of cluster {} ({:032x}), {} groups{missing}, {} bytes, format {FORMAT_VERSION}{began}",
         header.cluster.escape_debug(),
         header.uid,
         summary.groups.len(),
         summary.bytes,
-        began.unwrap_or_default()
     )
 }
 
 /// Describes the groups in a backup as a table, with one line for each.
 pub fn contents(summary: &BackupSummary) -> String {
-    let row =
-        |name: &str, last: &str, bytes: &str| format!("{name:<12}  {last:>12}  {bytes:>14}\n");
-    let groups = summary.groups.iter().map(|group| {
-        let last = group.last_index.map(|index| index.to_string());
-        let (name, bytes) = (group.name.to_string(), group.snapshot_bytes.to_string());
-        row(&name, &last.unwrap_or_default(), &bytes)
-    });
-    row("GROUP", "LAST ENTRY", "SNAPSHOT BYTES") + &groups.collect::<String>()
+    let mut table = row("GROUP", "LAST ENTRY", "SNAPSHOT BYTES");
+    for group in &summary.groups {
+        let last_index = group.last_index.map(|index| index.to_string());
+        table.push_str(&row(
+            &group.name.to_string(),
+            &last_index.unwrap_or_default(),
+            &group.snapshot_bytes.to_string(),
+        ));
+    }
+    table
+}
+
+fn row(name: &str, last_index: &str, bytes: &str) -> String {
+    format!("{name:<12}  {last_index:>12}  {bytes:>14}\n")
 }
 
 /// Prints that a backup has been written to `path`. The message goes to standard error if the backup
@@ -131,8 +143,9 @@ pub fn contents(summary: &BackupSummary) -> String {
     reason = "this is a command's result"
 )]
 pub fn print_written(path: &Path, summary: &BackupSummary) {
-    match is_standard_stream(path) {
-        true => eprintln!("wrote {}", describe(summary)),
-        false => println!("wrote {}: {}", path.display(), describe(summary)),
+    if is_standard_stream(path) {
+        eprintln!("wrote {}", describe(summary));
+    } else {
+        println!("wrote {}: {}", path.display(), describe(summary));
     }
 }

@@ -32,16 +32,20 @@ impl Output {
             path: path.to_owned(),
             part: None,
         };
-        if !is_standard_stream(path) {
-            let mut part = path.as_os_str().to_owned();
-            part.push(".part");
-            let file = create_locked(path, part.as_ref()).map_err(|it| output.error(it))?;
-            output.part = Some(part.into());
-            output.stream = Stream::File(SyncingFile::new(file).map_err(|it| output.error(it))?);
-        } else if io::stdout().is_terminal() {
-            let reason = "standard output is a terminal; redirect it, or name a file";
-            return Err(output.error(io::Error::other(reason)));
+        if is_standard_stream(path) {
+            if io::stdout().is_terminal() {
+                let reason = "standard output is a terminal; redirect it, or name a file";
+                return Err(output.error(io::Error::other(reason)));
+            }
+            return Ok(output);
         }
+
+        let mut part = path.as_os_str().to_owned();
+        part.push(".part");
+        let file = create_locked(path, part.as_ref()).map_err(|error| output.error(error))?;
+        output.part = Some(part.into());
+        let file = SyncingFile::new(file).map_err(|error| output.error(error))?;
+        output.stream = Stream::File(file);
         Ok(output)
     }
 
@@ -54,8 +58,10 @@ impl Output {
 
     /// Adds the path of the output to an error.
     pub(super) fn error(&self, source: io::Error) -> FileError {
-        let path = self.path.clone();
-        FileError::Output { path, source }
+        FileError::Output {
+            path: self.path.clone(),
+            source,
+        }
     }
 
     /// Flushes the output. A file is also synced, and gets its final name.
@@ -72,8 +78,10 @@ impl Output {
 
 impl Drop for Output {
     fn drop(&mut self) {
-        // The next attempt overwrites a file that cannot be removed.
-        drop(self.part.take().map(fs::remove_file));
+        if let Some(part) = &self.part {
+            // The next attempt overwrites a file that cannot be removed.
+            drop(fs::remove_file(part));
+        }
     }
 }
 
@@ -90,8 +98,8 @@ fn create_locked(path: &Path, part: &Path) -> io::Result<fs::File> {
         .truncate(false)
         .open(part)?;
     // A temporary file that is not locked was left by a command that was killed.
-    let busy = |error| io::Error::other(format!("another process is writing it: {error}"));
-    fs4::FileExt::try_lock(&file).map_err(busy)?;
+    fs4::FileExt::try_lock(&file)
+        .map_err(|error| io::Error::other(format!("another process is writing it: {error}")))?;
     file.set_len(0)?;
     Ok(file)
 }

@@ -51,17 +51,21 @@ impl Events {
     /// Starts recording the events of `manager` and its transport.
     pub(crate) fn follow(manager: &RaftManager) -> Self {
         let kept = Arc::default();
-        let links = manager.transport().events();
-        let mut following = JoinSet::new();
+        let link_events = manager.transport().events();
         let tasks = manager.transport().task_owner();
-        following.spawn(tasks.own(keep(
-            manager.events(),
-            of_groups::describe,
-            Arc::clone(&kept),
-        )));
+        let mut following = JoinSet::new();
+
+        let group_recorder = keep(manager.events(), of_groups::describe, Arc::clone(&kept));
+        following.spawn(tasks.own(group_recorder));
+
         let mut describer = of_links::Describer::default();
-        let describe = move |event: &_| describer.describe(event);
-        following.spawn(tasks.own(keep(links, describe, Arc::clone(&kept))));
+        let link_recorder = keep(
+            link_events,
+            move |event| describer.describe(event),
+            Arc::clone(&kept),
+        );
+        following.spawn(tasks.own(link_recorder));
+
         Self {
             kept,
             run: format!("{:032x}", manager.transport().boot()),
@@ -73,16 +77,20 @@ impl Events {
     pub fn after(&self, after: u64) -> Recent {
         let kept = lock(&self.kept);
         let now = Instant::now();
-        let new = kept.events.iter().filter(|event| event.number > after);
-        let events = new.map(|event| RecentEvent {
-            number: event.number,
-            ago_ms: millis(now - event.at),
-            told: event.told.clone(),
-        });
+        let events = kept
+            .events
+            .iter()
+            .filter(|event| event.number > after)
+            .map(|event| RecentEvent {
+                number: event.number,
+                ago_ms: millis(now - event.at),
+                told: event.told.clone(),
+            })
+            .collect();
         Recent {
             run: self.run.clone(),
             last: kept.last,
-            events: events.collect(),
+            events,
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn describe(event: &Event) -> Option<Told> {
         } => {
             let learners = match learners.as_slice() {
                 [] => String::new(),
-                some => format!("; learners: {}", list(some)),
+                _ => format!("; learners: {}", list(learners)),
             };
             Told::new(News, format!("voters: {}{learners}", list(voters)))
         }
@@ -50,14 +50,17 @@ pub(super) fn describe(event: &Event) -> Option<Told> {
             let mut what = format!("membership change for node {node}:");
             // Spell a step such as `AddLearner` as "add learner".
             for letter in format!("{step:?}").chars() {
-                what.extend(letter.is_ascii_uppercase().then_some(' '));
+                if letter.is_ascii_uppercase() {
+                    what.push(' ');
+                }
                 what.push(letter.to_ascii_lowercase());
             }
             Told::new(Detail, what)
         }
         Event::TimingUnsafe { warning } => {
-            let (peer, far) = (warning.peer, warning.round_trip.as_millis());
-            let what = format!("node {peer} is {far} ms away, too far for Raft's timeouts");
+            let peer = warning.peer;
+            let millis = warning.round_trip.as_millis();
+            let what = format!("node {peer} is {millis} ms away, too far for Raft's timeouts");
             Told::new(Warning, what)
         }
         Event::TimingSafe { peer, .. } => {

@@ -6,16 +6,14 @@ use quicraft_transport::close::CloseCode;
 use quicraft_transport::{Event, SnapshotDirection};
 
 use super::EVENTS_KEPT_MAX;
+use super::told::Told;
 use super::told::Weight::{Alarm, Detail, News, Warning};
-use super::told::{Told, Weight};
-
-type Words = (Weight, String);
 
 /// Describes transport events, and leaves out the repetitions of a failure that is being retried.
 #[derive(Default)]
 pub(super) struct Describer {
     /// The failures that have been described since a link or the credentials last changed for the better.
-    told: HashSet<String>,
+    described: HashSet<String>,
 }
 
 impl Describer {
@@ -23,7 +21,7 @@ impl Describer {
         let told = describe(event)?;
         let failure = match event {
             Event::LinkUp { .. } | Event::CredentialsRead { problem: None } => {
-                self.told.clear();
+                self.described.clear();
                 return Some(told);
             }
             Event::LinkDown { .. }
@@ -36,15 +34,16 @@ impl Describer {
             } => format!("{} {detail}", address.ip()),
             _ => told.what.clone(),
         };
-        if self.told.len() == EVENTS_KEPT_MAX {
-            self.told.clear();
+        if self.described.len() == EVENTS_KEPT_MAX {
+            self.described.clear();
         }
-        self.told.insert(failure).then_some(told)
+        let is_new = self.described.insert(failure);
+        is_new.then_some(told)
     }
 }
 
 fn describe(event: &Event) -> Option<Told> {
-    let (weight, what) = match event {
+    let told = match event {
         // These occur on every call or every second, so only the metrics count them.
         Event::LaneFull { .. } | Event::SnapshotProgress { .. } => return None,
         // Two nodes have dialled each other at the same time, which is routine.
@@ -55,90 +54,88 @@ fn describe(event: &Event) -> Option<Told> {
         }
         Event::LinkUp { peer, took, .. } => {
             let took = took.as_millis();
-            (
+            Told::new(
                 News,
                 format!("link to node {peer} established after {took} ms"),
             )
         }
         Event::LinkDown { peer, reason, .. } => {
-            (Warning, format!("no link to node {peer}: {reason}"))
+            Told::new(Warning, format!("no link to node {peer}: {reason}"))
         }
-        Event::GoingAway { peer } => (News, format!("node {peer} is shutting down")),
+        Event::GoingAway { peer } => Told::new(News, format!("node {peer} is shutting down")),
         Event::DialFailed { peer, reason, .. } => {
-            (Detail, format!("node {peer} cannot be reached: {reason}"))
+            Told::new(Detail, format!("node {peer} cannot be reached: {reason}"))
         }
         Event::BatchesLost { peer, pause } => {
             let what = format!(
                 "the link to node {peer} loses batches, and sends single datagrams for {pause:?}"
             );
-            (Detail, what)
+            Told::new(Detail, what)
         }
         Event::DuplicateNode { peer, newcomer } => {
             let what = format!("another process at {newcomer} claims to be node {peer}");
-            (Alarm, what)
+            Told::new(Alarm, what)
         }
         other => refusal(other)
             .or_else(|| credentials(other))
             .or_else(|| snapshot(other))
             .unwrap_or_else(|| rare(other)),
     };
-    Some(Told::new(weight, what))
+    Some(told)
 }
 
 /// Describes an event in which a connection was refused or a peer was evicted. Returns `None` for
 /// all other events.
-fn refusal(event: &Event) -> Option<Words> {
+fn refusal(event: &Event) -> Option<Told> {
     Some(match event {
         Event::Parked { peer, code } => {
             let what = format!(
                 "node {peer} refused this node with a fatal error: {}",
                 code.label()
             );
-            (Alarm, what)
+            Told::new(Alarm, what)
         }
         Event::Refused {
             peer, code, detail, ..
         } => {
             let what = format!("node {peer} was refused: {} ({detail})", code.label());
-            (Warning, what)
+            Told::new(Warning, what)
         }
         Event::RefusedByPeer { peer, code, .. } => {
             let what = format!("node {peer} refused this node: {}", code.label());
-            (Warning, what)
+            Told::new(Warning, what)
         }
         Event::Evicted { peer, code, .. } => {
-            (Alarm, format!("node {peer} was evicted: {}", code.label()))
+            Told::new(Alarm, format!("node {peer} was evicted: {}", code.label()))
         }
         _ => return None,
     })
 }
 
-fn credentials(event: &Event) -> Option<Words> {
+fn credentials(event: &Event) -> Option<Told> {
     Some(match event {
-        Event::CredentialsRead { problem: None } => {
-            (News, "the credentials were loaded".to_owned())
-        }
+        Event::CredentialsRead { problem: None } => Told::new(News, "the credentials were loaded"),
         Event::CredentialsRead {
             problem: Some(problem),
         } => {
             let what = format!("the new credentials cannot be used: {problem}");
-            (Alarm, what)
+            Told::new(Alarm, what)
         }
         Event::CrlDue { issuer, .. } => {
             let what = format!("the CRL of {issuer} is due for renewal");
-            (Alarm, what)
+            Told::new(Alarm, what)
         }
         Event::CertificateRefused {
             address, detail, ..
         } => {
             let what = format!("a certificate from {address} was refused: {detail}");
-            (Warning, what)
+            Told::new(Warning, what)
         }
         _ => return None,
     })
 }
 
-fn snapshot(event: &Event) -> Option<Words> {
+fn snapshot(event: &Event) -> Option<Told> {
     let what = match event {
         Event::SnapshotSent { peer, bytes, .. } => {
             format!("sent a snapshot of {bytes} bytes to node {peer}")
@@ -160,11 +157,11 @@ fn snapshot(event: &Event) -> Option<Words> {
         }
         _ => return None,
     };
-    Some((Detail, what))
+    Some(Told::new(Detail, what))
 }
 
 /// Describes an uncommon event using only the event's name. Its details appear in the node's log.
-fn rare(event: &Event) -> Words {
+fn rare(event: &Event) -> Told {
     let weight = match event {
         Event::OriginMismatch { .. }
         | Event::EntryTooLarge { .. }
@@ -173,7 +170,7 @@ fn rare(event: &Event) -> Words {
         Event::SocketBufferSmall { .. } | Event::FamilyMismatch { .. } => Warning,
         _ => Detail,
     };
-    (weight, event.name().replace('_', " "))
+    Told::new(weight, event.name().replace('_', " "))
 }
 
 #[cfg(test)]

@@ -11,8 +11,10 @@ static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| is_journal().unwrap_or(fals
 
 /// Returns the text with which a line of this `level` begins. The journal removes it.
 pub(super) fn prefix(level: Level) -> &'static str {
+    if !*IS_JOURNAL {
+        return "";
+    }
     match level {
-        _ if !*IS_JOURNAL => "",
         Level::ERROR => "<3>",
         Level::WARN => "<4>",
         Level::INFO => "<6>",

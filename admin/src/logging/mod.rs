@@ -163,10 +163,14 @@ fn start_writer(
 
 fn stop_writer(writer: WorkerGuard) {
     // If the queue is full, the guard complains on standard output, which may have stalled too.
-    let (done, is_done) = mpsc::sync_channel::<()>(0);
-    let stopping = thread::Builder::new().spawn(move || drop((writer, done)));
+    let (done_sender, done) = mpsc::sync_channel::<()>(0);
+    let stopping = thread::Builder::new().spawn(move || {
+        drop(writer);
+        drop(done_sender);
+    });
     if stopping.is_ok() {
-        is_done.recv_timeout(FLUSH_TIMEOUT).unwrap_or_default();
+        // Nothing is ever sent, so the wait ends when the sender is dropped or the time is up.
+        done.recv_timeout(FLUSH_TIMEOUT).unwrap_or_default();
     }
 }
 

@@ -12,7 +12,10 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
-use tokio::io::AsyncReadExt as _;
+use quicraft_manager::RaftManager;
+use quicraft_manager::backup::BackupError;
+use tokio::io::{AsyncReadExt as _, DuplexStream};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::context::{BACKUPS_MAX, Context};
 use crate::{Refusal, one_line};
@@ -29,37 +32,62 @@ pub(super) async fn backup(State(context): State<Context>, uri: Uri) -> Result<R
     if !is_partial {
         context.check_all_groups()?;
     }
-    let (manager, slots) = (context.manager, context.backups);
-    let unavailable = |error: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error);
-    let busy = format!("this node is already writing {BACKUPS_MAX} backups");
-    let slot = slots.try_acquire_owned().map_err(|_| unavailable(busy))?;
+    let Ok(permit) = context.backups.try_acquire_owned() else {
+        let error = format!("this node is already writing {BACKUPS_MAX} backups");
+        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error));
+    };
+
     let (output, input) = tokio::io::duplex(BUFFER_BYTES);
-    let writing = tokio::spawn(async move {
-        let written = match is_partial {
-            true => manager.backup_partial(output, STEP_TIMEOUT, |_| {}).await,
-            false => manager.backup(output, STEP_TIMEOUT, |_| {}).await,
-        };
-        drop(slot);
-        for (group, error) in written.iter().flat_map(|it| &it.errors) {
-            tracing::warn!(target: "quicraft::admin", %group, error, "a backup lacks a group");
-        }
-        let written = written.map(|it| it.bytes).map_err(|error| one_line(&error));
-        match &written {
-            Ok(bytes) => tracing::info!(target: "quicraft::admin", bytes, "wrote a backup"),
-            Err(error) => tracing::warn!(target: "quicraft::admin", error, "a backup failed"),
-        }
-        written
-    });
-    let chunks = stream::try_unfold(input, |mut input| async move {
-        let mut chunk = Vec::with_capacity(BUFFER_BYTES);
-        let length = input.read_buf(&mut chunk).await?;
-        io::Result::Ok((length > 0).then_some((chunk, input)))
-    });
-    let mut chunks = chunks.boxed();
+    let writing = tokio::spawn(write(context.manager, output, is_partial, permit));
+    let mut chunks = stream::try_unfold(input, next_chunk).boxed();
+
+    // A failure before the first byte can still be reported with a status code.
     let Some(first) = chunks.next().await else {
-        let error = writing.await.unwrap_or_else(|error| Err(error.to_string()));
-        return Err(unavailable(error.err().unwrap_or_default()));
+        let error = match writing.await {
+            Ok(Ok(())) => String::new(),
+            Ok(Err(backup_error)) => one_line(&backup_error),
+            Err(join_error) => join_error.to_string(),
+        };
+        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error));
     };
     let body = Body::from_stream(stream::iter([first]).chain(chunks));
     Ok(([(CONTENT_TYPE, "application/octet-stream")], body).into_response())
+}
+
+/// Writes a backup to `output`, and logs the outcome.
+async fn write(
+    manager: RaftManager,
+    output: DuplexStream,
+    is_partial: bool,
+    permit: OwnedSemaphorePermit,
+) -> Result<(), BackupError> {
+    let written = if is_partial {
+        manager.backup_partial(output, STEP_TIMEOUT, |_| {}).await
+    } else {
+        manager.backup(output, STEP_TIMEOUT, |_| {}).await
+    };
+    drop(permit);
+
+    match written {
+        Ok(summary) => {
+            for (group, error) in &summary.errors {
+                tracing::warn!(target: "quicraft::admin", %group, error, "a backup lacks a group");
+            }
+            tracing::info!(target: "quicraft::admin", bytes = summary.bytes, "wrote a backup");
+            Ok(())
+        }
+        Err(error) => {
+            tracing::warn!(target: "quicraft::admin", error = one_line(&error), "a backup failed");
+            Err(error)
+        }
+    }
+}
+
+/// Reads the next chunk, and returns it together with the rest of the `input`.
+async fn next_chunk(mut input: DuplexStream) -> io::Result<Option<(Vec<u8>, DuplexStream)>> {
+    let mut chunk = Vec::with_capacity(BUFFER_BYTES);
+    if input.read_buf(&mut chunk).await? == 0 {
+        return Ok(None);
+    }
+    Ok(Some((chunk, input)))
 }

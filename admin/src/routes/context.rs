@@ -67,23 +67,25 @@ impl Context {
 
     /// Returns the name under which browsers may reach this node.
     pub(super) fn host_name(&self) -> String {
-        let recorded = || {
-            let state = self.manager.cluster_state().ok()?;
-            let own = state.nodes.get(&self.manager.transport().node_id().get())?;
-            let (host, _) = own.record.addresses.first()?.rsplit_once(':')?;
-            Some(host.to_owned())
-        };
-        let name = self
-            .host_name
-            .as_deref()
-            .map(str::to_owned)
-            .or_else(recorded);
-        name.unwrap_or_else(|| "localhost".to_owned())
+        if let Some(name) = self.host_name.as_deref() {
+            return name.to_owned();
+        }
+        self.recorded_host_name()
+            .unwrap_or_else(|| "localhost".to_owned())
+    }
+
+    /// Returns the host in this node's first member address.
+    fn recorded_host_name(&self) -> Option<String> {
+        let state = self.manager.cluster_state().ok()?;
+        let own = state.nodes.get(&self.manager.transport().node_id().get())?;
+        let (host, _port) = own.record.addresses.first()?.rsplit_once(':')?;
+        Some(host.to_owned())
     }
 
     pub(super) fn check_all_groups(&self) -> Result<(), Refusal> {
-        let checked = self.application.check_all_groups();
-        checked.map_err(|reason| Refusal::new(StatusCode::CONFLICT, reason))
+        self.application
+            .check_all_groups()
+            .map_err(|reason| Refusal::new(StatusCode::CONFLICT, reason))
     }
 
     /// Builds the options for a membership change from the request headers.

@@ -33,8 +33,7 @@ pub(super) async fn transfer(
 ) -> Result<Json<Moved>, Refusal> {
     let Json(Handover { group, to }) = body?;
     let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
-    let moved = context.manager.transfer(&group, to, deadline).await;
-    let moved = moved?;
+    let moved = context.manager.transfer(&group, to, deadline).await?;
     Ok(Json(Moved {
         group,
         from: moved.from,
@@ -57,24 +56,27 @@ pub(super) struct LeaderSeen {
 }
 
 impl LeaderSeen {
+    fn new(GroupResult { group, result, .. }: GroupResult<LeaderMove>) -> Self {
+        let mut seen = Self {
+            group,
+            leader: None,
+            moved: false,
+            problem: None,
+        };
+        match result {
+            Ok(LeaderMove::Moved(transfer)) => {
+                seen.leader = Some(transfer.to);
+                seen.moved = true;
+            }
+            Ok(LeaderMove::Kept { leader }) => seen.leader = leader,
+            Ok(_) => {}
+            Err(error) => seen.problem = Some(one_line(&error)),
+        }
+        seen
+    }
+
     fn all(results: Vec<GroupResult<LeaderMove>>) -> Json<Vec<Self>> {
-        let seen = results
-            .into_iter()
-            .map(|GroupResult { group, result, .. }| {
-                let (leader, moved, problem) = match result {
-                    Ok(LeaderMove::Moved(moved)) => (Some(moved.to), true, None),
-                    Ok(LeaderMove::Kept { leader }) => (leader, false, None),
-                    Ok(_) => (None, false, None),
-                    Err(error) => (None, false, Some(one_line(&error))),
-                };
-                Self {
-                    group,
-                    leader,
-                    moved,
-                    problem,
-                }
-            });
-        Json(seen.collect())
+        Json(results.into_iter().map(Self::new).collect())
     }
 }
 

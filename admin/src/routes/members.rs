@@ -45,11 +45,14 @@ pub(super) struct Changed {
 
 impl Changed {
     fn of(report: &ChangeReport) -> Json<Self> {
-        let groups = report.groups.values();
         Json(Self {
             node: report.node,
             groups: report.groups.len(),
-            changed: groups.filter(|group| !group.steps.is_empty()).count(),
+            changed: report
+                .groups
+                .values()
+                .filter(|group| !group.steps.is_empty())
+                .count(),
             took_ms: millis(report.took),
         })
     }
@@ -63,11 +66,11 @@ pub(super) async fn add(
     let Json(new) = body?;
     let record = new.record(&context)?;
     let options = context.change_options(&headers)?;
-    let manager = &context.manager;
-    let added = manager
+    let report = context
+        .manager
         .add_node(record, GroupSelection::All, &options)
-        .await;
-    Ok(Changed::of(&added?))
+        .await?;
+    Ok(Changed::of(&report))
 }
 
 pub(super) async fn remove(
@@ -77,8 +80,8 @@ pub(super) async fn remove(
 ) -> Result<Json<Changed>, Refusal> {
     let Path(node) = node?;
     let options = context.change_options(&headers)?;
-    let removed = context.manager.remove_node(node, &options).await;
-    Ok(Changed::of(&removed?))
+    let report = context.manager.remove_node(node, &options).await?;
+    Ok(Changed::of(&report))
 }
 
 /// A request to replace a lost node.
@@ -99,7 +102,8 @@ pub(super) async fn replace(
         let error = format!("node {old} cannot replace itself; give the new node a new ID");
         return Err(Refusal::new(StatusCode::BAD_REQUEST, error));
     }
-    let (record, options) = (new.record(&context)?, context.change_options(&headers)?);
+    let record = new.record(&context)?;
+    let options = context.change_options(&headers)?;
     let (added, _) = Box::pin(context.manager.replace_node(old, record, &options)).await?;
     Ok(Changed::of(&added))
 }
@@ -119,9 +123,11 @@ pub(super) async fn address(
 ) -> Result<Json<Changed>, Refusal> {
     let Json(NewAddress { node, raft }) = body?;
     let options = context.change_options(&headers)?;
-    let manager = &context.manager;
-    let moved = manager.change_address(node, vec![raft], &options).await;
-    Ok(Changed::of(&moved?))
+    let report = context
+        .manager
+        .change_address(node, vec![raft], &options)
+        .await?;
+    Ok(Changed::of(&report))
 }
 
 /// A request to set a node's zone, which is also the response.
@@ -140,9 +146,11 @@ pub(super) async fn zone(
     body: Body<NodeZone>,
 ) -> Result<Json<NodeZone>, Refusal> {
     let Json(new) = body?;
-    let (manager, deadline) = (&context.manager, deadline_of(&headers, SHORT_TIMEOUT)?);
-    let set = manager.set_zone(new.node, new.zone.clone(), deadline).await;
-    set?;
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
+    context
+        .manager
+        .set_zone(new.node, new.zone.clone(), deadline)
+        .await?;
     Ok(Json(new))
 }
 
@@ -163,10 +171,14 @@ pub(super) async fn policy(
     let Json(new) = body?;
     let groups = new.groups.map_or(GroupSelection::All, GroupSelection::Some);
     let mut policy = ZonePolicy::leaders_in(new.leader_zones);
-    policy.spread = new.spread.unwrap_or(policy.spread);
-    let (manager, deadline) = (&context.manager, deadline_of(&headers, SHORT_TIMEOUT)?);
-    let set = manager.set_zone_policy(groups, policy.clone(), deadline);
-    set.await?;
+    if let Some(spread) = new.spread {
+        policy.spread = spread;
+    }
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
+    context
+        .manager
+        .set_zone_policy(groups, policy.clone(), deadline)
+        .await?;
     Ok(Json(policy))
 }
 
@@ -201,14 +213,17 @@ pub(super) async fn place(
     };
     let options = context.change_options(&headers)?;
     let state = context.manager.cluster_state()?;
-    let groups = state
+    let shards = state
         .groups
         .keys()
-        .filter(|&name| state.meta.as_ref() != Some(name));
-    let groups = GroupSelection::Some(groups.cloned().collect());
-    let manager = &context.manager;
-    let placed = manager.place(node, groups, role, &options).await;
-    Ok(Changed::of(&placed?))
+        .filter(|&name| state.meta.as_ref() != Some(name))
+        .cloned()
+        .collect();
+    let report = context
+        .manager
+        .place(node, GroupSelection::Some(shards), role, &options)
+        .await?;
+    Ok(Changed::of(&report))
 }
 
 /// A request or a response that only names a node.
@@ -243,8 +258,11 @@ pub(super) async fn finish_restore(
     headers: HeaderMap,
 ) -> Result<Json<FinishedRestore>, Refusal> {
     let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
-    let report = context.manager.finish_restore(deadline).await;
-    let report = report.map_err(|error| Refusal::new(StatusCode::CONFLICT, error.to_string()))?;
+    let report = context
+        .manager
+        .finish_restore(deadline)
+        .await
+        .map_err(|error| Refusal::new(StatusCode::CONFLICT, error.to_string()))?;
     Ok(Json(FinishedRestore {
         node: context.manager.transport().node_id().get(),
         report: report.to_string(),

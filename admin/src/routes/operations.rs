@@ -69,7 +69,8 @@ pub(super) async fn cancel(
     id: Result<Path<u64>, PathRejection>,
     headers: HeaderMap,
 ) -> Result<Json<Cancelled>, Refusal> {
-    let (Path(id), deadline) = (id?, deadline_of(&headers, SHORT_TIMEOUT)?);
+    let Path(id) = id?;
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
     manager.cancel_operation(id, deadline).await?;
     Ok(Json(Cancelled { id }))
 }

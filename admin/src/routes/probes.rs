@@ -52,8 +52,12 @@ fn probe(
     let mut groups = context.manager.group_names();
     let health = context.manager.health();
     if !passes(&health) {
-        let failed = health.reasons.iter().filter(|reason| fails(reason));
-        let failed: Vec<_> = failed.map(Reason::to_string).collect();
+        let failed: Vec<_> = health
+            .reasons
+            .iter()
+            .filter(|reason| fails(reason))
+            .map(Reason::to_string)
+            .collect();
         return Err(refusal(failed.join("; and ")));
     }
     let state = context.manager.cluster_state().unwrap_or_default();
@@ -61,7 +65,7 @@ fn probe(
     Ok(Json(Passed {
         status: "ok",
         groups: groups.len(),
-        groups_with_leader: groups.iter().filter(|it| is_led(&health, it)).count(),
+        groups_with_leader: groups.iter().filter(|group| is_led(&health, group)).count(),
         reasons: health.reasons,
     }))
 }
@@ -78,10 +82,13 @@ fn is_led(health: &Health, group: &GroupName) -> bool {
 
 /// Returns the metrics of this process in the Prometheus text format.
 pub(super) async fn metrics(State(context): State<Context>) -> Result<String, Refusal> {
-    let none = "metrics are unavailable here, because another recorder was installed first and \
-                receives them, or because quicraft_admin::metrics::start was not called";
-    let text = context.application.metrics();
-    text.ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, none))
+    context.application.metrics().ok_or_else(|| {
+        Refusal::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "metrics are unavailable here, because another recorder was installed first and \
+             receives them, or because quicraft_admin::metrics::start was not called",
+        )
+    })
 }
 
 #[cfg(test)]
@@ -98,13 +105,16 @@ mod tests {
 
     #[test]
     fn failed_group_has_no_leader() {
-        let names = ["a", "b", "c"].map(|it| GroupName::parse(it).unwrap());
+        let names = ["a", "b", "c"].map(|name| GroupName::parse(name).unwrap());
         let mut health = Health::default();
         health.groups_without_leader.push(names[0].clone());
         health.reasons.push(Reason::GroupFailed {
             groups: vec![names[1].clone()],
             error: String::new(),
         });
-        assert_eq!(names.map(|it| is_led(&health, &it)), [false, false, true]);
+        assert_eq!(
+            names.map(|name| is_led(&health, &name)),
+            [false, false, true]
+        );
     }
 }

@@ -69,26 +69,34 @@ pub(super) async fn repair(
         delete,
         dry_run,
     }) = body?;
-    let (manager, options) = (&context.manager, context.change_options(&headers)?);
+    let manager = &context.manager;
+    let options = context.change_options(&headers)?;
     if !dry_run {
         Box::pin(manager.repair_deleting(nodes.clone(), backup.as_deref(), &delete, &options))
             .await?;
         return Ok(Json(Response { nodes, plan: None }));
     }
     let report = Box::pin(manager.plan_repair(&nodes, backup.as_deref(), options.deadline)).await?;
-    let groups = report.groups.iter().map(|it| LostGroup {
-        group: it.name.clone(),
-        source: it.chosen.and_then(|it| it.node),
-        last_index: it.chosen.map(|it| it.last_index),
-        may_lose: it.loss.to_string(),
-        outvoted: it.outvoted.clone(),
-        failed: it.failed,
-    });
-    let plan = Some(Plan {
-        groups: groups.collect(),
+    let groups = report
+        .groups
+        .iter()
+        .map(|group| LostGroup {
+            group: group.name.clone(),
+            source: group.chosen.and_then(|copy| copy.node),
+            last_index: group.chosen.map(|copy| copy.last_index),
+            may_lose: group.loss.to_string(),
+            outvoted: group.outvoted.clone(),
+            failed: group.failed,
+        })
+        .collect();
+    let plan = Plan {
+        groups,
         skipped: report.skipped.clone(),
         joins: report.joins,
         text: report.to_string(),
-    });
-    Ok(Json(Response { nodes, plan }))
+    };
+    Ok(Json(Response {
+        nodes,
+        plan: Some(plan),
+    }))
 }

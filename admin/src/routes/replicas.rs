@@ -49,7 +49,8 @@ pub(super) async fn pause(
     headers: HeaderMap,
     body: Body<Pause>,
 ) -> Result<Json<Rebalancing>, Refusal> {
-    let (Json(Pause { paused }), deadline) = (body?, deadline_of(&headers, SHORT_TIMEOUT)?);
+    let Json(Pause { paused }) = body?;
+    let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
     manager.pause_rebalancing(paused, deadline).await?;
     Ok(Json(manager.rebalancing()?))
 }
@@ -73,7 +74,8 @@ pub(super) async fn release(
     body: Body<Switch>,
 ) -> Result<Json<Switched>, Refusal> {
     let deadline = deadline_of(&headers, SHORT_TIMEOUT)?;
-    let active = match body?.0 {
+    let Json(switch) = body?;
+    let active = match switch {
         Switch::Hold => manager.hold_release(deadline).await?,
         Switch::Activate => manager.activate_release(deadline).await?,
     };
@@ -95,6 +97,31 @@ pub(super) struct Compared {
     problem: Option<String>,
 }
 
+impl Compared {
+    fn new(GroupResult { group, result, .. }: GroupResult<Comparison>) -> Self {
+        match result {
+            Ok(comparison) => Self {
+                group,
+                compared: comparison.digests.keys().copied().collect(),
+                differing: comparison.differing(),
+                skipped: comparison.skipped,
+                problem: None,
+            },
+            Err(error) => Self {
+                group,
+                compared: Vec::new(),
+                differing: BTreeSet::new(),
+                skipped: BTreeMap::new(),
+                problem: Some(one_line(&error)),
+            },
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.compared.is_empty() && self.skipped.is_empty() && self.problem.is_none()
+    }
+}
+
 pub(super) async fn compare(
     State(Context { manager, .. }): State<Context>,
     headers: HeaderMap,
@@ -106,27 +133,11 @@ pub(super) async fn compare(
         let names = state.groups.keys().cloned().chain(manager.group_names());
         groups = GroupSelection::Some(names.collect());
     }
-    let mut results = manager.compare_replicas(groups, deadline).await;
+    let results = manager.compare_replicas(groups, deadline).await;
+    let mut compared: Vec<_> = results.into_iter().map(Compared::new).collect();
     // An application's own `meta` group may have no digests.
-    let is_empty = |found: &Comparison| found.digests.is_empty() && found.skipped.is_empty();
-    results.retain(|compared| !compared.result.as_ref().is_ok_and(is_empty));
-    let results = results
-        .into_iter()
-        .map(|GroupResult { group, result, .. }| {
-            let found = result.as_ref().ok();
-            Compared {
-                group,
-                compared: found
-                    .iter()
-                    .flat_map(|it| it.digests.keys())
-                    .copied()
-                    .collect(),
-                differing: found.map(|it| it.differing()).unwrap_or_default(),
-                skipped: found.map(|it| it.skipped.clone()).unwrap_or_default(),
-                problem: result.as_ref().err().map(|error| one_line(error)),
-            }
-        });
-    Ok(Json(results.collect()))
+    compared.retain(|group| !group.is_empty());
+    Ok(Json(compared))
 }
 
 /// A request to rebuild a replica, which is also the response.
@@ -145,20 +156,14 @@ pub(super) async fn rebuild(
     headers: HeaderMap,
     body: Body<Replica>,
 ) -> Result<Json<Replica>, Refusal> {
-    let (replica, options) = (body?, context.change_options(&headers)?);
-    let (
-        manager,
-        Replica {
-            group,
-            node,
-            source,
-        },
-    ) = (&context.manager, &*replica);
-    match *source {
-        Some(source) => {
-            Box::pin(manager.rebuild_replica_from(group, *node, source, &options)).await?
-        }
-        None => Box::pin(manager.rebuild_replica(group, *node, &options)).await?,
+    let Json(replica) = body?;
+    let options = context.change_options(&headers)?;
+    let manager = &context.manager;
+    let group = &replica.group;
+    if let Some(source) = replica.source {
+        Box::pin(manager.rebuild_replica_from(group, replica.node, source, &options)).await?;
+    } else {
+        Box::pin(manager.rebuild_replica(group, replica.node, &options)).await?;
     }
-    Ok(replica)
+    Ok(Json(replica))
 }

@@ -22,16 +22,17 @@ pub(super) async fn change(
     headers: HeaderMap,
     body: Body<Shards>,
 ) -> Result<Json<Shards>, Refusal> {
-    let (shards, deadline) = (body?, deadline_of(&headers, LONG_TIMEOUT)?);
+    let shards = body?;
+    let deadline = deadline_of(&headers, LONG_TIMEOUT)?;
     let change = context
         .application
         .change_shards(&context.manager, &shards.name, shards.action);
-    let late = |_| {
-        Refusal::new(
+    match timeout_at(deadline, change).await {
+        Ok(Ok(())) => Ok(shards),
+        Ok(Err(refusal)) => Err(refusal),
+        Err(_elapsed) => Err(Refusal::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "the change has not finished yet",
-        )
-    };
-    timeout_at(deadline, change).await.map_err(late)??;
-    Ok(shards)
+        )),
+    }
 }

@@ -66,10 +66,14 @@ pub(super) async fn events(
 ) -> Result<Json<Recent>, Refusal> {
     let after = match uri.query() {
         None => Some(0),
-        Some(query) => query.strip_prefix("after=").and_then(|it| it.parse().ok()),
+        Some(query) => query
+            .strip_prefix("after=")
+            .and_then(|number| number.parse().ok()),
     };
-    let error = "use the query after=NUMBER, or none for all events";
-    let after = after.ok_or_else(|| Refusal::new(StatusCode::BAD_REQUEST, error))?;
+    let Some(after) = after else {
+        let error = "use the query after=NUMBER, or none for all events";
+        return Err(Refusal::new(StatusCode::BAD_REQUEST, error));
+    };
     Ok(Json(context.events.after(after)))
 }
 
@@ -95,12 +99,12 @@ pub(super) async fn status(
     headers: HeaderMap,
 ) -> Result<Json<ClusterSeen>, Refusal> {
     let manager = &context.manager;
-    let formed = manager.formation()?;
-    let status = manager.status(deadline_of(&headers, STATUS_TIMEOUT)?).await;
-    let status = status?;
+    let formation = manager.formation()?;
+    let deadline = deadline_of(&headers, STATUS_TIMEOUT)?;
+    let status = manager.status(deadline).await?;
     Ok(Json(ClusterSeen {
         uid: format!("{:032x}", status.uid),
-        formed: formed.is_done(),
+        formed: formation.is_done(),
         nodes: status.nodes,
         groups: status.groups,
         problems: status.problems,
