@@ -41,7 +41,8 @@ impl Applier {
         is_awaited: bool,
     ) -> Option<Result<Vec<Applied>, StoreError>> {
         let memtables = Arc::clone(&self.memtables);
-        let (_pinned, generation) = (memtables.pin(), group.state().generation);
+        let _pinned = memtables.pin();
+        let generation = group.state().generation;
         let is_buffered = |key| {
             memtables
                 .get(&data_key(group.id, generation, key))
@@ -52,7 +53,10 @@ impl Applier {
             EntryPayload::Normal(Command::Delete { key }) => is_buffered(key),
             _ => true,
         });
-        (is_in_memory && !memtables.is_full()).then(|| self.apply(group, entries, is_awaited))
+        if !is_in_memory || memtables.is_full() {
+            return None;
+        }
+        Some(self.apply(group, entries, is_awaited))
     }
 
     /// Applies `entries` to the group's state machine. This may read the database.
@@ -70,7 +74,9 @@ impl Applier {
         let mut state = group.state();
         let row = |key: &[u8]| data_key(id, state.generation, key);
         let mut answers = Vec::with_capacity(if is_awaited { entries.len() } else { 0 });
-        let (mut membership, mut new_cluster, mut deleted) = (None, false, 0);
+        let mut membership = None;
+        let mut is_cluster_changed = false;
+        let mut deleted_bytes = 0;
         for entry in entries {
             let index = entry.log_id.index;
             if let Some(applied) = state.applied
@@ -91,11 +97,13 @@ impl Applier {
                 EntryPayload::Normal(Command::Delete { key }) => {
                     let size = self.delete(&row(key))?;
                     answer.existed = size.is_some();
-                    deleted += size.map_or(0, |size| (key.len() + size) as u64 + ROW_BYTES);
+                    if let Some(size) = size {
+                        deleted_bytes += (key.len() + size) as u64 + ROW_BYTES;
+                    }
                 }
                 EntryPayload::Normal(Command::Meta(command)) => {
                     answer = Applied::of_meta(group.cluster.apply(command));
-                    new_cluster = true;
+                    is_cluster_changed = true;
                 }
                 EntryPayload::Membership(new) => {
                     membership = Some(StoredMembership::new(Some(entry.log_id), new.clone()));
@@ -103,16 +111,19 @@ impl Applier {
             }
             state.digest = digest::chain(id, &state.digest, entry)?;
             state.applied = Some(entry.log_id);
-            answers.extend(is_awaited.then_some(answer));
+            if is_awaited {
+                answers.push(answer);
+            }
         }
-        if new_cluster {
+
+        if is_cluster_changed {
             let cluster = encode(id, "cluster", &*group.cluster.state())?;
             self.memtables.put(&row(CLUSTER), Some(&cluster));
         }
         group.publish_applied(state, membership);
         self.memtables.note(group);
-        if deleted > 0 {
-            group.growth.deleted(deleted);
+        if deleted_bytes > 0 {
+            group.growth.deleted(deleted_bytes);
         }
         Ok(answers)
     }
@@ -157,8 +168,9 @@ impl Applier {
 }
 
 fn open(db: &Database) -> Result<ReadOnlyTable<&'static [u8], &'static [u8]>, StoreError> {
-    let tx = db.begin_read();
-    let tx = tx.map_err(StoreError::database("begin reading"))?;
+    let tx = db
+        .begin_read()
+        .map_err(StoreError::database("begin reading"))?;
     tx.open_table(DATA)
         .map_err(StoreError::database("open the data"))
 }

@@ -37,8 +37,8 @@ impl Behind {
     ) -> io::Result<JoinHandle<Result<Durability, StoreError>>> {
         let applied = self.memtables.freeze();
         let write = move || {
-            let put = || self.put(&applied, durability);
-            let written = catch_unwind(AssertUnwindSafe(put)).unwrap_or(Err(StoreError::Panicked));
+            let written = catch_unwind(AssertUnwindSafe(|| self.put(&applied, durability)))
+                .unwrap_or(Err(StoreError::Panicked));
             if let Err(error) = &written {
                 self.failure.note(error);
             }
@@ -46,8 +46,9 @@ impl Behind {
             complete_all(flushes, &written);
             written.map(|()| durability)
         };
-        let thread = std::thread::Builder::new().name("kv-behind".to_owned());
-        thread.spawn(write)
+        std::thread::Builder::new()
+            .name("kv-behind".to_owned())
+            .spawn(write)
     }
 
     /// Writes the rows in `applied` to the database.

@@ -41,7 +41,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<GroupSnapshot, io::Error> {
         self.group.growth.snapshot_begins();
-        let _turn = self
+        let _permit = self
             .store
             .builds
             .acquire()
@@ -51,7 +51,8 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         // The snapshot reads only the database, so flush the applied entries to it first.
         self.store.flush(&self.group, false).await.map_err(fatal)?;
         let built = with_descriptors(|| {
-            let (store, group) = (Arc::clone(&self.store), Arc::clone(&self.group));
+            let store = Arc::clone(&self.store);
+            let group = Arc::clone(&self.group);
             blocking(move || {
                 store.keep_snapshot(&group, |part| {
                     write(&store, group.id, part).map_err(|error| match error {
@@ -94,8 +95,8 @@ fn write(store: &Inner, group: u64, part: &Path) -> Result<Header, WriteError> {
     let end = data_end(group, Some(state.generation));
     let rows = data.range(start.as_slice()..end.as_slice());
     for row in rows.map_err(StoreError::database("read the data"))? {
-        let row = row.map_err(StoreError::database("read the data"))?;
-        writer.row(user_key(row.0.value()), row.1.value())?;
+        let (key, value) = row.map_err(StoreError::database("read the data"))?;
+        writer.row(user_key(key.value()), value.value())?;
     }
     let file = writer
         .finish()?

@@ -103,14 +103,15 @@ impl Commits {
     /// synced only if `may_sync` is `true` and a sync is due.
     pub(super) fn keep(&mut self, bytes: usize, may_sync: bool) -> Result<(), StoreError> {
         if self.writes_behind {
-            return match self.memtables.is_full() {
-                true => self.write_behind(Vec::new()),
-                false => Ok(()),
-            };
+            if self.memtables.is_full() {
+                self.write_behind(Vec::new())?;
+            }
+            return Ok(());
         }
-        let durability = match may_sync && self.is_long_unsynced() {
-            true => Durability::Immediate,
-            false => Durability::None,
+        let durability = if may_sync && self.is_long_unsynced() {
+            Durability::Immediate
+        } else {
+            Durability::None
         };
         self.unsynced_bytes = self.unsynced_bytes.saturating_add(bytes);
         self.write(&mut [], durability)
@@ -139,10 +140,11 @@ impl Commits {
         })?;
         let appends = work
             .iter()
-            .filter(|q| matches!(q.operation, Operation::Append { .. }));
+            .filter(|queued| matches!(queued.operation, Operation::Append { .. }))
+            .count();
         self.counters
             .appends
-            .fetch_add(appends.count() as u64, Ordering::Relaxed);
+            .fetch_add(appends as u64, Ordering::Relaxed);
         let bytes = work.iter().map(|queued| queued.bytes).sum();
         self.written(durability, bytes);
         Ok(())
@@ -158,10 +160,12 @@ impl Commits {
             refuse(flushes, &error);
             return Err(error);
         }
-        let mut durable = flushes.iter().map(|queued| queued.operation.is_durable());
-        let durability = match flushes.is_empty() || durable.any(|durable| durable) {
-            true => Durability::Immediate,
-            false => Durability::None,
+        let must_sync =
+            flushes.is_empty() || flushes.iter().any(|queued| queued.operation.is_durable());
+        let durability = if must_sync {
+            Durability::Immediate
+        } else {
+            Durability::None
         };
         let behind = Behind {
             db: Arc::clone(&self.db),
@@ -169,21 +173,21 @@ impl Commits {
             failure: Arc::clone(&self.failure),
             _folder: Arc::clone(&self.folder),
         };
-        let thread = behind.start(durability, flushes);
-        self.behind = Some(thread.map_err(StoreError::file(
+        let thread = behind.start(durability, flushes).map_err(StoreError::file(
             "start the write-behind thread for",
             self.folder.path(),
-        ))?);
+        ))?;
+        self.behind = Some(thread);
         Ok(())
     }
 
     /// Checks, without blocking, whether the background write has finished. If it failed, returns
     /// its error.
     pub(super) fn poll_write_behind(&mut self) -> Result<(), StoreError> {
-        match self.behind.as_ref().is_some_and(JoinHandle::is_finished) {
-            true => self.join(),
-            false => Ok(()),
+        if self.behind.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.join()?;
         }
+        Ok(())
     }
 
     /// Waits for the write-behind thread, if one is running.
@@ -202,7 +206,8 @@ impl Commits {
         self.memtables.written();
         self.applier.drop_cached_view();
         if matches!(durability, Durability::Immediate) {
-            (self.unsynced, self.unsynced_bytes) = (0, 0);
+            self.unsynced = 0;
+            self.unsynced_bytes = 0;
             self.counters.synced.fetch_add(1, Ordering::Relaxed);
         } else {
             self.unsynced = self.unsynced.saturating_add(1);

@@ -37,7 +37,8 @@ where
     loop {
         match attempt().await {
             Err(error) if is_used_up(&error) && began.elapsed() < patience => {
-                if !std::mem::replace(&mut warned, true) {
+                if !warned {
+                    warned = true;
                     tracing::warn!(
                         target: "quicraft::kv", error = %error,
                         "a snapshot is waiting for a file descriptor; raise the limit (ulimit -n)"
@@ -54,8 +55,9 @@ fn is_used_up(error: &StoreError) -> bool {
     let StoreError::File { source, .. } = error else {
         return false;
     };
-    let code = source.raw_os_error();
-    code.is_some_and(|code| USED_UP.contains(&code))
+    source
+        .raw_os_error()
+        .is_some_and(|code| USED_UP.contains(&code))
 }
 
 #[cfg(test)]

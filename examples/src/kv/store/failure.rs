@@ -19,13 +19,16 @@ impl Failure {
     /// Records `error` if it is the first failure. `StoreError::Closed` does not count as a
     /// failure.
     pub(super) fn note(&self, error: &StoreError) {
-        if !matches!(error, StoreError::Closed) {
-            self.0.send_if_modified(|first| {
-                let is_first = first.is_none();
-                first.get_or_insert_with(|| error.clone());
-                is_first
-            });
+        if matches!(error, StoreError::Closed) {
+            return;
         }
+        self.0.send_if_modified(|first| {
+            if first.is_some() {
+                return false;
+            }
+            *first = Some(error.clone());
+            true
+        });
     }
 
     pub(super) fn has_happened(&self) -> bool {

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use openraft::LogIdOptionExt as _;
 use quicraft_manager::{Meta, MetaState};
 use redb::{Database, ReadableDatabase as _};
 
@@ -49,8 +50,10 @@ impl Leftover {
     /// Returns the ranges of rows that the writer thread should delete.
     pub(super) fn garbage(self, group: u64) -> impl Iterator<Item = Garbage> {
         let log = self.purged_upto.map(|upto| Garbage::Log { group, upto });
-        let generations = self.generations.into_iter();
-        let data = generations.map(move |generation| Garbage::Generation { group, generation });
+        let data = self
+            .generations
+            .into_iter()
+            .map(move |generation| Garbage::Generation { group, generation });
         log.into_iter().chain(data)
     }
 }
@@ -73,14 +76,15 @@ impl Group {
         let Machine { state, membership } = Machine::read(&meta, id)?;
 
         let mut leftover = Leftover::default();
-        let last = match log_ends(&tx, id)? {
-            Some((first, last)) => {
-                let purged = purged.map(|purged| purged.index);
-                leftover.purged_upto = purged.filter(|&purged| first <= purged);
-                Some(last)
+        let mut last = None;
+        if let Some((first_index, last_log_id)) = log_ends(&tx, id)? {
+            last = Some(last_log_id);
+            if let Some(purged) = purged
+                && first_index <= purged.index
+            {
+                leftover.purged_upto = Some(purged.index);
             }
-            None => None,
-        };
+        }
 
         let generations = generations(&tx, id)?;
         let newest = generations
@@ -90,15 +94,16 @@ impl Group {
             .max(state.generation);
         leftover.generations = generations
             .into_iter()
-            .filter(|&one| one != state.generation)
+            .filter(|&generation| generation != state.generation)
             .collect();
-        let next = |last: Option<LogId>| last.map_or(0, |last| last.index + 1);
-        let snapshot_end = next(snapshot.as_ref().and_then(|it| it.meta.last_log_id));
+        let snapshot_end = snapshot
+            .as_ref()
+            .and_then(|snapshot| snapshot.meta.last_log_id)
+            .next_index();
+        let entries_since_snapshot = state.applied.next_index().saturating_sub(snapshot_end);
         let group = Self {
             id,
-            growth: Arc::new(Growth::new(
-                next(state.applied).saturating_sub(snapshot_end),
-            )),
+            growth: Arc::new(Growth::new(entries_since_snapshot)),
             tail: Tail::new(last, purged),
             machine: Mutex::new(Machine { state, membership }),
             vote: Mutex::new(vote),
@@ -163,16 +168,20 @@ fn log_ends(tx: &redb::ReadTransaction, group: u64) -> Result<Option<(u64, LogId
     let mut entries = log
         .range((group, 0)..=(group, u64::MAX))
         .map_err(StoreError::database("read the log"))?;
-    let (first, last) = (entries.next(), entries.next_back());
-    let Some(first) = first else { return Ok(None) };
-    let first = first.map_err(StoreError::database("read the log"))?;
-    let index = first.0.value().1;
-    let last = match last {
-        Some(last) => last.map_err(StoreError::database("read the log"))?,
-        None => first,
+    let Some(first) = entries.next() else {
+        return Ok(None);
     };
-    let last: Entry = decode(group, "log entry", last.1.value())?;
-    Ok(Some((index, last.log_id)))
+    let (first_key, first_value) = first.map_err(StoreError::database("read the log"))?;
+    let (_group, first_index) = first_key.value();
+    let last_value = match entries.next_back() {
+        Some(last) => {
+            let (_key, value) = last.map_err(StoreError::database("read the log"))?;
+            value
+        }
+        None => first_value,
+    };
+    let last: Entry = decode(group, "log entry", last_value.value())?;
+    Ok(Some((first_index, last.log_id)))
 }
 
 /// Reads the cluster state that is stored in the given version (`generation`) of a group's data.
@@ -199,21 +208,21 @@ fn generations(tx: &redb::ReadTransaction, group: u64) -> Result<Vec<u64>, Store
     let data = tx
         .open_table(DATA)
         .map_err(StoreError::database("open a table"))?;
-    let (mut found, end) = (Vec::new(), data_end(group, None));
-    let mut from = Some(data_key(group, 0, &[]));
-    while let Some(start) = from.take() {
-        let row = data
+    let end = data_end(group, None);
+    let mut found = Vec::new();
+    let mut next_generation = Some(0);
+    while let Some(lowest) = next_generation {
+        let start = data_key(group, lowest, &[]);
+        let mut rows = data
             .range(start.as_slice()..end.as_slice())
-            .map_err(StoreError::database("read the data"))?
-            .next();
-        if let Some(row) = row {
-            let row = row.map_err(StoreError::database("read the data"))?;
-            let generation = generation_of(row.0.value());
-            found.push(generation);
-            from = generation
-                .checked_add(1)
-                .map(|next| data_key(group, next, &[]));
-        }
+            .map_err(StoreError::database("read the data"))?;
+        let Some(row) = rows.next() else {
+            break;
+        };
+        let (key, _value) = row.map_err(StoreError::database("read the data"))?;
+        let generation = generation_of(key.value());
+        found.push(generation);
+        next_generation = generation.checked_add(1);
     }
     Ok(found)
 }

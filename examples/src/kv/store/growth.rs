@@ -59,7 +59,7 @@ impl Counted {
     const fn is_due(&self, entries: u64) -> bool {
         let is_long = self.entries >= entries || self.bytes >= LOG_BYTES;
         let has_shrunk = self.deleted >= DELETED_BYTES_MIN && self.deleted >= self.held / 2;
-        is_long && self.bytes >= self.snapshot_bytes || has_shrunk
+        (is_long && self.bytes >= self.snapshot_bytes) || has_shrunk
     }
 }
 
@@ -80,10 +80,10 @@ impl Growth {
     /// Records that the group has applied more entries. `entries` is their number, and `bytes` is
     /// the total size of their keys and values.
     pub(super) fn applied(&self, entries: usize, bytes: usize) {
-        let (entries, bytes) = (entries as u64, bytes as u64);
+        let entries = entries as u64;
+        let bytes = (bytes as u64).saturating_add(entries.saturating_mul(ROW_BYTES));
         let mut counted = lock(&self.counted);
         counted.entries = counted.entries.saturating_add(entries);
-        let bytes = bytes.saturating_add(entries.saturating_mul(ROW_BYTES));
         counted.bytes = counted.bytes.saturating_add(bytes);
         counted.held = counted.held.saturating_add(bytes);
         counted.recent = counted.recent.saturating_add(bytes);
@@ -94,7 +94,8 @@ impl Growth {
     /// the group has when it opens.
     pub(super) fn opened(&self, snapshot: u64, log: u64) {
         let mut counted = lock(&self.counted);
-        (counted.bytes, counted.held) = (log, snapshot.saturating_add(log));
+        counted.bytes = log;
+        counted.held = snapshot.saturating_add(log);
     }
 
     /// Records that the group has deleted keys and values with a total size of `bytes`.
@@ -121,7 +122,8 @@ impl Growth {
     /// the build count towards the next snapshot.
     pub(super) fn snapshot_begins(&self) {
         let mut counted = lock(&self.counted);
-        (counted.recent, counted.deleted) = (0, 0);
+        counted.recent = 0;
+        counted.deleted = 0;
     }
 
     fn notify_if_due(&self, counted: &mut Counted) {
@@ -138,8 +140,11 @@ impl Growth {
     /// size of the snapshot.
     pub(super) fn has_snapshot(&self, bytes: u64) {
         let mut counted = lock(&self.counted);
-        (counted.entries, counted.bytes, counted.snapshot_bytes) = (0, 0, bytes);
-        counted.held = bytes.saturating_add(std::mem::take(&mut counted.recent));
+        counted.entries = 0;
+        counted.bytes = 0;
+        counted.snapshot_bytes = bytes;
+        counted.held = bytes.saturating_add(counted.recent);
+        counted.recent = 0;
     }
 
     /// Waits until the group should build a snapshot. Only one task may wait at a time.
@@ -164,7 +169,7 @@ impl Growth {
     fn is_due_or_awaited(&self, entries: u64) -> bool {
         let mut counted = lock(&self.counted);
         let is_due = counted.is_due(entries);
-        counted.awaited = (!is_due).then_some(entries);
+        counted.awaited = if is_due { None } else { Some(entries) };
         is_due
     }
 }

@@ -111,11 +111,15 @@ impl Inner {
         // Hold the lock during the rename, so that a newer snapshot's file is not replaced.
         let mut current = lock(&group.snapshot);
         rename(&part, &path)?;
-        let meta = header.meta();
-        let new = SnapshotFile { meta, path };
+        let new = SnapshotFile {
+            meta: header.meta(),
+            path,
+        };
         let (_, file) = new.open()?;
-        let metadata = file.metadata();
-        let bytes = metadata.map_err(StoreError::file("read", &new.path))?.len();
+        let bytes = file
+            .metadata()
+            .map_err(StoreError::file("read", &new.path))?
+            .len();
         group.growth.has_snapshot(bytes);
         replace(&mut current, new);
         Ok((header, file))
@@ -198,13 +202,13 @@ impl Inner {
                 .acquire_many_owned(cost)
                 .await
                 .map_err(|_| StoreError::Closed)?;
-            let place = self
+            let sender = self
                 .sender
                 .reserve()
                 .await
                 .map_err(|_| StoreError::Closed)?;
             Ok(Slot {
-                place,
+                sender,
                 permit,
                 bytes,
             })
@@ -259,14 +263,14 @@ impl Inner {
 
 /// Space in the writer's queue that is reserved for one operation.
 pub(super) struct Slot<'a> {
-    place: mpsc::Permit<'a, Message>,
+    sender: mpsc::Permit<'a, Message>,
     permit: OwnedSemaphorePermit,
     bytes: usize,
 }
 
 impl Slot<'_> {
     pub(super) fn send(self, group: &Arc<Group>, operation: Operation) {
-        self.place.send(Message::Work(Queued {
+        self.sender.send(Message::Work(Queued {
             group: Arc::clone(group),
             operation,
             bytes: self.bytes,

@@ -31,7 +31,13 @@ use crate::kv::types::SnapshotMeta;
 /// The number of batches to read ahead of the batch being written.
 const READ_AHEAD: usize = 1;
 
-type Rows = Vec<(Bytes, Bytes)>;
+/// Rows of a snapshot that are written to the database together.
+#[derive(Default)]
+struct Batch {
+    rows: Vec<(Bytes, Bytes)>,
+    /// The total size of the keys and values.
+    bytes: usize,
+}
 
 impl GroupMachine {
     /// Replaces the group's state with the contents of `snapshot`.
@@ -41,15 +47,13 @@ impl GroupMachine {
         snapshot: tokio::fs::File,
     ) -> Result<(), StoreError> {
         let source = snapshot.into_std().await;
-        let (store, group, wanted) = (
-            Arc::clone(&self.store),
-            Arc::clone(&self.group),
-            meta.clone(),
-        );
-        let kept = blocking(move || {
+        let store = Arc::clone(&self.store);
+        let group = Arc::clone(&self.group);
+        let wanted = meta.clone();
+        let (header, file) = blocking(move || {
             store.keep_snapshot(&group, |part| copy(group.id, &wanted, source, part))
-        });
-        let (header, file) = kept.await?;
+        })
+        .await?;
 
         let generation = self.group.new_generation();
         if let Err(error) = self.load(file, generation).await {
@@ -68,7 +72,8 @@ impl GroupMachine {
             },
             membership: header.membership,
         };
-        let (store, id) = (Arc::clone(&self.store), self.group.id);
+        let store = Arc::clone(&self.store);
+        let id = self.group.id;
         let cluster = blocking(move || cluster(&store.read()?, id, generation)).await?;
         self.store
             .call(&self.group, 0, |done| Operation::Switch { machine, done })
@@ -88,7 +93,7 @@ impl GroupMachine {
         let (sender, mut batches) = mpsc::channel(READ_AHEAD);
         let id = self.group.id;
         let reading = tokio::spawn(blocking(move || read_batches(id, file, &sender)));
-        while let Some((rows, bytes)) = batches.recv().await {
+        while let Some(Batch { rows, bytes }) = batches.recv().await {
             self.store
                 .call(&self.group, bytes, |done| Operation::Load {
                     generation,
@@ -156,31 +161,26 @@ impl Read for Copying {
     }
 }
 
-fn read_batches(
-    group: u64,
-    file: File,
-    sender: &mpsc::Sender<(Rows, usize)>,
-) -> Result<(), StoreError> {
+fn read_batches(group: u64, file: File, sender: &mpsc::Sender<Batch>) -> Result<(), StoreError> {
     let refused = |error: ReadError| StoreError::Snapshot {
         group,
         reason: error.to_string(),
     };
     let file = BufReader::with_capacity(INSTALL_BYTES, file);
     let mut reader = SnapshotReader::open(file).map_err(refused)?;
-    let (mut rows, mut bytes) = (Rows::new(), 0);
+    let mut batch = Batch::default();
     while let Some((key, value)) = reader.next_row().map_err(refused)? {
-        bytes += key.len() + value.len();
-        rows.push((Bytes::from(key), Bytes::from(value)));
-        if bytes >= INSTALL_BYTES
-            && sender
-                .blocking_send((std::mem::take(&mut rows), std::mem::take(&mut bytes)))
-                .is_err()
-        {
-            // The loader has stopped, and reports its own error.
-            return Ok(());
+        batch.bytes += key.len() + value.len();
+        batch.rows.push((Bytes::from(key), Bytes::from(value)));
+        if batch.bytes >= INSTALL_BYTES {
+            if sender.blocking_send(batch).is_err() {
+                // The loader has stopped, and reports its own error.
+                return Ok(());
+            }
+            batch = Batch::default();
         }
     }
     // As above, a closed channel means that the loader has stopped.
-    drop(sender.blocking_send((rows, bytes)));
+    drop(sender.blocking_send(batch));
     Ok(())
 }

@@ -148,10 +148,10 @@ impl RaftLogReader<TypeConfig> for GroupLogReader {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         match &mut self.0 {
             Place::Database(log) => log.limited_get_log_entries(start, end).await,
-            Place::Files(log, store) => {
-                let read = log.limited_get_log_entries(start, end).await;
-                read.map_err(noted(store))
-            }
+            Place::Files(log, store) => log
+                .limited_get_log_entries(start, end)
+                .await
+                .map_err(noted(store)),
         }
     }
 

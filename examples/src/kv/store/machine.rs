@@ -60,8 +60,9 @@ impl GroupMachine {
     }
 
     async fn apply_or_end(&self, piece: &mut Piece) -> Result<(), io::Error> {
-        let applied = self.apply_piece(piece).await;
-        applied.map_err(|error| self.store.fatal(error))
+        self.apply_piece(piece)
+            .await
+            .map_err(|error| self.store.fatal(error))
     }
 
     /// Applies `entries`, whose total size is `bytes`. See [`Applier::apply`] for the result.
@@ -101,7 +102,8 @@ impl GroupMachine {
         let answers = self.apply_entries(entries, piece.bytes, is_awaited).await?;
         // A starting node reads the cluster state before it replays the log, so the stored state
         // must always be current.
-        if std::mem::take(&mut piece.is_of_cluster) {
+        if piece.is_of_cluster {
+            piece.is_of_cluster = false;
             self.store.flush(&self.group, true).await?;
         }
         piece.bytes = 0;
@@ -174,8 +176,9 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         meta: &SnapshotMeta,
         snapshot: Self::SnapshotData,
     ) -> Result<(), io::Error> {
-        let installed = self.install(meta, snapshot).await;
-        installed.map_err(|error| self.store.fatal(error))
+        self.install(meta, snapshot)
+            .await
+            .map_err(|error| self.store.fatal(error))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<GroupSnapshot>, io::Error> {

@@ -44,8 +44,11 @@ pub(super) type Row<'a> = (&'a [u8], Option<&'a Bytes>);
 impl Frozen {
     /// Returns the rows in key order, so that rows on the same page are written consecutively.
     pub(super) fn sorted(&self) -> Vec<Row<'_>> {
-        let rows = self.rows.iter();
-        let mut rows: Vec<Row<'_>> = rows.map(|(row, value)| (&**row, value.as_ref())).collect();
+        let mut rows: Vec<Row<'_>> = self
+            .rows
+            .iter()
+            .map(|(row, value)| (&**row, value.as_ref()))
+            .collect();
         rows.sort_unstable_by_key(|(row, _)| *row);
         rows
     }
@@ -53,19 +56,31 @@ impl Frozen {
     /// Sorts the rows by key and splits them into one or more stages, between groups. A stage ends
     /// once it modifies about `bytes` of database pages.
     pub(super) fn stages(&self, bytes: usize) -> Vec<Stage<'_>> {
-        let (mut stages, mut rows, mut first, mut filled) = (Vec::new(), Vec::new(), 0, 0);
+        let mut stages = Vec::new();
+        let mut rows: Vec<Row<'_>> = Vec::new();
+        let mut first_group = 0;
+        let mut filled = 0;
         for row in self.sorted() {
-            let (group, previous) = (group_of(row.0), rows.last().map(|it: &Row| group_of(it.0)));
-            if let Some(last) = previous.filter(|&last| last != group && filled >= bytes) {
-                let (rows, groups) = (std::mem::take(&mut rows), first..=last);
-                stages.push(Stage { rows, groups });
-                (first, filled) = (last + 1, 0);
+            let (key, _) = row;
+            if filled >= bytes
+                && let Some(&(previous_key, _)) = rows.last()
+                && group_of(previous_key) != group_of(key)
+            {
+                let last_group = group_of(previous_key);
+                stages.push(Stage {
+                    rows: std::mem::take(&mut rows),
+                    groups: first_group..=last_group,
+                });
+                first_group = last_group + 1;
+                filled = 0;
             }
             filled += modified_bytes(row);
             rows.push(row);
         }
-        let groups = first..=u64::MAX;
-        stages.push(Stage { rows, groups });
+        stages.push(Stage {
+            rows,
+            groups: first_group..=u64::MAX,
+        });
         stages
     }
 }
@@ -90,10 +105,15 @@ impl<'a> Stage<'a> {
     /// the applied index. After a crash between two parts, some entries are applied a second time.
     /// That is harmless for puts and deletes, but changes to the cluster state are not idempotent.
     pub(super) fn parts(&self, bytes: usize) -> Vec<Vec<Row<'a>>> {
-        let (mut parts, mut part, mut filled) = (Vec::new(), Vec::new(), 0);
-        let rows = self.rows.iter().copied();
-        let (clusters, rows): (Vec<_>, Vec<_>) =
-            rows.partition(|(row, _)| user_key(row) == CLUSTER);
+        let (clusters, rows): (Vec<_>, Vec<_>) = self
+            .rows
+            .iter()
+            .copied()
+            .partition(|(row, _)| user_key(row) == CLUSTER);
+
+        let mut parts = Vec::new();
+        let mut part = Vec::new();
+        let mut filled = 0;
         for row in rows {
             if filled >= bytes {
                 parts.push(std::mem::take(&mut part));
@@ -191,7 +211,8 @@ impl MemTables {
         let mut tables = lock(&self.tables);
         let bytes = row.len() + value.map_or(0, <[u8]>::len) + ROW_BYTES;
         tables.bytes = tables.bytes.saturating_add(bytes);
-        let (key, value) = (tables.copy(row), value.map(|value| tables.copy(value)));
+        let key = tables.copy(row);
+        let value = value.map(|value| tables.copy(value));
         match tables.rows.insert(key, value) {
             Some(old) => Some(old.is_some()),
             None => tables.frozen.as_ref()?.rows.get(row).map(Option::is_some),
@@ -202,16 +223,20 @@ impl MemTables {
     /// next write to the database.
     pub(super) fn note(&self, group: &Arc<Group>) {
         let mut tables = lock(&self.tables);
-        let noted = tables.groups.entry(group.id);
-        noted.or_insert_with(|| Arc::clone(group));
+        tables
+            .groups
+            .entry(group.id)
+            .or_insert_with(|| Arc::clone(group));
     }
 
     /// Returns the buffered value of the key `row`. Returns `Some(None)` if the key was deleted,
     /// and `None` if the key is not in memory.
     pub(super) fn get(&self, row: &[u8]) -> Option<Option<Bytes>> {
         let tables = lock(&self.tables);
-        let frozen = || tables.frozen.as_ref()?.rows.get(row);
-        tables.rows.get(row).or_else(frozen).cloned()
+        if let Some(value) = tables.rows.get(row) {
+            return Some(value.clone());
+        }
+        tables.frozen.as_ref()?.rows.get(row).cloned()
     }
 
     /// Returns whether enough rows are buffered that they should be written to the database now.
@@ -246,10 +271,13 @@ impl MemTables {
         if let Some(frozen) = &tables.frozen {
             return Arc::clone(frozen);
         }
-        let groups = std::mem::take(&mut tables.groups).into_iter();
+        let groups = std::mem::take(&mut tables.groups);
         let frozen = Arc::new(Frozen {
             rows: std::mem::take(&mut tables.rows),
-            machines: groups.map(|(id, group)| (id, group.machine())).collect(),
+            machines: groups
+                .into_iter()
+                .map(|(id, group)| (id, group.machine()))
+                .collect(),
         });
         tables.frozen_bytes = std::mem::take(&mut tables.bytes);
         tables.frozen = Some(Arc::clone(&frozen));
@@ -385,7 +413,9 @@ mod tests {
         }
         let frozen = tables.freeze();
         let stages = frozen.stages(2 * PAGE_BYTES).into_iter();
-        let stages: Vec<_> = stages.map(|it| (it.groups, it.rows.len())).collect();
+        let stages: Vec<_> = stages
+            .map(|stage| (stage.groups, stage.rows.len()))
+            .collect();
         assert_eq!(stages, [(0..=1, 3), (2..=5, 2), (6..=u64::MAX, 2)]);
     }
 

@@ -190,14 +190,17 @@ impl Store {
             return Err(StoreError::DatabaseMissing { path });
         }
         let failure = Arc::new(Failure::new());
-        let disk = logs.as_ref().map(|logs| logs.disk().clone());
-        let disk = disk.unwrap_or_else(|| DiskWatch::new(folder.path()));
+        let disk = match &logs {
+            Some(logs) => logs.disk().clone(),
+            None => DiskWatch::new(folder.path()),
+        };
         let mut db = open_database(&path, backend, options.cache_bytes, &failure, &disk)?;
         create_tables(&db)?;
         if folder.has_old_logs() {
             drop_logs(&db)?;
-            let noted = folder.note_no_old_logs();
-            noted.map_err(|error| StoreError::folder(folder.path(), error))?;
+            folder
+                .note_no_old_logs()
+                .map_err(|error| StoreError::folder(folder.path(), error))?;
         }
         let snapshots = folder.snapshots();
         let found = snapshot::find_all(&snapshots)?;

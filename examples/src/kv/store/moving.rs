@@ -32,15 +32,15 @@ impl Store {
     ///
     /// If the future is dropped, either the old or the new layout is in effect, with complete logs.
     pub async fn move_logs(&self) -> Result<usize, StoreError> {
-        let (inner, folder) = (Arc::clone(&self.inner), Arc::clone(&self.inner.folder));
+        let inner = Arc::clone(&self.inner);
+        let folder = Arc::clone(&self.inner.folder);
         let path = folder.logs();
         let (groups, files) = blocking(move || {
             // Remove any files left by an interrupted attempt.
-            match fs::remove_dir_all(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(StoreError::file("remove", &path)(error));
-                }
-                Ok(()) | Err(_) => {}
+            if let Err(error) = fs::remove_dir_all(&path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(StoreError::file("remove", &path)(error));
             }
             Ok((groups(&inner)?, open_logs(&inner.folder, false)?))
         })
@@ -49,11 +49,12 @@ impl Store {
             self.copy(group, &files).await?;
         }
         files.close().await?;
-        let noted = blocking(move || {
-            let noted = folder.note_moved_logs();
-            noted.map_err(|error| StoreError::folder(folder.path(), error))
-        });
-        noted.await?;
+        blocking(move || {
+            folder
+                .note_moved_logs()
+                .map_err(|error| StoreError::folder(folder.path(), error))
+        })
+        .await?;
         Ok(groups.len())
     }
 
@@ -111,10 +112,8 @@ fn groups(store: &Inner) -> Result<Vec<u64>, StoreError> {
         .iter()
         .map_err(StoreError::database("read the records"))?
     {
-        let (group, _) = row
-            .map_err(StoreError::database("read the records"))?
-            .0
-            .value();
+        let (key, _record) = row.map_err(StoreError::database("read the records"))?;
+        let (group, _field) = key.value();
         if groups.last() != Some(&group) {
             groups.push(group);
         }

@@ -129,8 +129,9 @@ pub(super) fn read_record<T: DeserializeOwned>(
     field: u8,
     what: &'static str,
 ) -> Result<Option<T>, StoreError> {
-    let row = records.get((group, field));
-    let row = row.map_err(StoreError::database("read a record"))?;
+    let row = records
+        .get((group, field))
+        .map_err(StoreError::database("read a record"))?;
     row.map(|row| decode(group, what, row.value())).transpose()
 }
 

@@ -64,7 +64,8 @@ impl SnapshotFile {
 
 /// Returns the path for a completed snapshot of `group` whose last included entry is `applied`.
 pub(super) fn final_path(folder: &Path, group: u64, applied: Option<LogId>) -> PathBuf {
-    let (index, term) = applied.map_or((0, 0), |applied| (applied.index, applied.leader_id.term));
+    let index = applied.map_or(0, |applied| applied.index);
+    let term = applied.map_or(0, |applied| applied.leader_id.term);
     folder.join(format!("group-{group}-index-{index}-term-{term}{SUFFIX}"))
 }
 
@@ -86,21 +87,17 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
 /// Stores `new` in `current`, unless `current` already holds a newer snapshot. Deletes the file of
 /// the snapshot that is not kept.
 pub(super) fn replace(current: &mut Option<SnapshotFile>, new: SnapshotFile) {
-    let old = match current.take() {
-        Some(old) if old.meta.last_log_id > new.meta.last_log_id => {
-            let other = new;
-            *current = Some(old);
-            Some(other)
+    if let Some(old) = current {
+        if old.meta.last_log_id > new.meta.last_log_id {
+            remove(&new.path);
+            return;
         }
-        old => {
-            let path = new.path.clone();
-            *current = Some(new);
-            old.filter(|old| old.path != path)
+        // A snapshot of the same entry has already overwritten the old file.
+        if old.path != new.path {
+            remove(&old.path);
         }
-    };
-    if let Some(old) = old {
-        remove(&old.path);
     }
+    *current = Some(new);
 }
 
 /// Deletes a snapshot file. An error is logged but not returned, because a leftover file only
@@ -125,19 +122,19 @@ pub(super) fn find_all(folder: &Path) -> Result<BTreeMap<u64, SnapshotFile>, Sto
         let path = file.map_err(failed())?.path();
         let name = path
             .file_name()
-            .map(|name| name.to_string_lossy().into_owned());
-        let name = name.unwrap_or_default();
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default();
         if name.ends_with(TEMPORARY) {
             remove(&path);
         } else if name.ends_with(SUFFIX) {
             let file = File::open(&path).map_err(StoreError::file("open", &path))?;
             match verified_header(&file) {
                 Ok(header) => {
-                    let one = SnapshotFile {
+                    let snapshot = SnapshotFile {
                         meta: header.meta(),
                         path,
                     };
-                    replace(found.entry(header.group).or_default(), one);
+                    replace(found.entry(header.group).or_default(), snapshot);
                 }
                 Err(error) => {
                     tracing::warn!(
@@ -305,14 +302,14 @@ impl<R: Read> SnapshotReader<R> {
 
     /// Returns the next row, or `None` once the end is reached and the whole file is verified.
     pub(super) fn next_row(&mut self) -> Result<Option<Row>, ReadError> {
-        let key = u32::from_le_bytes(self.take()?);
-        if key == END {
+        let key_length = u32::from_le_bytes(self.take()?);
+        if key_length == END {
             self.check_end()?;
             return Ok(None);
         }
-        let value = u32::from_le_bytes(self.take()?);
-        let key = self.bytes("key", key, KEY_BYTES)?;
-        let value = self.bytes("value", value, VALUE_BYTES)?;
+        let value_length = u32::from_le_bytes(self.take()?);
+        let key = self.bytes("key", key_length, KEY_BYTES)?;
+        let value = self.bytes("value", value_length, VALUE_BYTES)?;
         self.rows += 1;
         Ok(Some((key, value)))
     }

@@ -8,6 +8,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use openraft::LogIdOptionExt as _;
 use quicraft_manager::health::{DiskWatch, LogSizes, SpaceClaim};
 use quicraft_manager::log_store::LogStore;
 use redb::Database;
@@ -24,6 +25,14 @@ use super::schema::{DATA, data_end, data_key, user_key};
 use super::snapshot::SnapshotFile;
 use crate::kv::lock::lock;
 use crate::kv::types::TypeConfig;
+
+/// The size of a group's data at one point in its log.
+#[derive(Clone, Copy)]
+struct Measurement {
+    /// The index after the last applied entry.
+    applied_end: u64,
+    bytes: u64,
+}
 
 impl Store {
     /// Waits until `group` should build a snapshot and the disk has room for it. Hold the returned
@@ -51,13 +60,15 @@ impl Store {
         entries: u64,
     ) -> Result<SpaceClaim, StoreError> {
         let disk = self.disk();
-        let (mut measured, mut has_warned) = (None, false);
+        let mut measured: Option<Measurement> = None;
+        let mut has_warned = false;
         loop {
             tokio::select! {
                 () = group.growth.snapshot_due(entries) => {}
                 () = disk.wait_until_low() => {}
             }
-            let (began, uncovered) = (Instant::now(), group.uncovered());
+            let began = Instant::now();
+            let uncovered = group.uncovered();
             if uncovered.is_empty() {
                 // The latest snapshot already reflects every delete.
                 group.growth.snapshot_begins();
@@ -71,15 +82,19 @@ impl Store {
             }
             // The estimate includes overwritten values, so the real size may be much smaller.
             let bytes = match measured {
-                Some((end, bytes)) if end == uncovered.end => bytes,
+                Some(last) if last.applied_end == uncovered.end => last.bytes,
                 _ => self.data_bytes(group).await?,
             };
-            measured = Some((uncovered.end, bytes));
+            measured = Some(Measurement {
+                applied_end: uncovered.end,
+                bytes,
+            });
             if group.growth.is_worthwhile(entries, bytes) {
                 if let Some(claim) = disk.claim(bytes).await {
                     return Ok(claim);
                 }
-                if !std::mem::replace(&mut has_warned, true) {
+                if !has_warned {
+                    has_warned = true;
                     tracing::warn!(
                         target: "quicraft::kv", group = group.id, bytes,
                         "a snapshot is waiting for disk space; delete keys or enlarge the disk"
@@ -93,17 +108,24 @@ impl Store {
     /// Returns the size in bytes of the rows that a snapshot of `group` would hold. This reads all
     /// of the group's data.
     async fn data_bytes(&self, group: &Arc<Group>) -> Result<u64, StoreError> {
-        let turn = self.inner.builds.acquire().await;
-        let _turn = turn.map_err(|_| StoreError::Closed)?;
+        let _permit = self
+            .inner
+            .builds
+            .acquire()
+            .await
+            .map_err(|_| StoreError::Closed)?;
         self.inner.flush(group, false).await?;
-        let (store, group) = (Arc::clone(&self.inner), Arc::clone(group));
+        let store = Arc::clone(&self.inner);
+        let group = Arc::clone(group);
         blocking(move || measure(&store, &group)).await
     }
 }
 
 fn measure(store: &Inner, group: &Group) -> Result<u64, StoreError> {
-    let data = store.read()?.open_table(DATA);
-    let data = data.map_err(StoreError::database("open the data"))?;
+    let data = store
+        .read()?
+        .open_table(DATA)
+        .map_err(StoreError::database("open the data"))?;
     let generation = group.state().generation;
     let start = data_key(group.id, generation, &[]);
     let end = data_end(group.id, Some(generation));
@@ -120,7 +142,7 @@ fn measure(store: &Inner, group: &Group) -> Result<u64, StoreError> {
 pub(super) fn memtables_on(disk: &DiskWatch, limit: usize) -> Arc<MemTables> {
     let memtables = Arc::new(MemTables::new(limit));
     let buffer = Arc::downgrade(&memtables);
-    disk.add_buffer(move || buffer.upgrade().map_or(0, |it| it.disk_bytes()));
+    disk.add_buffer(move || buffer.upgrade().map_or(0, |buffer| buffer.disk_bytes()));
     memtables
 }
 
@@ -157,9 +179,10 @@ fn size(file: impl AsRef<Path>) -> u64 {
 impl Group {
     /// Returns the indexes of the applied entries that the latest snapshot does not cover.
     fn uncovered(&self) -> std::ops::Range<u64> {
-        let covered = lock(&self.snapshot).as_ref().map(|it| it.meta.last_log_id);
-        let [start, end] = [covered.flatten(), self.state().applied];
-        start.map_or(0, |it| it.index + 1)..end.map_or(0, |it| it.index + 1)
+        let covered = lock(&self.snapshot)
+            .as_ref()
+            .and_then(|snapshot| snapshot.meta.last_log_id);
+        covered.next_index()..self.state().applied.next_index()
     }
 
     /// Counts the snapshot and the applied entries that are on disk when the group opens. `log` is
@@ -167,7 +190,9 @@ impl Group {
     pub(super) fn count_stored(&self, store: &Inner, log: Option<&dyn LogSizes>) {
         match log {
             Some(log) => {
-                let snapshot = lock(&self.snapshot).as_ref().map(|it| it.path.clone());
+                let snapshot = lock(&self.snapshot)
+                    .as_ref()
+                    .map(|snapshot| snapshot.path.clone());
                 let log = log.bytes(self.uncovered());
                 self.growth.opened(snapshot.map_or(0, size), log);
             }

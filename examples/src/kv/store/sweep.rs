@@ -62,10 +62,9 @@ impl Tables<'_> {
             match range.next() {
                 None => return Ok(false),
                 Some(row) => {
-                    row.map_err(StoreError::database("find purged entries"))?
-                        .0
-                        .value()
-                        .1
+                    let (key, _entry) = row.map_err(StoreError::database("find purged entries"))?;
+                    let (_group, index) = key.value();
+                    index
                 }
             }
         };
@@ -101,8 +100,8 @@ impl Tables<'_> {
             match range.nth(*rows) {
                 None => None,
                 Some(row) => {
-                    let row = row.map_err(StoreError::database("find replaced keys"))?;
-                    Some(row.0.value().to_vec())
+                    let (key, _value) = row.map_err(StoreError::database("find replaced keys"))?;
+                    Some(key.value().to_vec())
                 }
             }
         };

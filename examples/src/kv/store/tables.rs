@@ -88,8 +88,9 @@ impl<'tx> Tables<'tx> {
             Operation::Erase { generation, .. } => {
                 // Cancel pending purges: if the group is recreated, its new log reuses the purged
                 // indexes.
-                garbage
-                    .retain(|rows| !matches!(rows, Garbage::Log { group: of, .. } if *of == group));
+                garbage.retain(
+                    |rows| !matches!(rows, Garbage::Log { group: owner, .. } if *owner == group),
+                );
                 garbage.push_back(Garbage::Generation {
                     group,
                     generation: queued.group.state().generation,

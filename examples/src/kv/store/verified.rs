@@ -48,9 +48,12 @@ pub(super) fn open_database(
         .set_cache_size(cache_bytes)
         .set_check_integrity_on_open(true)
         .create_with_backend(backend);
-    opened.map_err(|error| match is_damage(&error) {
-        true => damaged(path, error.into()),
-        false => StoreError::database("open the database")(error),
+    opened.map_err(|error| {
+        if is_damage(&error) {
+            damaged(path, error.into())
+        } else {
+            StoreError::database("open the database")(error)
+        }
     })
 }
 

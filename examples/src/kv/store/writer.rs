@@ -114,8 +114,12 @@ impl Writer {
             refuse(batch.rest, &error);
             return Err(error);
         }
-        let is_flush = |queued: &Queued| matches!(queued.operation, Operation::Flush { .. });
-        if self.commits.writes_behind && !may_sync && batch.rest.iter().all(is_flush) {
+        let has_only_flushes = !batch.rest.is_empty()
+            && batch
+                .rest
+                .iter()
+                .all(|queued| matches!(queued.operation, Operation::Flush { .. }));
+        if self.commits.writes_behind && has_only_flushes {
             return self.commits.write_behind(batch.rest);
         }
         self.commit(batch.rest)
@@ -127,27 +131,31 @@ impl Writer {
         if work.is_empty() {
             return Ok(());
         }
-        let mut applied = Ok(());
-        for queued in &mut work {
+        let applied = self.apply_each(&mut work);
+        let bytes = work.iter().map(|queued| queued.bytes).sum();
+        let kept = applied.and_then(|()| self.commits.keep(bytes, may_sync));
+        complete_all(work, &kept);
+        kept
+    }
+
+    /// Applies the entries of each operation, and stores the responses in it. Stops at the first
+    /// error.
+    fn apply_each(&mut self, work: &mut [Queued]) -> Result<(), StoreError> {
+        for queued in work {
             if let Operation::Apply {
                 entries,
                 is_awaited,
                 answers,
                 ..
             } = &mut queued.operation
-                && applied.is_ok()
             {
-                let done = self
+                *answers = self
                     .commits
                     .applier
-                    .apply(&queued.group, entries, *is_awaited);
-                applied = done.map(|done| *answers = done);
+                    .apply(&queued.group, entries, *is_awaited)?;
             }
         }
-        let bytes = work.iter().map(|queued| queued.bytes).sum();
-        let kept = applied.and_then(|()| self.commits.keep(bytes, may_sync));
-        complete_all(work, &kept);
-        kept
+        Ok(())
     }
 
     /// Commits `work` in one transaction and notifies the callers.
@@ -156,9 +164,10 @@ impl Writer {
             return Ok(());
         }
         let durable = work.iter().any(|queued| queued.operation.is_durable());
-        let durability = match durable || self.commits.is_long_unsynced() {
-            true => Durability::Immediate,
-            false => Durability::None,
+        let durability = if durable || self.commits.is_long_unsynced() {
+            Durability::Immediate
+        } else {
+            Durability::None
         };
         let written = self.commits.write(&mut work, durability);
         if written.is_ok() {

@@ -35,8 +35,10 @@ impl DatabaseLog {
     }
 
     async fn reserve(&self, bytes: usize) -> Result<Slot<'_>, io::Error> {
-        let reserved = self.store.reserve(bytes).await;
-        reserved.map_err(|error| self.store.fatal(error))
+        self.store
+            .reserve(bytes)
+            .await
+            .map_err(|error| self.store.fatal(error))
     }
 }
 
@@ -57,10 +59,10 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = *vote;
-        let saved = self
-            .store
-            .call(&self.group, 0, |done| Operation::Vote { vote, done });
-        saved.await.map_err(|error| self.store.fatal(error))
+        self.store
+            .call(&self.group, 0, |done| Operation::Vote { vote, done })
+            .await
+            .map_err(|error| self.store.fatal(error))
     }
 
     async fn append<I>(
@@ -76,8 +78,8 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
         let mut held = Vec::new();
         let mut total = 0;
         for entry in entries {
-            let bytes = encode(self.group.id, "log entry", &entry);
-            let bytes = bytes.map_err(|error| self.store.fatal(error))?;
+            let bytes = encode(self.group.id, "log entry", &entry)
+                .map_err(|error| self.store.fatal(error))?;
             total += bytes.len();
             held.push((entry.clone(), bytes.len()));
             encoded.push((entry.log_id.index, bytes));
@@ -102,11 +104,13 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
         // Wait for the commit. openraft may install a snapshot next, and that file becomes durable
         // independently of this queue. If the entries that it replaces survived a crash, the node
         // could not use the snapshot on restart.
-        let cut = self.store.call(&self.group, 0, |done| {
-            self.group.tail.truncate(last_log_id);
-            Operation::Truncate { from, done }
-        });
-        cut.await.map_err(|error| self.store.fatal(error))
+        self.store
+            .call(&self.group, 0, |done| {
+                self.group.tail.truncate(last_log_id);
+                Operation::Truncate { from, done }
+            })
+            .await
+            .map_err(|error| self.store.fatal(error))
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {

@@ -88,11 +88,11 @@ impl Taken {
             .open_table(LOG)
             .map_err(StoreError::database("open the log"))?;
         let range = log
-            .range((self.group, found.disk.0)..(self.group, found.disk.1))
+            .range((self.group, found.disk.start)..(self.group, found.disk.end))
             .map_err(StoreError::database("read the log"))?;
         for row in range {
-            let row = row.map_err(StoreError::database("read the log"))?;
-            let bytes = row.1.value();
+            let (_key, value) = row.map_err(StoreError::database("read the log"))?;
+            let bytes = value.value();
             if !self.has_room(bytes.len()) {
                 return Ok(false);
             }
@@ -132,8 +132,9 @@ impl RaftLogReader<TypeConfig> for DatabaseLogReader {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let Range { start, end } = half_open(&range);
-        let read = self.read(start, end, usize::MAX).await;
-        read.map_err(|error| self.store.fatal(error))
+        self.read(start, end, usize::MAX)
+            .await
+            .map_err(|error| self.store.fatal(error))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -145,8 +146,9 @@ impl RaftLogReader<TypeConfig> for DatabaseLogReader {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let read = self.read(start, end, READ_BYTES).await;
-        read.map_err(|error| self.store.fatal(error))
+        self.read(start, end, READ_BYTES)
+            .await
+            .map_err(|error| self.store.fatal(error))
     }
 
     /// Returns a stream of the log entries in `range`. The entries are read in chunks, so that a
@@ -170,10 +172,12 @@ impl RaftLogReader<TypeConfig> for DatabaseLogReader {
                     .read(next, end, READ_BYTES)
                     .await
                     .map_err(|error| reader.store.fatal(error))?;
-                let after = piece.last().map(|last| last.log_id.index + 1);
-                Ok::<_, io::Error>(
-                    after.map(|after| (stream::iter(piece.into_iter().map(Ok)), after)),
-                )
+                let Some(last) = piece.last() else {
+                    return Ok(None);
+                };
+                let after = last.log_id.index + 1;
+                let entries = stream::iter(piece.into_iter().map(Ok));
+                Ok::<_, io::Error>(Some((entries, after)))
             }
         });
         Box::pin(futures_util::TryStreamExt::try_flatten(pieces))

@@ -6,6 +6,7 @@
 //! lock while it runs, so its result is consistent.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Mutex;
 
 use super::super::limits::TAIL_BYTES;
@@ -44,9 +45,8 @@ pub(in crate::kv::store) struct Tail {
 /// A range of the log, split into the part on disk and the part in memory.
 #[derive(Debug, Default)]
 pub(in crate::kv::store) struct Found {
-    /// The start (inclusive) and end (exclusive) of the indexes that must be read from disk. If the
-    /// start is not less than the end, nothing has to be read.
-    pub(in crate::kv::store) disk: (u64, u64),
+    /// The indexes that must be read from disk.
+    pub(in crate::kv::store) disk: Range<u64>,
     /// The requested entries that are in memory, each with its encoded length. They follow the
     /// entries on disk.
     pub(in crate::kv::store) held: Vec<(Entry, usize)>,
@@ -57,7 +57,7 @@ pub(in crate::kv::store) struct Found {
 
 impl Found {
     pub(in crate::kv::store) const fn needs_disk(&self) -> bool {
-        self.disk.0 < self.disk.1
+        self.disk.start < self.disk.end
     }
 }
 
@@ -160,15 +160,15 @@ impl Tail {
             return Found::default();
         }
         let first_held = ends.held.keys().next().copied().unwrap_or(u64::MAX);
-        let disk = (start, end.min(first_held));
+        let disk = start..end.min(first_held);
         let mut held = Vec::new();
         let mut bytes = 0_usize;
-        for one in ends.held.range(start..end).map(|(_, held)| held) {
-            bytes = bytes.saturating_add(one.bytes);
+        for (_index, cached) in ends.held.range(start..end) {
+            bytes = bytes.saturating_add(cached.bytes);
             if bytes > limit && !held.is_empty() {
                 break;
             }
-            held.push((one.entry.clone(), one.bytes));
+            held.push((cached.entry.clone(), cached.bytes));
         }
         Found {
             disk,
