@@ -64,7 +64,8 @@ pub async fn write(
     command: Command,
 ) -> Result<Answer, Box<dyn Error>> {
     transport.check_command(&command)?;
-    let leader = NodeId::new(raft.current_leader().await.ok_or("no leader is known")?)?;
+    let leader = raft.current_leader().await.ok_or("no leader is known")?;
+    let leader = NodeId::new(leader)?;
     if leader == transport.node_id() {
         return Ok(raft.client_write(command).await?.data);
     }

@@ -42,9 +42,15 @@ impl HttpClient {
     ) -> Result<A, Unreachable<Types>> {
         let failed = |error: reqwest::Error| Unreachable::from_string(error.to_string());
         let url = format!("http://{}/raft/{route}", self.address);
-        let answer = self.http.post(url).json(request).send().await;
-        let answer = answer.and_then(reqwest::Response::error_for_status);
-        answer.map_err(failed)?.json().await.map_err(failed)
+        let response = self
+            .http
+            .post(url)
+            .json(request)
+            .send()
+            .await
+            .and_then(reqwest::Response::error_for_status)
+            .map_err(failed)?;
+        response.json().await.map_err(failed)
     }
 }
 
@@ -86,8 +92,8 @@ impl RaftNetworkV2<Types> for HttpClient {
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let whole = (vote, snapshot.meta, snapshot.snapshot.into_inner());
-        Ok(self.send("snapshot", &whole).await?)
+        let request = (vote, snapshot.meta, snapshot.snapshot.into_inner());
+        Ok(self.send("snapshot", &request).await?)
     }
 }
 
@@ -114,9 +120,14 @@ async fn snapshot(
     State(raft): State<AppRaft>,
     Json((vote, meta, bytes)): Json<(VoteOf<Types>, SnapshotMetaOf<Types>, Vec<u8>)>,
 ) -> Result<Json<SnapshotResponse<Types>>, Failed> {
-    let snapshot = Cursor::new(bytes);
-    let installed = raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
-    installed.await.map(Json).map_err(stopped)
+    let snapshot = Snapshot {
+        meta,
+        snapshot: Cursor::new(bytes),
+    };
+    raft.install_full_snapshot(vote, snapshot)
+        .await
+        .map(Json)
+        .map_err(stopped)
 }
 
 /// Returns the routes that serve the RPCs of `raft`.

@@ -32,7 +32,8 @@ type AppGroup = Group<Types, Machine>;
 /// Opens this node's replica of a group, with the arguments that used to go to `Raft::new`.
 async fn open(manager: RaftManager, name: GroupName, id: GroupId) -> Result<(), FactoryError> {
     // A real application opens its storage here. Key it by `id`, because a name can be reused.
-    let (log, machine) = (Log::default(), Machine::default());
+    let log = Log::default();
+    let machine = Machine::default();
     let raft_config = Arc::new(raft_config::lan());
     let spec = GroupSpec::new(name, id, raft_config, log, machine, MemorySnapshots::new());
     manager.start_group::<Types, _, _, _>(spec).await?;
@@ -60,7 +61,8 @@ impl Node {
     ) -> Result<(), Box<dyn Error>> {
         let me = self.transport.node_id().get();
         let spec = ClusterSpec::new(me, members).with_groups(groups);
-        let (log, machine) = (Log::default(), Machine::default());
+        let log = Log::default();
+        let machine = Machine::default();
         let meta = machine.meta().clone();
         let group = GroupSpec::new(
             GroupName::parse("meta")?,
@@ -126,8 +128,11 @@ async fn remove(
 /// Reads a key on any node. The read sees every write that was acknowledged before it.
 async fn get(group: &AppGroup, key: &'static str) -> Result<Option<String>, RequestError> {
     let deadline = Instant::now() + Duration::from_secs(10);
-    let look = move |machine: &Machine| machine.get(key);
-    group.query(ReadPolicy::ReadIndex, deadline, look).await
+    group
+        .query(ReadPolicy::ReadIndex, deadline, move |machine: &Machine| {
+            machine.get(key)
+        })
+        .await
 }
 
 /// Runs a two-node cluster and grows it to three. Each node gets a subdirectory of `data`.

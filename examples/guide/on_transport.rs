@@ -50,7 +50,8 @@ async fn start(
         .config(TransportConfig::default().with_timing(RaftTiming::derive(&raft_config)))
         .start()?;
     let id = transport.node_id().get();
-    let (log, machine) = (Log::default(), Machine::default());
+    let log = Log::default();
+    let machine = Machine::default();
 
     let network = RaftFactory::new(&transport.handle(), GROUP, MemorySnapshots::new());
     let raft = Raft::new(id, raft_config, network, log, machine.clone()).await?;
@@ -117,9 +118,12 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
         return Err("the follower has a different value".into());
     }
     let _writes = forwarding::accept_writes(&nodes[0].transport, first)?;
-    let (follower, key) = (&nodes[1], "stop".to_owned());
-    let removed = forwarding::write(&follower.transport, &follower.raft, Command::Remove { key });
-    if removed.await? != Answer::Was(Some("two".to_owned())) {
+    let follower = &nodes[1];
+    let command = Command::Remove {
+        key: "stop".to_owned(),
+    };
+    let removed = forwarding::write(&follower.transport, &follower.raft, command).await?;
+    if removed != Answer::Was(Some("two".to_owned())) {
         return Err("the forwarded write has another result".into());
     }
     for node in nodes {

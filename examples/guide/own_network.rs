@@ -32,7 +32,8 @@ async fn start(id: u64) -> Result<Node, Box<dyn Error>> {
     });
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let (log, machine) = (Log::default(), Machine::default());
+    let log = Log::default();
+    let machine = Machine::default();
 
     let network = HttpNetwork::default();
     let raft = Raft::new(id, raft_config, network, log, machine.clone()).await?;

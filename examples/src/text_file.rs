@@ -33,7 +33,7 @@ fn invalid(why: &str) -> io::Error {
 }
 
 fn decode(bytes: Vec<u8>) -> Option<String> {
-    let unit = match bytes.get(..2) {
+    let decode_unit = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,
         Some([0xfe, 0xff]) => u16::from_be_bytes,
         _ => {
@@ -42,7 +42,7 @@ fn decode(bytes: Vec<u8>) -> Option<String> {
         }
     };
     let (pairs, rest) = bytes[2..].as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
+    let units: Vec<u16> = pairs.iter().map(|pair| decode_unit(*pair)).collect();
     if rest.is_empty() {
         String::from_utf16(&units).ok()
     } else {

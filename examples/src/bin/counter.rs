@@ -61,12 +61,15 @@ type ShardMachine = Machine<Shard, Counters>;
 
 /// Returns the factory through which the manager opens and deletes this node's replicas.
 fn factory(storage: &Storage) -> Arc<dyn GroupFactory> {
-    let (for_open, for_delete) = (storage.clone(), storage.clone());
+    let for_open = storage.clone();
+    let for_delete = storage.clone();
     let open = move |manager: RaftManager, name, id| {
-        let (storage, raft) = (for_open.clone(), Arc::new(raft_config::lan()));
+        let storage = for_open.clone();
+        let raft = Arc::new(raft_config::lan());
         async move {
-            let spec = StoredGroup::<Shard, _>::open(&storage, name, id, raft, Counters::default());
-            manager.start_group(spec.await?).await?;
+            let spec = StoredGroup::<Shard, _>::open(&storage, name, id, raft, Counters::default())
+                .await?;
+            manager.start_group(spec).await?;
             Ok(())
         }
     };
@@ -117,9 +120,12 @@ async fn sum(node: &RaftManager, shards: &ShardFamily) -> Result<u64, Box<dyn Er
     for name in shards.groups() {
         let shard = node.group::<Shard, ShardMachine>(&name)?;
         let deadline = Instant::now() + LIMIT;
-        let machine = shard.query(ReadPolicy::ReadIndex, deadline, Machine::clone);
-        let counted = |counters: &Counters| counters.0.values().sum::<u64>();
-        sum += machine.await?.read(counted).await?;
+        let machine = shard
+            .query(ReadPolicy::ReadIndex, deadline, Machine::clone)
+            .await?;
+        sum += machine
+            .read(|Counters(counters)| counters.values().sum::<u64>())
+            .await?;
     }
     Ok(sum)
 }
@@ -128,7 +134,8 @@ async fn sum(node: &RaftManager, shards: &ShardFamily) -> Result<u64, Box<dyn Er
 async fn main() -> Result<(), Box<dyn Error>> {
     let authority = Authority::new(ClusterName::new("counter.example")?)?;
     let data = tempfile::tempdir()?;
-    let (mut nodes, mut members) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut members = Vec::new();
     for id in 1..=3 {
         let node = start(&authority, id, &data.path().join(id.to_string()))?;
         let address = node.transport.local_addr().ok_or("no address")?;
@@ -138,13 +145,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // Every node makes the same call, on every start. Each node initially leads a third of the
     // shards.
-    let shards = std::env::args()
-        .nth(1)
-        .map_or(Ok(100), |shards| shards.parse())?;
-    let shards = ShardFamily::new("counter", shards)?;
-    let groups = shards.groups().zip([1, 2, 3].into_iter().cycle());
-    let groups = groups.map(|(name, first)| NewGroup::new(name, [1, 2, 3]).bootstrapped_by(first));
-    let groups: Vec<_> = groups.collect();
+    let shard_count = match std::env::args().nth(1) {
+        Some(argument) => argument.parse()?,
+        None => 100,
+    };
+    let shards = ShardFamily::new("counter", shard_count)?;
+    let groups: Vec<_> = shards
+        .groups()
+        .zip([1, 2, 3].into_iter().cycle())
+        .map(|(name, first_leader)| NewGroup::new(name, [1, 2, 3]).bootstrapped_by(first_leader))
+        .collect();
     for (id, node) in (1..).zip(&nodes) {
         let spec = ClusterSpec::new(id, members.clone()).with_groups(groups.clone());
         let (meta, group) = Meta::open(&node.storage, Arc::new(raft_config::lan())).await?;

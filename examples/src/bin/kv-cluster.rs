@@ -51,7 +51,7 @@ enum Part {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    run(&match arguments.part {
+    let job = match arguments.part {
         Some(Part::Node(node)) => return process::run(*node),
         #[cfg(feature = "openraft-09")]
         Some(Part::Node09(node)) => return kv09::run(*node),
@@ -63,5 +63,6 @@ fn main() -> ExitCode {
         Some(Part::Soak(options)) => Job::Soak(options),
         Some(Part::Upgrade(options)) => Job::Upgrade(options),
         None => Job::Main(arguments.options),
-    })
+    };
+    run(&job)
 }

@@ -65,10 +65,11 @@ fn follow(roster: &Roster, nodes: &BTreeMap<NodeId, PeerAddress>) -> Result<(), 
     for (&node, address) in nodes {
         roster.insert(RosterEntry::new(node, vec![address.clone()]))?;
     }
-    let members = roster.members().into_iter();
-    members
-        .filter(|node| !nodes.contains_key(node))
-        .for_each(|node| roster.withdraw(node));
+    for node in roster.members() {
+        if !nodes.contains_key(&node) {
+            roster.withdraw(node);
+        }
+    }
     Ok(())
 }
 
@@ -112,22 +113,28 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let _serving = serve(&handle, GROUP, raft.clone(), snapshots)?;
     // The node with the lowest ID bootstraps the group. With a durable log, this happens only once.
     if nodes.keys().next() == Some(&me) && !raft.is_initialized().await? {
-        let members = nodes.iter().map(|(id, at)| (id.get(), BasicNode::new(at)));
-        raft.initialize(members.collect::<BTreeMap<_, _>>()).await?;
+        let members: BTreeMap<_, _> = nodes
+            .iter()
+            .map(|(id, address)| (id.get(), BasicNode::new(address)))
+            .collect();
+        raft.initialize(members).await?;
     }
 
-    let mut said = None;
+    let mut has_announced = false;
     loop {
         let leads = raft.current_leader().await == Some(me.get());
-        if leads && said.is_none() {
-            said = raft.client_write(format!("node {me} leads")).await.ok();
+        if leads && !has_announced {
+            has_announced = raft.client_write(format!("node {me} leads")).await.is_ok();
         }
         tokio::select! {
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
             _ = tokio::signal::ctrl_c() => break,
         }
-        let followed = read_nodes(list).map_err(Into::into);
-        if let Err(error) = followed.and_then(|nodes| follow(handle.roster(), &nodes)) {
+        let followed = match read_nodes(list) {
+            Ok(nodes) => follow(handle.roster(), &nodes),
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = followed {
             tracing::warn!(%error, "the list of nodes is not taken; keeping the current one");
         }
     }

@@ -87,30 +87,28 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let members: BTreeMap<u64, ()> = nodes.keys().map(|&id| (id, ())).collect();
     nodes[&1].raft.initialize(members).await?;
-    let elected = nodes[&1].raft.wait(Some(LIMIT));
-    let elected = elected.metrics(|metrics| metrics.current_leader.is_some(), "a leader");
-    let leader = elected.await?.current_leader.ok_or("no leader")?;
+    let metrics = nodes[&1]
+        .raft
+        .wait(Some(LIMIT))
+        .metrics(|metrics| metrics.current_leader.is_some(), "a leader")
+        .await?;
+    let leader = metrics.current_leader.ok_or("no leader")?;
 
     let mut last = None;
     for (serial, line) in (1..).zip(["a line", "another line", "the last line"]) {
-        let (client, status) = ("me".to_owned(), line.to_owned());
         let request = ClientRequest {
-            client,
+            client: "me".to_owned(),
             serial,
-            status,
+            status: line.to_owned(),
         };
-        last = Some(
-            nodes[&leader]
-                .raft
-                .client_write(request)
-                .await?
-                .log_id
-                .index,
-        );
+        let response = nodes[&leader].raft.client_write(request).await?;
+        last = Some(response.log_id.index);
     }
     for (id, node) in &nodes {
-        let copied = node.raft.wait(Some(LIMIT));
-        copied.applied_index_at_least(last, "the last line").await?;
+        node.raft
+            .wait(Some(LIMIT))
+            .applied_index_at_least(last, "the last line")
+            .await?;
         println!("node {id} has {:?}", lines(&node.store).await?);
     }
 

@@ -72,7 +72,8 @@ async fn start(authority: &Authority, id: u64, data: &Path) -> Result<Node, Box<
     });
     let storage = Storage::open(data.join("raft"), LogStoreOptions::default())?;
     let (log, machine) = storage.group(GROUP, Message(String::new())).await?;
-    let (handle, snapshots) = (transport.handle(), machine.snapshots());
+    let handle = transport.handle();
+    let snapshots = machine.snapshots();
 
     // These three lines put an openraft group on Quicraft.
     let network = RaftFactory::new(&handle, GROUP, snapshots.clone());
@@ -103,12 +104,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     one.raft
         .initialize(BTreeMap::from([(1, ()), (2, ())]))
         .await?;
-    let wait = one.raft.wait(Some(TIMEOUT));
-    wait.leader_with_quorum_acked(None, "an election").await?;
+    one.raft
+        .wait(Some(TIMEOUT))
+        .leader_with_quorum_acked(None, "an election")
+        .await?;
 
     let index = one.raft.client_write("hello".into()).await?.log_id.index;
-    let wait = two.raft.wait(Some(TIMEOUT));
-    wait.applied_index_at_least(Some(index), "replication")
+    two.raft
+        .wait(Some(TIMEOUT))
+        .applied_index_at_least(Some(index), "replication")
         .await?;
     println!("log entry {index} is on both nodes");
 

@@ -13,11 +13,14 @@ use futures_util::future::BoxFuture;
 use quicraft_identity::NodeId;
 use quicraft_transport::link::{CallLane, Peer, Request};
 use quicraft_transport::service::{CallContext, Service};
-use quicraft_transport::{AlreadyRegistered, GroupId, Refusal, Registration, TransportHandle};
+use quicraft_transport::{
+    AlreadyRegistered, CallError, GroupId, Refusal, Registration, TransportHandle,
+};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::lock::lock;
+use super::process::one_line;
 use super::status::{CallStatus, millis};
 
 /// The group ID under which the echo service is registered. It is the third-highest ID, because
@@ -33,6 +36,17 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// The maximum number of echo calls in flight. Further calls are counted as failed, so that an
 /// unresponsive peer cannot exhaust this node's memory.
 const IN_FLIGHT: usize = 1024;
+
+/// The reason why an echo call has failed.
+#[derive(Debug, thiserror::Error)]
+enum EchoError {
+    #[error("{IN_FLIGHT} calls are in flight")]
+    TooManyInFlight,
+    #[error("the {bytes}-byte response differs from the request")]
+    WrongResponse { bytes: usize },
+    #[error(transparent)]
+    Call(CallError),
+}
 
 /// Counts the successful and failed echo calls.
 #[derive(Debug, Default)]
@@ -53,14 +67,14 @@ impl Counters {
         }
     }
 
-    fn note(&self, result: Result<Duration, String>) {
+    fn record(&self, result: Result<Duration, EchoError>) {
         match result {
             Ok(took) => {
                 self.slowest_ms.fetch_max(millis(took), Ordering::Relaxed);
                 self.answered.fetch_add(1, Ordering::Relaxed);
             }
-            Err(why) => {
-                *lock(&self.last_failure) = Some(why);
+            Err(error) => {
+                *lock(&self.last_failure) = Some(one_line(&error));
                 self.failed.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -90,8 +104,10 @@ impl Calls {
         if per_second == 0 {
             return Ok(None);
         }
-        let peers = peers.filter_map(|peer| NodeId::new(peer).ok());
-        let peers = peers.map(|peer| transport.peer(peer)).collect();
+        let peers = peers
+            .filter_map(|peer| NodeId::new(peer).ok())
+            .map(|peer| transport.peer(peer))
+            .collect();
         let counters = Arc::new(Counters::default());
         let serving = transport.register(ECHO, Arc::new(Echo))?;
         let mut calling = JoinSet::new();
@@ -115,35 +131,33 @@ async fn call_all(peers: Vec<Peer>, per_second: u64, counters: Arc<Counters>) {
     let mut ticks =
         interval(Duration::from_secs(1) / u32::try_from(per_second).unwrap_or(u32::MAX));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let turns = peers.iter().flat_map(|peer| {
-        let lanes = [CallLane::Control, CallLane::Call];
-        lanes.map(|lane| (peer, lane))
-    });
+    let turns = peers
+        .iter()
+        .flat_map(|peer| [(peer, CallLane::Control), (peer, CallLane::Call)]);
     let mut calls = JoinSet::new();
     for (number, (peer, lane)) in (0_u64..).zip(turns.cycle()) {
         ticks.tick().await;
         while calls.try_join_next().is_some() {}
         if calls.len() >= IN_FLIGHT {
-            counters.note(Err(format!("{IN_FLIGHT} calls are in flight")));
+            counters.record(Err(EchoError::TooManyInFlight));
             continue;
         }
-        let (peer, counters) = (peer.clone(), Arc::clone(&counters));
-        calls.spawn(async move { counters.note(call(&peer, lane, number).await) });
+        let peer = peer.clone();
+        let counters = Arc::clone(&counters);
+        calls.spawn(async move { counters.record(call(&peer, lane, number).await) });
     }
 }
 
-async fn call(peer: &Peer, lane: CallLane, number: u64) -> Result<Duration, String> {
+async fn call(peer: &Peer, lane: CallLane, number: u64) -> Result<Duration, EchoError> {
     let started = Instant::now();
     let body = Bytes::copy_from_slice(&number.to_le_bytes());
     let request = Request::new(ECHO, 0, body.clone());
-    let answer = peer.call(lane, request, started + DEADLINE).await;
-    match answer {
-        Ok(answer) if answer == body => Ok(started.elapsed()),
-        Ok(answer) => Err(format!(
-            "the {}-byte response differs from the request",
-            answer.len()
-        )),
-        Err(error) => Err(super::process::one_line(&error)),
+    match peer.call(lane, request, started + DEADLINE).await {
+        Ok(response) if response == body => Ok(started.elapsed()),
+        Ok(response) => Err(EchoError::WrongResponse {
+            bytes: response.len(),
+        }),
+        Err(error) => Err(EchoError::Call(error)),
     }
 }
 

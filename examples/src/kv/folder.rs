@@ -154,8 +154,7 @@ impl DataFolder {
     /// Returns a [`FolderError`] if the directory cannot be used. A directory that belongs to
     /// another node or has a different layout is left unchanged.
     pub fn open(path: &Path, cluster: &str, node: u64) -> Result<Self, FolderError> {
-        let layout = Layout::LogsInDatabase;
-        Self::open_up_to(path, cluster, node, layout)
+        Self::open_up_to(path, cluster, node, Layout::LogsInDatabase)
     }
 
     /// Opens a data directory like [`DataFolder::open`], but accepts the layout `newest` as well as
@@ -305,7 +304,7 @@ fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
             found: found.format,
         });
     }
-    if (&found.cluster, found.node) != (&wanted.cluster, wanted.node) {
+    if found.cluster != wanted.cluster || found.node != wanted.node {
         return Err(FolderError::Foreign {
             path: folder.to_owned(),
             found_cluster: found.cluster,

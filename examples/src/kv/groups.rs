@@ -109,11 +109,13 @@ impl Groups {
             ..(*self.raft).clone()
         };
         let spec = self.spec(name.clone(), META, Arc::new(raft)).await?;
-        let cluster = self.store.cluster(META);
-        let cluster = cluster.map_err(|source| OpenError::Store {
-            group: name,
-            source,
-        })?;
+        let cluster = self
+            .store
+            .cluster(META)
+            .map_err(|source| OpenError::Store {
+                group: name,
+                source,
+            })?;
         Ok((spec, cluster))
     }
 
@@ -152,11 +154,12 @@ impl Groups {
         raft: Arc<openraft::Config>,
     ) -> Result<KvSpec, OpenError> {
         let store = self.store.clone();
-        let opened = tokio::task::spawn_blocking(move || store.group(id)).await;
-        let opened = opened.map_err(|error| OpenError::Task {
-            group: name.clone(),
-            source: io::Error::other(error),
-        })?;
+        let opened = tokio::task::spawn_blocking(move || store.group(id))
+            .await
+            .map_err(|error| OpenError::Task {
+                group: name.clone(),
+                source: io::Error::other(error),
+            })?;
         let (log, machine) = opened.map_err(|source| OpenError::Store {
             group: name.clone(),
             source,
@@ -249,8 +252,11 @@ pub fn family(groups: u64) -> Result<ShardFamily, NewFamilyError> {
 /// All shard groups are created at bootstrap and are never deleted, so the result never changes
 /// once it is known.
 pub(super) fn bootstrapped_family(cluster: &MetaState) -> Option<ShardFamily> {
-    let names = cluster.groups.keys();
-    let shards = names.filter(|name| name.family() == FAMILY).count();
+    let shards = cluster
+        .groups
+        .keys()
+        .filter(|name| name.family() == FAMILY)
+        .count();
     family(shards as u64).ok()
 }
 

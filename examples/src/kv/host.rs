@@ -123,9 +123,8 @@ impl KvHost {
         snapshots: FileSnapshots,
     ) -> Result<Self, HostError> {
         let raft = Arc::new(raft_config(&config)?);
-        let every = config.raft.snapshot_every;
-        let groups = Groups::new(store.clone(), raft, every, snapshots);
-        let (spec, cluster) = groups.meta().await?;
+        let groups = Groups::new(store.clone(), raft, config.raft.snapshot_every, snapshots);
+        let (meta_group, cluster) = groups.meta().await?;
         let manager = RaftManager::new(transport, manager_config(&config))?;
         manager.watch_disk(store.disk());
         let wanted = family(config.groups)?;
@@ -141,19 +140,21 @@ impl KvHost {
             config,
         };
         let factory = Arc::new(host.groups.clone());
-        let of_cluster = cluster_spec(&host.config, &wanted);
-        let begun = host
+        let spec = cluster_spec(&host.config, &wanted);
+        if let Err(error) = host
             .manager
-            .initialize_cluster(of_cluster, cluster, spec, factory);
-        match begun.await {
-            Ok(()) => Ok(host),
-            Err(error) => {
-                if let Err(down) = host.shutdown().await {
-                    tracing::warn!(target: "quicraft::kv", error = %down, "cannot shut down cleanly after a failed start");
-                }
-                Err(error.into())
+            .initialize_cluster(spec, cluster, meta_group, factory)
+            .await
+        {
+            if let Err(shutdown_error) = host.shutdown().await {
+                tracing::warn!(
+                    target: "quicraft::kv", error = %shutdown_error,
+                    "cannot shut down cleanly after a failed start"
+                );
             }
+            return Err(error.into());
         }
+        Ok(host)
     }
 
     /// Returns the node's configuration.
@@ -232,14 +233,14 @@ impl KvHost {
     ///
     /// Returns `None` if the cluster state lists this node itself as a voter in the group.
     pub fn node_with(&self, id: u64) -> Option<String> {
-        let (name, state) = (self.name_of(id)?, self.cluster.state());
+        let name = self.name_of(id)?;
+        let state = self.cluster.state();
         let voters = &state.groups.get(&name)?.voters;
         if voters.contains(&self.config.node) {
             return None;
         }
         let is_linked = |node: u64| {
-            let node = NodeId::new(node);
-            node.is_ok_and(|node| self.manager.transport().peer(node).is_linked())
+            NodeId::new(node).is_ok_and(|node| self.manager.transport().peer(node).is_linked())
         };
         let node = voters.iter().max_by_key(|&&node| is_linked(node))?;
         Some(state.nodes.get(node)?.record.data.clone())
@@ -262,9 +263,12 @@ impl KvHost {
     /// Returns [`LowDiskSpace`] if the group needs a node that is low on disk space.
     pub fn check_space(&self, id: u64) -> Result<(), LowDiskSpace> {
         // Building the name allocates, which nearly every write can avoid.
-        let name = self.manager.is_any_disk_low().then(|| self.name_of(id));
-        name.flatten()
-            .map_or(Ok(()), |name| self.manager.check_space(&name))
+        if self.manager.is_any_disk_low()
+            && let Some(name) = self.name_of(id)
+        {
+            return self.manager.check_space(&name);
+        }
+        Ok(())
     }
 
     fn name_of(&self, id: u64) -> Option<GroupName> {
@@ -323,12 +327,21 @@ impl KvHost {
     /// If the future is dropped, the node is partly stopped. Call this method again.
     pub async fn shutdown(&self) -> Result<(), HostError> {
         self.refuse_requests();
-        let down = self.manager.shutdown().await;
+        let groups = self.manager.shutdown().await;
         self.store.close().await?;
-        let failed: Vec<_> = down.into_iter().filter_map(|it| it.result.err()).collect();
-        let count = failed.len();
-        let first = failed.into_iter().next().map(Box::new);
-        first.map_or(Ok(()), |first| Err(HostError::Shutdown { count, first }))
+
+        let errors: Vec<_> = groups
+            .into_iter()
+            .filter_map(|group| group.result.err())
+            .collect();
+        let count = errors.len();
+        match errors.into_iter().next() {
+            Some(first) => Err(HostError::Shutdown {
+                count,
+                first: Box::new(first),
+            }),
+            None => Ok(()),
+        }
     }
 }
 
@@ -338,13 +351,16 @@ pub(super) fn cluster_spec(config: &Config, wanted: &ShardFamily) -> ClusterSpec
     let nodes = &config.nodes;
     let records = nodes.iter().map(|(&id, node)| node.record(id));
     let bootstrap_nodes = nodes.keys().cycle();
-    let groups = (0..).zip(wanted.groups()).zip(bootstrap_nodes);
-    let groups = groups.map(|((id, name), &bootstrap_node)| {
-        let group = NewGroup::new(name, nodes.keys().copied());
-        group.numbered(id).bootstrapped_by(bootstrap_node)
-    });
-    let spec = ClusterSpec::new(config.node, records).with_groups(groups);
-    spec.in_zone(config.zone.clone())
+    let mut groups = Vec::new();
+    for ((id, name), &bootstrap_node) in (0..).zip(wanted.groups()).zip(bootstrap_nodes) {
+        let group = NewGroup::new(name, nodes.keys().copied())
+            .numbered(id)
+            .bootstrapped_by(bootstrap_node);
+        groups.push(group);
+    }
+    ClusterSpec::new(config.node, records)
+        .with_groups(groups)
+        .in_zone(config.zone.clone())
 }
 
 /// Builds the configuration of the `RaftManager` from the node's configuration.

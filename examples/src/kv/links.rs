@@ -26,7 +26,8 @@ impl Network for Links {
     fn status(&self) -> NetworkStatus {
         let handshakes = self.transport.handshakes();
         let store = self.transport.credentials();
-        let (generation, shown) = (store.generation(), store.current());
+        let generation = store.generation();
+        let credentials = store.current();
         let calls = self.calls.as_ref().map(|calls| calls.status());
         NetworkStatus {
             links: links::all(&self.transport),
@@ -36,8 +37,8 @@ impl Network for Links {
             },
             credentials: CredentialStatus {
                 generation,
-                certificate: shown.certificate().serial().to_string(),
-                ends: shown.not_after(),
+                certificate: credentials.certificate().serial().to_string(),
+                ends: credentials.not_after(),
             },
             release: ReleaseStatus::of(&self.transport),
             calls: calls.unwrap_or_default(),

@@ -299,7 +299,7 @@ impl Node {
             let error = one_line(error);
             tracing::warn!(target: "quicraft::kv", error, "`quicraft --data` cannot reach this node");
         }
-        let (refused, why) = oneshot::channel();
+        let (refused, refusal) = oneshot::channel();
         let refuse = async move {
             tokio::select! {
                 () = stop => {}
@@ -316,7 +316,7 @@ impl Node {
         };
         drop(socket);
         let stopped = self.running.stop().await;
-        if let Ok(error) = why.await {
+        if let Ok(error) = refusal.await {
             return Err(HostError::from(error).into());
         }
         served.map_err(NodeError::Http)?;
@@ -347,11 +347,13 @@ impl Running {
     /// Logs that the node has started, with its addresses.
     fn log_started(&self) {
         let config = self.host.config();
-        let (node, listen, http) = (config.node, config.listen, config.http);
-        let peers = config.nodes.len() - 1;
         tracing::info!(
             target: "quicraft::kv",
-            node, peers, %listen, %http, "the node has started"
+            node = config.node,
+            peers = config.nodes.len() - 1,
+            listen = %config.listen,
+            http = %config.http,
+            "the node has started"
         );
     }
 
@@ -392,10 +394,10 @@ fn credentials(config: &Config) -> Result<(CredentialFiles, CredentialSettings),
         name: config.cluster.clone(),
         source,
     })?;
-    let of_config = &config.certificates;
-    let mut files = CredentialFiles::new(&of_config.ca, &of_config.cert, &of_config.key)
-        .allow_insecure_key_permissions(of_config.allow_insecure_key_permissions);
-    if let Some(crl) = &of_config.crl {
+    let certificates = &config.certificates;
+    let mut files = CredentialFiles::new(&certificates.ca, &certificates.cert, &certificates.key)
+        .allow_insecure_key_permissions(certificates.allow_insecure_key_permissions);
+    if let Some(crl) = &certificates.crl {
         files = files.with_crl(crl);
     }
     let mut settings = CredentialSettings::default();
@@ -461,8 +463,12 @@ fn open_disk(config: &Config) -> Result<(Store, Incarnation, FileSnapshots), Nod
 }
 
 pub(crate) fn open_store(config: &Config) -> Result<Store, NodeError> {
-    let (path, cluster) = (&config.data, &config.cluster);
-    let folder = DataFolder::open_up_to(path, cluster, config.node, Layout::LogsInFiles)?;
+    let folder = DataFolder::open_up_to(
+        &config.data,
+        &config.cluster,
+        config.node,
+        Layout::LogsInFiles,
+    )?;
     let options = StoreOptions {
         cache_bytes: config.cache_bytes,
         ..StoreOptions::default()

@@ -140,10 +140,13 @@ async fn until_stopped<N: Runs>(
     until_stdin_ends: bool,
 ) -> Result<(), ProcessError> {
     let mut signal = StopSignal::listen().map_err(ProcessError::System)?;
-    let stdin = until_stdin_ends.then(stdin_ends).transpose();
-    let stdin = stdin.map_err(ProcessError::System)?;
-    let asked = async move {
-        let gone = async {
+    let stdin = if until_stdin_ends {
+        Some(stdin_ends().map_err(ProcessError::System)?)
+    } else {
+        None
+    };
+    let stop_requested = async move {
+        let stdin_closed = async {
             match stdin {
                 Some(ends) => drop(ends.await),
                 None => std::future::pending().await,
@@ -151,20 +154,20 @@ async fn until_stopped<N: Runs>(
         };
         tokio::select! {
             () = signal.next() => {}
-            () = gone => {}
+            () = stdin_closed => {}
         }
     };
-    tokio::pin!(asked);
+    tokio::pin!(stop_requested);
     let node = tokio::select! {
         node = N::start(config) => node?,
-        () = &mut asked => return Ok(()),
+        () = &mut stop_requested => return Ok(()),
     };
     let (stop, stopping) = oneshot::channel::<()>();
     let running = node.run(async move { drop(stopping.await) });
     tokio::pin!(running);
     tokio::select! {
         ended = &mut running => return Ok(ended?),
-        () = asked => drop(stop),
+        () = stop_requested => drop(stop),
     }
     match tokio::time::timeout(STOP, running).await {
         Ok(ended) => Ok(ended?),

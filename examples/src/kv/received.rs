@@ -81,8 +81,10 @@ impl SnapshotIo for CheckedSnapshots {
         label: [u8; 32],
         length: u64,
     ) -> io::Result<CheckedSink> {
-        let sink = self.files.receive_lasting(group, label, length).await;
-        sink.map(CheckedSink)
+        self.files
+            .receive_lasting(group, label, length)
+            .await
+            .map(CheckedSink)
     }
 
     async fn left(&self, group: GroupId) -> io::Result<Option<LeftPart<CheckedSink>>> {
@@ -146,8 +148,11 @@ impl SnapshotSink for CheckedSink {
 
     async fn finish(self) -> io::Result<File> {
         let file = self.0.finish().await?.into_std().await;
-        let check = move || check_snapshot(&file).map(|()| File::from_std(file));
-        let checked = tokio::task::spawn_blocking(check).await;
-        checked.map_err(io::Error::other)?
+        tokio::task::spawn_blocking(move || {
+            check_snapshot(&file)?;
+            Ok(File::from_std(file))
+        })
+        .await
+        .map_err(io::Error::other)?
     }
 }

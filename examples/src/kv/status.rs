@@ -207,7 +207,7 @@ impl GroupStatus {
                 ServerState::Shutdown => "shutdown",
             },
             term: metrics.current_term,
-            leader: metrics.current_leader.filter(|_| is_led),
+            leader: if is_led { metrics.current_leader } else { None },
             last_log: metrics.last_log_index,
             committed: metrics.local_committed.map(|id| id.index),
             applied: state.applied.map(|id| id.index),
@@ -227,10 +227,13 @@ impl NodeStatus {
     ///
     /// Returns a [`StoreError`] if a group's state cannot be read.
     pub fn of(host: &KvHost, network: NetworkStatus) -> Result<Self, StoreError> {
-        let (open, health) = (host.groups(), host.manager().health());
-        // Until the cluster state is known, show the configured groups as absent.
-        let wanted = host.config().groups;
-        let count = host.family().map_or(wanted, |all| u64::from(all.shards()));
+        let open = host.groups();
+        let health = host.manager().health();
+        let count = match host.family() {
+            Some(family) => u64::from(family.shards()),
+            // Until the cluster state is known, show the configured groups as absent.
+            None => host.config().groups,
+        };
         let groups = (0..count).map(|group| match open.get(&group) {
             Some(open) => GroupStatus::of(host, group, open, &health),
             None => Ok(GroupStatus::absent(group)),
@@ -239,9 +242,7 @@ impl NodeStatus {
         let runtime = tokio::runtime::Handle::try_current();
         // Each stream has a task. Exclude them, because their number varies with the peer's past
         // concurrency and the groups that it wrote to recently.
-        let streams = network.links.iter().map(|link| link.peer_streams);
-        let streams: usize = streams.sum();
-        // Each follower also has one heartbeat task, however many groups this node leads.
+        let streams: usize = network.links.iter().map(|link| link.peer_streams).sum();
         Ok(Self {
             cluster: host.config().cluster.clone(),
             node: host.config().node,
@@ -253,6 +254,7 @@ impl NodeStatus {
             credentials: network.credentials,
             release: network.release,
             calls: network.calls,
+            // Each follower also has one heartbeat task, however many groups this node leads.
             tasks: runtime
                 .map_or(0, |runtime| runtime.metrics().num_alive_tasks())
                 .saturating_sub(streams + followers(host).len()),
@@ -269,8 +271,11 @@ impl NodeStatus {
 /// heartbeats to each of them.
 fn followers(host: &KvHost) -> BTreeSet<u64> {
     let own = host.config().node;
-    let groups = host.manager().group_status().into_iter();
-    let led = groups.filter(|group| group.leader == Some(own));
-    let members = led.flat_map(|group| group.voters.into_iter().chain(group.learners));
-    members.filter(|&member| member != own).collect()
+    host.manager()
+        .group_status()
+        .into_iter()
+        .filter(|group| group.leader == Some(own))
+        .flat_map(|group| group.voters.into_iter().chain(group.learners))
+        .filter(|&member| member != own)
+        .collect()
 }

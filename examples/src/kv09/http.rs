@@ -54,9 +54,11 @@ fn locate<'a>(host: &'a Host, key: &str) -> Result<(&'a Group, u64), Refusal> {
     let number = group_of(key.as_bytes(), host.groups.len() as u64);
     let group = usize::try_from(number)
         .ok()
-        .and_then(|at| host.groups.get(at));
-    let missing = || Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "no such group").of(number);
-    Ok((group.ok_or_else(missing)?, number))
+        .and_then(|index| host.groups.get(index));
+    match group {
+        Some(group) => Ok((group, number)),
+        None => Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "no such group").of(number)),
+    }
 }
 
 /// Fails with 503 unless this node leads the group.

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, RangeBounds, RangeInclusive};
 
 use openraft09::{
     AnyError, Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError,
@@ -46,8 +46,11 @@ impl GroupLog {
         let read = || {
             let table = self.store.read()?.open_table(LOG)?;
             let rows = table.range((Bound::Included((self.group, first)), last))?;
-            rows.map(|row| Ok(row?.1.value().to_vec()))
-                .collect::<Result<Vec<_>, redb::Error>>()
+            rows.map(|row| {
+                let (_key, entry) = row?;
+                Ok(entry.value().to_vec())
+            })
+            .collect::<Result<Vec<_>, redb::Error>>()
         };
         let rows = read().map_err(io::Error::other)?;
         rows.iter().map(|row| decode(row)).collect()
@@ -58,11 +61,14 @@ impl GroupLog {
             let table = self.store.read()?.open_table(LOG)?;
             let mut rows = table.range((self.group, 0)..=(self.group, u64::MAX))?;
             let last = rows.next_back().transpose()?;
-            Ok::<_, redb::Error>(last.map(|row| row.1.value().to_vec()))
+            Ok::<_, redb::Error>(last.map(|(_key, entry)| entry.value().to_vec()))
         };
         let last = read().map_err(io::Error::other)?;
-        let entry = last.map(|row| decode::<Entry<TypeConfig>>(&row));
-        Ok(entry.transpose()?.map(|entry| entry.log_id))
+        let Some(row) = last else {
+            return Ok(None);
+        };
+        let entry: Entry<TypeConfig> = decode(&row)?;
+        Ok(Some(entry.log_id))
     }
 
     fn record<T: DeserializeOwned>(&self, field: u8) -> io::Result<Option<T>> {
@@ -77,13 +83,14 @@ impl GroupLog {
 
     async fn keep(&self, field: u8, record: Vec<u8>) -> io::Result<()> {
         let group = self.group;
-        let write = self.store.write(true, move |tables| {
-            tables
-                .open_table(RECORDS)?
-                .insert((group, field), record.as_slice())?;
-            Ok(())
-        });
-        write.await
+        self.store
+            .write(true, move |tables| {
+                tables
+                    .open_table(RECORDS)?
+                    .insert((group, field), record.as_slice())?;
+                Ok(())
+            })
+            .await
     }
 }
 
@@ -126,8 +133,10 @@ impl GroupLog {
     /// It could also reuse the log IDs of entries that its disk has lost.
     pub(super) fn read_vote(&self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
         let mut vote: Option<Vote<u64>> = self.record(VOTE).map_err(unreadable)?;
-        if let Some(vote) = &mut vote {
-            vote.committed &= vote.leader_id.voted_for() != Some(self.node);
+        if let Some(vote) = &mut vote
+            && vote.leader_id.voted_for() == Some(self.node)
+        {
+            vote.committed = false;
         }
         Ok(vote)
     }
@@ -136,38 +145,42 @@ impl GroupLog {
         &self,
         entries: Vec<Entry<TypeConfig>>,
     ) -> Result<(), StorageError<u64>> {
-        let rows = entries
-            .iter()
-            .map(|entry| Ok((entry.log_id.index, encode(entry)?)));
-        let rows: Vec<(u64, Vec<u8>)> = rows.collect::<io::Result<_>>().map_err(unwritable)?;
+        let mut rows = Vec::new();
+        for entry in &entries {
+            rows.push((entry.log_id.index, encode(entry).map_err(unwritable)?));
+        }
         let group = self.group;
-        let write = self.store.write(true, move |tables| {
-            let mut log = tables.open_table(LOG)?;
-            for (index, entry) in &rows {
-                log.insert((group, *index), entry.as_slice())?;
-            }
-            Ok(())
-        });
-        write.await.map_err(unwritable)?;
+        self.store
+            .write(true, move |tables| {
+                let mut log = tables.open_table(LOG)?;
+                for (index, entry) in &rows {
+                    log.insert((group, *index), entry.as_slice())?;
+                }
+                Ok(())
+            })
+            .await
+            .map_err(unwritable)?;
         self.store.appended();
         Ok(())
     }
 
     pub(super) async fn truncate(&self, log_id: LogId<u64>) -> Result<(), StorageError<u64>> {
         let rows = (self.group, log_id.index)..=(self.group, u64::MAX);
-        let write = self.store.write(true, move |tables| {
-            Ok(tables.open_table(LOG)?.retain_in(rows, |_, _| false)?)
-        });
-        write.await.map_err(unwritable)
+        self.remove(rows).await.map_err(unwritable)
     }
 
     pub(super) async fn purge(&self, log_id: LogId<u64>) -> Result<(), StorageError<u64>> {
         let purged = encode(&log_id).map_err(unwritable)?;
         self.keep(PURGED, purged).await.map_err(unwritable)?;
         let rows = (self.group, 0)..=(self.group, log_id.index);
-        let write = self.store.write(true, move |tables| {
-            Ok(tables.open_table(LOG)?.retain_in(rows, |_, _| false)?)
-        });
-        write.await.map_err(unwritable)
+        self.remove(rows).await.map_err(unwritable)
+    }
+
+    async fn remove(&self, rows: RangeInclusive<(u64, u64)>) -> io::Result<()> {
+        self.store
+            .write(true, move |tables| {
+                Ok(tables.open_table(LOG)?.retain_in(rows, |_, _| false)?)
+            })
+            .await
     }
 }

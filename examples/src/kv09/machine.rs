@@ -44,9 +44,12 @@ pub(super) struct GroupMachine {
 impl GroupMachine {
     /// Loads the state machine from the database.
     pub(super) fn open(store: Store, group: u64) -> io::Result<Self> {
-        let applied = record(&store, group, MACHINE)?.map(|row| decode(&row));
+        let applied = match record(&store, group, MACHINE)? {
+            Some(row) => decode(&row)?,
+            None => Applied::default(),
+        };
         Ok(Self {
-            applied: Arc::new(Mutex::new(applied.transpose()?.unwrap_or_default())),
+            applied: Arc::new(Mutex::new(applied)),
             store,
             group,
         })
@@ -82,7 +85,8 @@ impl GroupMachine {
             let rows = table.range(all(self.group))?;
             let rows = rows.map(|row| {
                 let (key, value) = row?;
-                Ok((key.value().1.to_vec(), value.value().to_vec()))
+                let (_group, key) = key.value();
+                Ok((key.to_vec(), value.value().to_vec()))
             });
             Ok::<_, redb::Error>((applied, rows.collect::<Result<_, redb::Error>>()?))
         };
@@ -103,33 +107,37 @@ impl GroupMachine {
         let machine = self.clone();
         let built = tokio::task::spawn_blocking(move || encode(&machine.content()?));
         let bytes = built.await.map_err(io::Error::other)??;
-        let (group, row) = (self.group, bytes.clone());
-        let keep = self.store.write(true, move |tables| {
-            tables
-                .open_table(RECORDS)?
-                .insert((group, SNAPSHOT), row.as_slice())?;
-            Ok(())
-        });
-        keep.await?;
+        let group = self.group;
+        let row = bytes.clone();
+        self.store
+            .write(true, move |tables| {
+                tables
+                    .open_table(RECORDS)?
+                    .insert((group, SNAPSHOT), row.as_slice())?;
+                Ok(())
+            })
+            .await?;
         snapshot(&bytes)
     }
 
     /// Replaces the whole state with a snapshot.
     async fn install(&self, bytes: Vec<u8>) -> io::Result<()> {
         let Content { applied, rows } = decode(&bytes)?;
-        let (group, state) = (self.group, encode(&applied)?);
-        let write = self.store.write(true, move |tables| {
-            let mut data = tables.open_table(DATA)?;
-            data.retain_in(all(group), |_, _| false)?;
-            for (key, value) in &rows {
-                data.insert((group, key.as_slice()), value.as_slice())?;
-            }
-            let mut records = tables.open_table(RECORDS)?;
-            records.insert((group, MACHINE), state.as_slice())?;
-            records.insert((group, SNAPSHOT), bytes.as_slice())?;
-            Ok(())
-        });
-        write.await?;
+        let group = self.group;
+        let state = encode(&applied)?;
+        self.store
+            .write(true, move |tables| {
+                let mut data = tables.open_table(DATA)?;
+                data.retain_in(all(group), |_, _| false)?;
+                for (key, value) in &rows {
+                    data.insert((group, key.as_slice()), value.as_slice())?;
+                }
+                let mut records = tables.open_table(RECORDS)?;
+                records.insert((group, MACHINE), state.as_slice())?;
+                records.insert((group, SNAPSHOT), bytes.as_slice())?;
+                Ok(())
+            })
+            .await?;
         *self.shared() = applied;
         Ok(())
     }
@@ -212,17 +220,23 @@ impl GroupMachine {
         &self,
         entries: Vec<Entry<TypeConfig>>,
     ) -> Result<Vec<u64>, StorageError<u64>> {
-        let (mut applied, mut puts, mut answers) = (self.applied(), Vec::new(), Vec::new());
+        let mut applied = self.applied();
+        let mut puts = Vec::new();
+        let mut answers = Vec::new();
         for entry in entries {
             answers.push(entry.log_id.index);
-            puts.extend(apply(&mut applied, entry).map_err(failed)?);
+            if let Some(put) = apply(&mut applied, entry).map_err(failed)? {
+                puts.push(put);
+            }
         }
-        let (group, state) = (self.group, encode(&applied).map_err(failed)?);
+
+        let group = self.group;
+        let state = encode(&applied).map_err(failed)?;
         // No sync is needed: after a crash, the entries are applied again from the log.
-        let write = self
-            .store
-            .write(false, move |tables| write(tables, group, &state, &puts));
-        write.await.map_err(failed)?;
+        self.store
+            .write(false, move |tables| write(tables, group, &state, &puts))
+            .await
+            .map_err(failed)?;
         *self.shared() = applied;
         Ok(answers)
     }

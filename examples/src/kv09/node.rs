@@ -72,10 +72,11 @@ impl Runs for Node {
     async fn start(config: Config) -> Result<Self, NodeError> {
         let entrance = Entrance::prepare(&config).await?;
         let disk = config.clone();
-        let opened = tokio::task::spawn_blocking(move || open_disk(&disk)).await?;
-        let (folder, store, incarnation) = opened?;
+        let (folder, store, incarnation) =
+            tokio::task::spawn_blocking(move || open_disk(&disk)).await??;
         let (transport, http) = entrance.open(incarnation)?;
-        let (mut groups, mut serving) = (Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut serving = Vec::new();
         for number in 0..config.groups {
             let (group, registration) = start(&transport, &store, &config, number).await?;
             groups.push(group);
@@ -146,19 +147,24 @@ async fn start(
         machine: machine.clone(),
     };
     let (log, applying) = Adaptor::new(storage);
-    let raft = Raft::new(config.node, settings, network, log, applying).await;
-    let raft = raft.map_err(failed("start a group"))?;
+    let raft = Raft::new(config.node, settings, network, log, applying)
+        .await
+        .map_err(failed("start a group"))?;
     let serving = serve(transport, group, raft.clone(), MemorySnapshots::new())?;
     // Each node bootstraps its share of the groups and initially leads them. A group whose log has
     // entries is already bootstrapped. Unlike the manager, this does not detect a lost disk.
     let bootstrap_node = usize::try_from(number).unwrap_or(0) % config.nodes.len();
     if config.nodes.keys().nth(bootstrap_node) == Some(&config.node) {
-        let initialized = raft.is_initialized().await;
-        if !initialized.map_err(failed("read a group's state"))? {
+        let is_initialized = raft
+            .is_initialized()
+            .await
+            .map_err(failed("read a group's state"))?;
+        if !is_initialized {
             let members: BTreeMap<u64, EmptyNode> =
                 config.nodes.keys().map(|&id| (id, EmptyNode {})).collect();
-            let bootstrapped = raft.initialize(members).await;
-            bootstrapped.map_err(failed("bootstrap a group"))?;
+            raft.initialize(members)
+                .await
+                .map_err(failed("bootstrap a group"))?;
         }
     }
     Ok((Group { raft, machine }, serving))

@@ -9,9 +9,12 @@ use crate::kv::status::{GroupStatus, NodeStatus};
 /// Collects the node's current status. The caller supplies the status of the transport in
 /// `network`.
 pub(super) fn status(host: &Host, network: NetworkStatus) -> NodeStatus {
-    let groups = host.groups.iter().enumerate();
-    let groups = groups.map(|(number, group)| group_status(number as u64, group));
-    let groups: Vec<_> = groups.collect();
+    let groups: Vec<_> = host
+        .groups
+        .iter()
+        .enumerate()
+        .map(|(number, group)| group_status(number as u64, group))
+        .collect();
     let runtime = tokio::runtime::Handle::try_current();
     NodeStatus {
         cluster: host.config.cluster.clone(),

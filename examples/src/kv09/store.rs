@@ -71,10 +71,11 @@ impl Store {
         let db = Arc::new(db);
         let (writes, waiting) = mpsc::channel(QUEUE_WRITES);
         let counters = Arc::new(Counters::default());
-        let writer = (Arc::clone(&db), Arc::clone(&counters));
+        let writer_db = Arc::clone(&db);
+        let writer_counters = Arc::clone(&counters);
         std::thread::Builder::new()
             .name("kv09-writer".to_owned())
-            .spawn(move || write_all(&writer.0, &writer.1, waiting))?;
+            .spawn(move || write_all(&writer_db, &writer_counters, waiting))?;
         Ok(Self {
             db,
             writes,
@@ -94,11 +95,14 @@ impl Store {
         work: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error> + Send + 'static,
     ) -> io::Result<()> {
         let (done, committed) = oneshot::channel();
-        let work = Box::new(work);
-        let sent = self.writes.send(Write { work, synced, done }).await;
         let failed =
             || io::Error::other("the database has failed; see the node's log for the cause");
-        sent.map_err(|_| failed())?;
+        let write = Write {
+            work: Box::new(work),
+            synced,
+            done,
+        };
+        self.writes.send(write).await.map_err(|_| failed())?;
         committed.await.map_err(|_| failed())
     }
 
@@ -127,7 +131,7 @@ impl Store {
 fn write_all(db: &Database, counters: &Counters, mut waiting: mpsc::Receiver<Write>) {
     let mut batch = Vec::new();
     while waiting.blocking_recv_many(&mut batch, BATCH_WRITES) > 0 {
-        let (synced, unsynced): (Vec<_>, Vec<_>) = batch.drain(..).partition(|one| one.synced);
+        let (synced, unsynced): (Vec<_>, Vec<_>) = batch.drain(..).partition(|write| write.synced);
         let parts = [
             (unsynced, Durability::None, &counters.unsynced),
             (synced, Durability::Immediate, &counters.synced),
@@ -168,6 +172,7 @@ pub(super) fn encode<T: Serialize>(record: &T) -> io::Result<Vec<u8>> {
 
 /// Decodes a record that this program wrote.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    let decoded = bincode::serde::decode_from_slice(bytes, bincode::config::standard());
-    decoded.map(|(record, _)| record).map_err(io::Error::other)
+    let (record, _length) = bincode::serde::decode_from_slice(bytes, bincode::config::standard())
+        .map_err(io::Error::other)?;
+    Ok(record)
 }

@@ -100,7 +100,7 @@ fn walk(directory: &Path) -> Vec<PathBuf> {
 /// Recursively lists the files that have `extension` in a directory of the repository.
 pub(crate) fn files(directory: &str, extension: &str) -> Vec<PathBuf> {
     let mut found = walk(&top(directory));
-    found.retain(|path| path.extension().is_some_and(|it| it == extension));
+    found.retain(|path| path.extension().is_some_and(|own| own == extension));
     found
 }
 

@@ -97,7 +97,7 @@ async fn command_shows_and_changes_the_cluster() {
     prints(&cluster, "drain 2").await;
     let groups = prints_json(&cluster, "groups").await;
     let mut leaders = groups.as_array().unwrap().iter();
-    assert!(leaders.all(|it| it["leader"] != 2), "{groups}");
+    assert!(leaders.all(|group| group["leader"] != 2), "{groups}");
 
     prints(&cluster, "upgrade hold").await;
     assert_eq!(prints_json(&cluster, "upgrade").await["held"], true);
@@ -110,7 +110,7 @@ async fn command_shows_and_changes_the_cluster() {
     prints(&cluster, "rebalance resume").await;
     prints(&cluster, "rebalance wait").await;
     let shards = cluster.node(1).shards::<Names>("names").unwrap();
-    assert!(shards.iter().all(|it| it.replicas().len() == 1));
+    assert!(shards.iter().all(|shard| shard.replicas().len() == 1));
     assert!(prints(&cluster, "events").await.contains("names/"));
     cluster.shutdown().await.unwrap();
 }
@@ -127,14 +127,15 @@ async fn status_fits_one_screen_and_has_exit_codes_for_monitoring() {
         let text = wait_for("a status", async || {
             let output = quicraft(cluster, "status --check").output().await.unwrap();
             let text = String::from_utf8(output.stdout).unwrap();
-            match output.status.code() == Some(code) && text.starts_with(start) {
-                true => Ok(text),
-                false => Err(text),
+            if output.status.code() == Some(code) && text.starts_with(start) {
+                Ok(text)
+            } else {
+                Err(text)
             }
         });
         let text = text.await;
         assert!(
-            text.lines().count() <= 25 && text.lines().all(|it| it.len() <= 100),
+            text.lines().count() <= 25 && text.lines().all(|line| line.len() <= 100),
             "{text}"
         );
         text
@@ -150,7 +151,11 @@ async fn status_fits_one_screen_and_has_exit_codes_for_monitoring() {
         .shards::<Names>("names")
         .unwrap()
         .for_key("");
-    let doomed = Vec::from_iter(shard.replicas().into_iter().filter(|&it| it != 1));
+    let doomed: Vec<_> = shard
+        .replicas()
+        .into_iter()
+        .filter(|&node| node != 1)
+        .collect();
     cluster.kill(doomed[0]).await.unwrap();
     let text = shows(&cluster, 1, "WARNING: All 11 groups are served, but").await;
     assert!(
@@ -188,7 +193,7 @@ async fn status_shows_a_panic_and_does_not_blame_a_restarting_node() {
     let mut status = quicraft(&cluster, "status --check");
     status.env("QUICRAFT_DATA", cluster.directory(asked));
     let text = String::from_utf8(status.output().await.unwrap().stdout).unwrap();
-    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(
         text.starts_with("CRITICAL: 1 of 4 groups is unavailable"),
         "{text}"
@@ -210,8 +215,8 @@ async fn command_reports_a_cancellation_and_does_not_ask_again() {
     let cancel = async {
         let id = wait_for("the operation", async || {
             let mut operations = cluster.node(1).operations().unwrap().into_iter();
-            let adding = operations.find(|it| it.intent.to_string() == "add node 4");
-            adding.map(|it| it.id).ok_or_else(String::new)
+            let adding = operations.find(|operation| operation.intent.to_string() == "add node 4");
+            adding.map(|operation| operation.id).ok_or_else(String::new)
         });
         cluster.node(2).cancel_operation(id.await).await.unwrap();
     };
@@ -258,7 +263,7 @@ async fn command_checks_names_and_changes_shards_leaders_and_addresses() {
         prints(&cluster, arguments).await;
     }
     let state = cluster.node(1).manager().cluster_state().unwrap();
-    let groups = Vec::from_iter(state.groups.keys().map(ToString::to_string));
+    let groups: Vec<_> = state.groups.keys().map(ToString::to_string).collect();
     assert_eq!(groups, ["meta", "more/0", "more/1"]);
     cluster.shutdown().await.unwrap();
 }

@@ -11,7 +11,8 @@ use crate::kv::store::{DamageFlag, SnapshotCheck};
 
 /// Returns a function that checks each snapshot in a backup.
 pub(super) fn snapshots() -> impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()> {
-    let (damage, mut check) = (DamageFlag::default(), None);
+    let damage = DamageFlag::default();
+    let mut check = None;
     move |progress, chunk| {
         // An export has no snapshot of a group whose log is complete.
         let length = progress.group.snapshot_bytes;

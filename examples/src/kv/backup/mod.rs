@@ -15,7 +15,7 @@ use quicraft_admin::{Client, ClientError, Task as Offline};
 
 use self::stopped::Stopped;
 use super::DataFolder;
-use super::config::{ConfigError, check_address};
+use super::config::{AddressError, ConfigError, check_address};
 use super::node::NodeError;
 use super::process::{NodeArgs, one_line, start_log};
 
@@ -98,7 +98,7 @@ enum TaskError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("the backup from {from} failed: --from is not a HOST:PORT: {reason}")]
-    Address { from: String, reason: String },
+    Address { from: String, reason: AddressError },
     #[error("{} is not a node's data directory; correct --data", path.display())]
     NoDirectory { path: PathBuf },
     #[error("cannot create threads; raise the operating system's limits")]
@@ -120,22 +120,23 @@ impl Task {
     }
 
     async fn perform(self) -> Result<(), TaskError> {
-        let discard = Vec::new();
-        let (task, node, die_after_steps) = match self {
+        match self {
             Self::Backup { from, out } => {
-                if let Err(reason) = check_address(&from).map_err(|it| it.to_string()) {
+                if let Err(reason) = check_address(&from) {
                     return Err(TaskError::Address { from, reason });
                 }
-                let (client, mut check) = (Client::of_address(&from)?, check::snapshots());
-                let summary = backup::download(&client, &out, false, &mut check).await?;
+                let client = Client::of_address(&from)?;
+                let summary =
+                    backup::download(&client, &out, false, &mut check::snapshots()).await?;
                 backup::print_written(&out, &summary);
-                return Ok(());
+                Ok(())
             }
             Self::Verify { file } => {
                 let summary = backup::verify(&file, &mut check::snapshots()).await?;
-                let (table, contents) = (backup::contents(&summary), backup::describe(&summary));
-                println!("{table}{} is intact: {contents}", file.display());
-                return Ok(());
+                let table = backup::contents(&summary);
+                let description = backup::describe(&summary);
+                println!("{table}{} is intact: {description}", file.display());
+                Ok(())
             }
             Self::Restore {
                 file,
@@ -145,21 +146,42 @@ impl Task {
                 let task = Offline::Restore {
                     file,
                     from_cluster,
-                    discard,
+                    discard: Vec::new(),
                 };
-                (task, node.node, node.die_after_steps)
+                node.run(task).await
             }
-            Self::Recover { with, yes, node } => (
-                Offline::Recover { with, yes, discard },
-                node.node,
-                node.die_after_steps,
-            ),
-            Self::Export { out, node } => (Offline::Export { out, discard }, node, None),
-        };
-        let config = node.into_config()?;
+            Self::Recover { with, yes, node } => {
+                let task = Offline::Recover {
+                    with,
+                    yes,
+                    discard: Vec::new(),
+                };
+                node.run(task).await
+            }
+            Self::Export { out, node } => {
+                let task = Offline::Export {
+                    out,
+                    discard: Vec::new(),
+                };
+                let arguments = OfflineArgs {
+                    node,
+                    die_after_steps: None,
+                };
+                arguments.run(task).await
+            }
+        }
+    }
+}
+
+impl OfflineArgs {
+    /// Runs `task` on the stopped node that these arguments describe.
+    async fn run(self, task: Offline) -> Result<(), TaskError> {
+        let config = self.node.into_config()?;
+        // Only a restore creates a data directory.
         if !matches!(task, Offline::Restore { .. }) && !DataFolder::exists(&config.data) {
             return Err(TaskError::NoDirectory { path: config.data });
         }
-        Ok(task.run(Stopped::new(config, die_after_steps)?).await?)
+        let stopped = Stopped::new(config, self.die_after_steps)?;
+        Ok(task.run(stopped).await?)
     }
 }

@@ -53,13 +53,18 @@ impl StoppedApplication for Stopped {
         let store = self.store.insert(open_store(config)?);
         let path = config.data.join(RECEIVED);
         let snapshots = FileSnapshots::new(&path);
-        let created = std::fs::create_dir_all(&path);
-        created.map_err(|source| NodeError::Received { path, source })?;
-        let (raft, every) = (Arc::new(raft_config(config)?), config.raft.snapshot_every);
-        let groups = Groups::new(store.clone(), Arc::clone(&raft), every, snapshots);
+        std::fs::create_dir_all(&path).map_err(|source| NodeError::Received { path, source })?;
+        let raft = Arc::new(raft_config(config)?);
+        let groups = Groups::new(
+            store.clone(),
+            Arc::clone(&raft),
+            config.raft.snapshot_every,
+            snapshots,
+        );
         let (group, meta) = groups.meta().await.map_err(HostError::from)?;
         let open = move |name, id: GroupId| {
-            let (groups, raft) = (groups.clone(), Arc::clone(&raft));
+            let groups = groups.clone();
+            let raft = Arc::clone(&raft);
             async move {
                 let spec = groups.spec(name, id.get(), raft).await?;
                 Ok::<_, FactoryError>(StoppedGroup::new::<TypeConfig, _, _, _>(spec))
@@ -67,8 +72,9 @@ impl StoppedApplication for Stopped {
         };
         let runs = config.data.join(RUNS);
         let node =
-            StoppedNode::open::<TypeConfig, _, _, _, _>(config.node, &runs, meta, group, open);
-        Ok(node.await?)
+            StoppedNode::open::<TypeConfig, _, _, _, _>(config.node, &runs, meta, group, open)
+                .await?;
+        Ok(node)
     }
 
     async fn close(&mut self) -> Result<(), FactoryError> {
@@ -83,10 +89,11 @@ impl StoppedApplication for Stopped {
     }
 
     fn observer(&self) -> impl FnMut(RecoveryStep<'_>) + Send {
-        let (mut steps, last) = (0, self.die_after_steps);
+        let die_after_steps = self.die_after_steps;
+        let mut steps = 0;
         move |_| {
             steps += 1;
-            if last == Some(steps) {
+            if die_after_steps == Some(steps) {
                 std::process::exit(KILLED);
             }
         }

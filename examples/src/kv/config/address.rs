@@ -1,6 +1,7 @@
 //! Syntax checks for `host:port` and `[v6]:port` addresses. Names are not resolved here.
 
 use std::net::Ipv6Addr;
+use std::num::NonZeroU16;
 
 /// The reason why an address is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -28,8 +29,9 @@ pub enum AddressError {
 /// Returns an [`AddressError`], whose message is meant to follow "the address is malformed:".
 pub fn check_address(text: &str) -> Result<(), AddressError> {
     let (host, port) = text.rsplit_once(':').ok_or(AddressError::NoPort)?;
-    let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-    if !digits || port.parse::<u16>().map_or(true, |port| port == 0) {
+    // Parsing alone would accept a leading `+`.
+    let is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_digits || port.parse::<NonZeroU16>().is_err() {
         return Err(AddressError::Port);
     }
     if host.is_empty() {
@@ -38,13 +40,13 @@ pub fn check_address(text: &str) -> Result<(), AddressError> {
     let v6 = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'));
-    let good = match v6 {
+    let is_valid = match v6 {
         Some(v6) => v6.parse::<Ipv6Addr>().is_ok(),
         None => host
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
     };
-    if good {
+    if is_valid {
         Ok(())
     } else {
         Err(AddressError::Host)

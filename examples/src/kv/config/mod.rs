@@ -249,17 +249,16 @@ fn ranged(
 
 fn connection_limits(settings: &Settings) -> Result<ConnectionLimits, ConfigError> {
     let default = ConnectionLimits::default();
-    let (count, idle) = (default.connections_max as u64, millis(default.idle_timeout));
     let count = ranged(
         "max-connections",
         settings.max_connections,
-        count,
+        default.connections_max as u64,
         1..=1_000_000,
     )?;
     let idle = ranged(
         "idle-timeout-ms",
         settings.idle_timeout_ms,
-        idle,
+        millis(default.idle_timeout),
         1..=86_400_000,
     )?;
     Ok(ConnectionLimits {
@@ -269,13 +268,16 @@ fn connection_limits(settings: &Settings) -> Result<ConnectionLimits, ConfigErro
 }
 
 fn disk_reserve(settings: &Settings) -> Result<Option<u64>, ConfigError> {
+    if settings.disk_reserve_mib.is_none() {
+        return Ok(None);
+    }
     let mib = ranged(
         "disk-reserve-mib",
         settings.disk_reserve_mib,
         0,
         0..=1 << 30,
     )?;
-    Ok(settings.disk_reserve_mib.map(|_| mib << 20))
+    Ok(Some(mib << 20))
 }
 
 fn disk_deadline(settings: &Settings) -> Result<Duration, ConfigError> {
@@ -324,35 +326,16 @@ fn advertised(
 fn nodes(node: u64, own: KvNode, peers: &[String]) -> Result<BTreeMap<u64, KvNode>, ConfigError> {
     let mut nodes = BTreeMap::from([(node, own)]);
     for peer in peers {
-        let (id, at) = parse_peer(peer)?;
+        let (id, addresses) = parse_peer(peer)?;
         if id == node {
             return Err(ConfigError::OwnIdAmongPeers {
                 id,
                 peer: peer.clone(),
             });
         }
-        for (what, address, of) in [
-            (
-                "raft",
-                &at.raft,
-                (|node| &node.raft) as fn(&KvNode) -> &String,
-            ),
-            ("http", &at.http, |node| &node.http),
-        ] {
-            if let Some((&first, _)) = nodes
-                .iter()
-                .find(|&(&other, node)| other != id && of(node).eq_ignore_ascii_case(address))
-            {
-                let address = address.clone();
-                return Err(ConfigError::DuplicateAddress {
-                    what,
-                    address,
-                    first,
-                    second: id,
-                });
-            }
-        }
-        if nodes.insert(id, at).is_some() {
+        check_unused(&nodes, id, &addresses, "raft", |node| &node.raft)?;
+        check_unused(&nodes, id, &addresses, "http", |node| &node.http)?;
+        if nodes.insert(id, addresses).is_some() {
             return Err(ConfigError::DuplicateId { id });
         }
     }
@@ -360,6 +343,29 @@ fn nodes(node: u64, own: KvNode, peers: &[String]) -> Result<BTreeMap<u64, KvNod
         return Err(ConfigError::TooManyNodes { nodes: nodes.len() });
     }
     Ok(nodes)
+}
+
+/// Checks that none of the other `nodes` has the same address as the `new` node `id`. `address_of`
+/// selects the kind of address, and `what` names it.
+fn check_unused(
+    nodes: &BTreeMap<u64, KvNode>,
+    id: u64,
+    new: &KvNode,
+    what: &'static str,
+    address_of: fn(&KvNode) -> &String,
+) -> Result<(), ConfigError> {
+    let address = address_of(new);
+    for (&other_id, other) in nodes {
+        if other_id != id && address_of(other).eq_ignore_ascii_case(address) {
+            return Err(ConfigError::DuplicateAddress {
+                what,
+                address: address.clone(),
+                first: other_id,
+                second: id,
+            });
+        }
+    }
+    Ok(())
 }
 
 fn parse_peer(peer: &str) -> Result<(u64, KvNode), ConfigError> {
@@ -381,33 +387,46 @@ fn parse_peer(peer: &str) -> Result<(u64, KvNode), ConfigError> {
 
 fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
     let day = 24 * 60 * 60 * 1000;
-    let set = [
-        settings.heartbeat_ms,
-        settings.election_min_ms,
-        settings.election_max_ms,
-    ];
-    // If any of the three is set, the others keep the slower defaults that existing configuration
-    // files were written for. Otherwise they have the values that version 0.1.1 uses, so that
-    // its nodes get the heartbeats that they expect.
-    let adaptive = set == [None; 3];
+    let adaptive = settings.heartbeat_ms.is_none()
+        && settings.election_min_ms.is_none()
+        && settings.election_max_ms.is_none();
     if !adaptive && settings.failure_timeout_ms.is_some() {
         return Err(ConfigError::MixedTiming);
     }
-    let failure = settings.failure_timeout_ms;
-    let failure = ranged("failure-timeout-ms", failure, 450, 30..=600_000)?;
-    let [heartbeat, min, max] = if adaptive {
-        let near = datacenter();
-        [
-            near.heartbeat_interval,
-            near.election_timeout_min,
-            near.election_timeout_max,
-        ]
-    } else {
-        [200, 1_000, 2_000]
-    };
-    let heartbeat = ranged("heartbeat-ms", settings.heartbeat_ms, heartbeat, 1..=day)?;
-    let min = ranged("election-min-ms", settings.election_min_ms, min, 1..=day)?;
-    let max = ranged("election-max-ms", settings.election_max_ms, max, 1..=day)?;
+    let failure = ranged(
+        "failure-timeout-ms",
+        settings.failure_timeout_ms,
+        450,
+        30..=600_000,
+    )?;
+
+    // With fixed timing, the unset values keep the slower defaults that existing configuration
+    // files were written for. Otherwise they have the values that version 0.1.1 uses, so that
+    // its nodes get the heartbeats that they expect.
+    let mut defaults = datacenter();
+    if !adaptive {
+        defaults.heartbeat_interval = 200;
+        defaults.election_timeout_min = 1_000;
+        defaults.election_timeout_max = 2_000;
+    }
+    let heartbeat = ranged(
+        "heartbeat-ms",
+        settings.heartbeat_ms,
+        defaults.heartbeat_interval,
+        1..=day,
+    )?;
+    let min = ranged(
+        "election-min-ms",
+        settings.election_min_ms,
+        defaults.election_timeout_min,
+        1..=day,
+    )?;
+    let max = ranged(
+        "election-max-ms",
+        settings.election_max_ms,
+        defaults.election_timeout_max,
+        1..=day,
+    )?;
     if heartbeat >= min || min >= max {
         return Err(ConfigError::Times {
             heartbeat,

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quicraft_manager::{ChangeObserver, ChangePoint, ChangeStep, GroupName};
+use quicraft_manager::{ChangeObserver, ChangePoint, ChangeStep, GroupName, InvalidGroupName};
 
 /// The point of a membership change at which the process aborts, without flushing files or
 /// notifying peers.
@@ -20,31 +20,81 @@ pub(super) struct AbortAt {
     group: Option<GroupName>,
 }
 
-impl FromStr for AbortAt {
-    type Err = String;
+/// The reason why a text does not name a point of a membership change.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum InvalidPoint {
+    #[error("{text:?} does not start with before or after")]
+    Moment { text: String },
+    #[error("unknown step {name:?}; examples are note-joining, add-learner and promote")]
+    Step { name: String },
+    #[error("invalid group name in {text:?}: {source}")]
+    GroupName {
+        text: String,
+        source: InvalidGroupName,
+    },
+    #[error("{} is not a per-group step; leave {group} out", name_of(*step))]
+    NeedlessGroup { step: ChangeStep, group: GroupName },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for AbortAt {
+    type Err = InvalidPoint;
+
+    fn from_str(text: &str) -> Result<Self, InvalidPoint> {
         let mut fields = text.splitn(3, ',');
         let done = match fields.next() {
             Some("before") => false,
             Some("after") => true,
-            _ => return Err(format!("{text:?} does not start with before or after")),
-        };
-        let name = fields.next().unwrap_or_default();
-        let step = ChangeStep::ALL.into_iter().find(|&it| name_of(it) == name);
-        let step = step.ok_or_else(|| {
-            format!("unknown step {name:?}; examples are note-joining, add-learner and promote")
-        })?;
-        let group = fields.next().map(GroupName::parse).transpose();
-        let group = group.map_err(|error| format!("invalid group name in {text:?}: {error}"))?;
-        let is_per_group = !name.starts_with("note-") && step != ChangeStep::AwaitSeat;
-        match group {
-            Some(group) if !is_per_group => {
-                Err(format!("{name} is not a per-group step; leave {group} out"))
+            _ => {
+                return Err(InvalidPoint::Moment {
+                    text: text.to_owned(),
+                });
             }
-            group => Ok(Self { done, step, group }),
+        };
+
+        let name = fields.next().unwrap_or_default();
+        let Some(step) = ChangeStep::ALL
+            .into_iter()
+            .find(|&step| name_of(step) == name)
+        else {
+            return Err(InvalidPoint::Step {
+                name: name.to_owned(),
+            });
+        };
+
+        let Some(group) = fields.next() else {
+            return Ok(Self {
+                done,
+                step,
+                group: None,
+            });
+        };
+        let group = GroupName::parse(group).map_err(|source| InvalidPoint::GroupName {
+            text: text.to_owned(),
+            source,
+        })?;
+        if !is_per_group(step) {
+            return Err(InvalidPoint::NeedlessGroup { step, group });
         }
+        Ok(Self {
+            done,
+            step,
+            group: Some(group),
+        })
     }
+}
+
+/// Returns whether `step` is taken for each group, and not once for the whole change.
+const fn is_per_group(step: ChangeStep) -> bool {
+    !matches!(
+        step,
+        ChangeStep::NoteJoining
+            | ChangeStep::AwaitSeat
+            | ChangeStep::NoteMember
+            | ChangeStep::NotePlace
+            | ChangeStep::NoteMove
+            | ChangeStep::NoteLeaving
+            | ChangeStep::NoteRemoved
+    )
 }
 
 /// Returns the text form of a step, such as `note-joining` for `NoteJoining`.
@@ -62,7 +112,7 @@ fn name_of(step: ChangeStep) -> String {
 impl ChangeObserver for AbortAt {
     fn at(&self, point: ChangePoint) -> BoxFuture<'static, ()> {
         let is_group = self.group.is_none() || self.group == point.group;
-        if (self.done, self.step) == (point.done, point.step) && is_group {
+        if self.done == point.done && self.step == point.step && is_group {
             tracing::warn!(target: "quicraft::kv", %point, "aborting at the requested point");
             std::process::abort();
         }
@@ -92,7 +142,7 @@ mod tests {
             ("after,promote,KV", "invalid group name"),
             ("after,note-member,kv/3", "leave kv/3 out"),
         ] {
-            let error = text.parse::<AbortAt>().unwrap_err();
+            let error = text.parse::<AbortAt>().unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
         }
     }

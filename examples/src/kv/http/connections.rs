@@ -86,7 +86,9 @@ pub(super) struct Slot {
 }
 
 /// A request in flight. Its connection is not idle until this value is dropped.
-pub(super) struct InFlight(Connection);
+pub(super) struct InFlight {
+    connection: Connection,
+}
 
 impl Connections {
     pub(super) fn new(limits: ConnectionLimits) -> Self {
@@ -127,17 +129,24 @@ impl Connections {
     }
 
     fn longest_idle(&self) -> Option<Connection> {
-        let (open, now) = (lock(&self.open.by_number), Instant::now());
-        let idle = open.values().map(|it| (it.idle_for(now), it));
-        let (time, connection) = idle.max_by_key(|&(time, _)| time)?;
-        (time >= EVICTION_IDLE_MIN).then(|| connection.clone())
+        let open = lock(&self.open.by_number);
+        let now = Instant::now();
+        let (idle, connection) = open
+            .values()
+            .map(|connection| (connection.idle_for(now), connection))
+            .max_by_key(|&(idle, _)| idle)?;
+        (idle >= EVICTION_IDLE_MIN).then(|| connection.clone())
     }
 
     /// Closes the connections that have exceeded the idle timeout.
     pub(super) fn close_idle(&self) {
-        let (open, now) = (lock(&self.open.by_number), Instant::now());
-        let is_expired = |it: &&Connection| it.idle_for(now) >= self.limits.idle_timeout;
-        open.values().filter(is_expired).for_each(Connection::close);
+        let open = lock(&self.open.by_number);
+        let now = Instant::now();
+        for connection in open.values() {
+            if connection.idle_for(now) >= self.limits.idle_timeout {
+                connection.close();
+            }
+        }
     }
 }
 
@@ -145,9 +154,10 @@ impl Connection {
     /// Returns how long the connection has been idle, which is zero if it is busy or closed.
     fn idle_for(&self, now: Instant) -> Duration {
         let activity = lock(&self.0);
-        match activity.requests == 0 && !activity.is_closed {
-            true => now - activity.at,
-            false => Duration::ZERO,
+        if activity.requests == 0 && !activity.is_closed {
+            now - activity.at
+        } else {
+            Duration::ZERO
         }
     }
 
@@ -168,7 +178,7 @@ impl Connection {
         }
         match &mut activity.waker {
             Some(waker) => waker.clone_from(cx.waker()),
-            none => *none = Some(cx.waker().clone()),
+            None => activity.waker = Some(cx.waker().clone()),
         }
         Ok(())
     }
@@ -191,13 +201,15 @@ impl InFlight {
     pub(super) fn begin(request: &Extensions) -> Option<Self> {
         let ConnectInfo(connection) = request.get::<ConnectInfo<Connection>>()?;
         lock(&connection.0).requests += 1;
-        Some(Self(connection.clone()))
+        Some(Self {
+            connection: connection.clone(),
+        })
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let mut activity = lock(&self.0.0);
+        let mut activity = lock(&self.connection.0);
         activity.requests -= 1;
         activity.at = Instant::now();
     }

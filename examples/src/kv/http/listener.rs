@@ -61,7 +61,11 @@ impl ClientListener {
     /// Closes a connection that exceeds the limit, after trying to tell the client why.
     fn reject(&mut self, stream: TcpStream) {
         // The write does not block. If it fails, the client only sees the connection close.
-        drop(stream.into_std().and_then(|mut it| it.write(AT_LIMIT)));
+        drop(
+            stream
+                .into_std()
+                .and_then(|mut stream| stream.write(AT_LIMIT)),
+        );
         if Instant::now() >= self.next_limit_warning {
             self.next_limit_warning = Instant::now() + WARNING_INTERVAL;
             tracing::warn!(
@@ -78,7 +82,8 @@ impl ClientListener {
         if kind == io::ErrorKind::ConnectionAborted || kind == io::ErrorKind::ConnectionReset {
             return;
         }
-        if !std::mem::replace(&mut self.warned, true) {
+        if !self.warned {
+            self.warned = true;
             tracing::warn!(
                 target: "quicraft::kv", error = %error,
                 "cannot accept client connections; raise the file descriptor limit (ulimit -n)"
@@ -108,20 +113,17 @@ impl Listener for ClientListener {
                         self.reject(stream);
                         continue;
                     };
-                    let asked = TcpKeepalive::new().with_time(KEEPALIVE_IDLE);
+                    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE);
                     // These options fail only on a closed connection, which the first read detects.
-                    drop(SockRef::from(&stream).set_tcp_keepalive(&asked));
+                    drop(SockRef::from(&stream).set_tcp_keepalive(&keepalive));
                     // Otherwise a response written in two parts would wait 40 ms for a delayed ACK.
                     drop(stream.set_nodelay(true));
-                    let waited = false;
-                    return (
-                        BatchingStream {
-                            stream,
-                            waited,
-                            slot,
-                        },
-                        client,
-                    );
+                    let stream = BatchingStream {
+                        stream,
+                        waited: false,
+                        slot,
+                    };
+                    return (stream, client);
                 }
                 Err(error) => self.refused(error).await,
             }
@@ -151,13 +153,15 @@ impl Connected<IncomingStream<'_, ClientListener>> for Connection {
 }
 
 impl BatchingStream {
+    /// Yields to other tasks once before each attempt to write.
     fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
-        self.waited = !self.waited;
         if self.waited {
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
+            self.waited = false;
+            return Poll::Ready(());
         }
-        Poll::Ready(())
+        self.waited = true;
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Runs `write` after other tasks have had their turn, and records its progress.

@@ -49,7 +49,6 @@ use bytes::Bytes;
 use openraft::ReadPolicy;
 use quicraft_admin::{Refusal, deadline_of, origin};
 use quicraft_manager::RequestOptions;
-use quicraft_manager::health::LowDiskSpace;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -103,21 +102,22 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
         requests: Arc::new(Semaphore::new(requests)),
     });
     let admin = tools(&front.host);
-    let operators = match front.host.config().read_only_admin {
-        true => admin.router(),
-        false => {
-            let names = middleware::from_fn_with_state(Arc::clone(&front), own_names);
-            Router::new()
-                .route("/admin/move-logs", post(tools::move_logs).layer(names))
-                .route("/peers/{peer}/forget", post(tools::forget))
-                .route("/restore/finish", post(tools::finish_restore))
-                .method_not_allowed_fallback(wrong_method)
-                .merge(admin.control_router())
-        }
+    let operators = if front.host.config().read_only_admin {
+        admin.router()
+    } else {
+        let names = middleware::from_fn_with_state(Arc::clone(&front), own_names);
+        Router::new()
+            .route("/admin/move-logs", post(tools::move_logs).layer(names))
+            .route("/peers/{peer}/forget", post(tools::forget))
+            .route("/restore/finish", post(tools::finish_restore))
+            .method_not_allowed_fallback(wrong_method)
+            .merge(admin.control_router())
     };
     let pages = middleware::from_fn_with_state(Arc::clone(&front), own_pages);
-    let keys = get(read).put(write).delete(remove);
-    let keys = keys.fallback(wrong_method.layer(pages.clone()));
+    let keys = get(read)
+        .put(write)
+        .delete(remove)
+        .fallback(wrong_method.layer(pages.clone()));
     Router::new()
         .route("/status", get(status).fallback(wrong_method))
         .merge(operators)
@@ -194,7 +194,7 @@ pub async fn serve_with_limits(
     let server = axum::serve(ClientListener::new(listener, limits), service)
         .with_graceful_shutdown(stop_server)
         .into_future();
-    let cut = async {
+    let drain_ended = async {
         stop.await;
         give_notice().await;
         stopping.send_replace(true);
@@ -202,7 +202,7 @@ pub async fn serve_with_limits(
     };
     tokio::select! {
         result = server => result,
-        () = cut => Ok(()),
+        () = drain_ended => Ok(()),
     }
 }
 
@@ -240,10 +240,11 @@ fn locate(
         return Err(bad(error));
     }
     // Guessing the number of groups could store the key where other nodes would not find it.
-    let unknown = "this node does not know the cluster yet";
-    let unavailable = || Refusal::new(StatusCode::SERVICE_UNAVAILABLE, unknown);
-    let group = front.host.group_of(key.as_bytes());
-    Ok((Bytes::from(key), group.ok_or_else(unavailable)?))
+    let Some(group) = front.host.group_of(key.as_bytes()) else {
+        let error = "this node does not know the cluster yet";
+        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error));
+    };
+    Ok((Bytes::from(key), group))
 }
 
 /// Returns the 503 response for a group that is not running on this node and cannot be reached on
@@ -277,8 +278,9 @@ async fn value_under(
         let Some(open) = front.host.group(group) else {
             return elsewhere();
         };
-        let read = open.read(ReadPolicy::ReadIndex, deadline).await;
-        read.map_err(|error| Refusal::request(group, &error))?;
+        open.read(ReadPolicy::ReadIndex, deadline)
+            .await
+            .map_err(|error| Refusal::request(group, &error))?;
         let value = front.host.store().get(group, key).await;
         // This node may have left the group and erased its keys since the read was confirmed.
         if open.check_running().is_err() {
@@ -288,12 +290,14 @@ async fn value_under(
     } else {
         front.host.store().get(group, key).await
     };
-    let failed = |error: super::store::StoreError| {
-        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).of(group)
-    };
-    match value.map_err(failed)? {
-        Some(value) => Ok(([(CONTENT_TYPE, "application/octet-stream")], value).into_response()),
-        None => Err(Refusal::new(StatusCode::NOT_FOUND, "no such key").of(group)),
+    match value {
+        Ok(Some(value)) => {
+            Ok(([(CONTENT_TYPE, "application/octet-stream")], value).into_response())
+        }
+        Ok(None) => Err(Refusal::new(StatusCode::NOT_FOUND, "no such key").of(group)),
+        Err(error) => {
+            Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).of(group))
+        }
     }
 }
 
@@ -331,13 +335,15 @@ async fn write(
     let written = async {
         let (key, group) = locate(&front, key)?;
         let deadline = deadline_of(request.headers(), front.host.config().request_timeout)?;
-        let value = value_of(request, deadline).await;
-        let value = value.map_err(|refusal| refusal.of(group))?;
+        let value = value_of(request, deadline)
+            .await
+            .map_err(|refusal| refusal.of(group))?;
         // This comes after reading the value, so that the client can keep its connection.
-        let room = front.host.check_space(group);
-        let full =
-            |error: LowDiskSpace| Refusal::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string());
-        room.map_err(|error| full(error).of(group))?;
+        if let Err(error) = front.host.check_space(group) {
+            return Err(
+                Refusal::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()).of(group),
+            );
+        }
         propose(&front, group, Command::put(key, value), deadline).await
     };
     // Box the future, because axum moves it through each of its layers.
@@ -350,10 +356,14 @@ async fn write(
 /// concurrent requests forever.
 async fn value_of(mut request: Request, deadline: Instant) -> Result<Bytes, Refusal> {
     DefaultBodyLimit::max(VALUE_BYTES).apply(&mut request);
-    let late = "the value did not arrive before the deadline";
-    let value = timeout_at(deadline, Bytes::from_request(request, &())).await;
-    let value = value.map_err(|_| Refusal::new(StatusCode::REQUEST_TIMEOUT, late))?;
-    value.map_err(|error| Refusal::new(error.status(), error.body_text()))
+    match timeout_at(deadline, Bytes::from_request(request, &())).await {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) => Err(Refusal::new(error.status(), error.body_text())),
+        Err(_elapsed) => Err(Refusal::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "the value did not arrive before the deadline",
+        )),
+    }
 }
 
 async fn remove(
@@ -377,9 +387,10 @@ async fn propose(
     deadline: Instant,
 ) -> Result<Json<Written>, Refusal> {
     let options = RequestOptions::until(deadline);
-    let proposed = elsewhere::propose(front, group, command, options).await;
-    let proposed = proposed.ok_or_else(|| closed(group))?;
-    let proposed = proposed.map_err(|error| Refusal::request(group, &error))?;
+    let proposed = elsewhere::propose(front, group, command, options)
+        .await
+        .ok_or_else(|| closed(group))?
+        .map_err(|error| Refusal::request(group, &error))?;
     Ok(Json(Written {
         group,
         index: proposed.log_id.index,

@@ -25,8 +25,10 @@ const DIE_AT: &str = "die-at";
 
 /// Returns the operator's tools for `host`.
 pub(in crate::kv) fn tools(host: &Arc<KvHost>) -> Admin {
-    let admin = host.admin().clone().with_application(Kv(Arc::clone(host)));
-    admin.with_host_name(&host.config().own().http)
+    host.admin()
+        .clone()
+        .with_application(Kv(Arc::clone(host)))
+        .with_host_name(&host.config().own().http)
 }
 
 struct Kv(Arc<KvHost>);
@@ -55,7 +57,10 @@ impl Application for Kv {
             return Err(bad(error.to_owned()));
         }
         let at = at.to_str().map_err(|error| bad(error.to_string()))?;
-        Ok(Some(Arc::new(at.parse::<AbortAt>().map_err(bad)?)))
+        let point = at
+            .parse::<AbortAt>()
+            .map_err(|error| bad(error.to_string()))?;
+        Ok(Some(Arc::new(point)))
     }
 }
 
@@ -92,7 +97,8 @@ pub(super) struct Logs {
 /// Requests that this node move its Raft logs from the database into files when it next starts.
 /// Files are faster to write, but release 0 of `kv` (version 0.1.0) cannot read them.
 pub(super) async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
-    let (manager, store) = (front.host.manager(), front.host.store());
+    let manager = front.host.manager();
+    let store = front.host.store();
     if store.layout() == Layout::LogsInFiles {
         return Ok(Json(Logs { logs: "in files" }));
     }
@@ -104,8 +110,11 @@ pub(super) async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusa
                      all nodes first, because the move cannot be undone";
         return Err(Refusal::new(StatusCode::CONFLICT, error));
     }
-    let noted = store.folder().move_logs_at_next_start();
-    noted.map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, one_line(&error)))?;
-    let logs = "in files when this node starts the next time";
-    Ok(Json(Logs { logs }))
+    store
+        .folder()
+        .move_logs_at_next_start()
+        .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, one_line(&error)))?;
+    Ok(Json(Logs {
+        logs: "in files when this node starts the next time",
+    }))
 }

@@ -18,7 +18,7 @@ use super::connections::InFlight;
 /// permit.
 pub(super) struct Turn {
     front: Arc<Front>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
     _in_flight: Option<InFlight>,
 }
 
@@ -43,17 +43,17 @@ impl FromRequestParts<Arc<Front>> for Turn {
 
     async fn from_request_parts(parts: &mut Parts, front: &Arc<Front>) -> Result<Self, Response> {
         let unavailable = |why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why).into_response();
-        let checked = origin::check_page(&parts.headers, &front.host.config().own().http);
-        checked.map_err(Refusal::into_response)?;
+        origin::check_page(&parts.headers, &front.host.config().own().http)
+            .map_err(Refusal::into_response)?;
         if front.host.is_stopping() {
             let mut refused = unavailable("this node is stopping");
             close(refused.headers_mut());
             return Err(refused);
         }
         match Arc::clone(&front.requests).try_acquire_owned() {
-            Ok(place) => Ok(Self {
+            Ok(permit) => Ok(Self {
                 front: Arc::clone(front),
-                _place: place,
+                _permit: permit,
                 _in_flight: InFlight::begin(&parts.extensions),
             }),
             Err(_) => Err(unavailable(

@@ -163,7 +163,7 @@ async fn an_operator_sets_zones_and_leaders_follow_the_policy() {
     let (_, balanced) = post(&one, "/admin/balance", Value::Null).await;
     let leaders = balanced.as_array().unwrap().iter();
     let leaders: Value = leaders
-        .map(|it| json!([it["group"], it["leader"]]))
+        .map(|result| json!([result["group"], result["leader"]]))
         .collect();
     assert_eq!(leaders, json!([["kv/0", 2], ["kv/1", 1], ["meta", 2]]));
     let status = json(one.get("/admin/status").await).await;

@@ -99,7 +99,9 @@ async fn the_overview_and_events_report_a_partition() {
     // Groups are sorted by ID, which puts `meta` last.
     assert_eq!((names[0], names[names.len() - 1]), ("kv/0", "meta"));
     let roles = seen["groups"][0]["members"].as_array().unwrap().iter();
-    let mut roles: Vec<_> = roles.map(|it| it["role"].as_str().unwrap()).collect();
+    let mut roles: Vec<_> = roles
+        .map(|member| member["role"].as_str().unwrap())
+        .collect();
     roles.sort_unstable();
     assert_eq!(roles, ["leader", "voter"]);
 

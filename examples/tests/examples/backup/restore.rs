@@ -13,8 +13,10 @@ use crate::process::nodes::{Node, Site, addresses, fails, kv, start_all, succeed
 /// Returns a process's anonymous resident memory in MiB, or 0 if the system does not report it.
 fn memory_mib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|it| it.strip_prefix("RssAnon:"));
-    let kib = line.and_then(|it| it.split_whitespace().next()?.parse::<u64>().ok());
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"));
+    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or(0) / 1024
 }
 
@@ -50,7 +52,7 @@ async fn measured_backup(node: &Node, file: &Path) -> (u64, u64) {
 /// bounds on memory become significant at about a million keys, whose backup has 210 MiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_under_load_is_restored_on_three_other_nodes() {
-    let count = std::env::var("KV_KEYS").map_or(1_000, |it| it.parse().unwrap());
+    let count = std::env::var("KV_KEYS").map_or(1_000, |count| count.parse().unwrap());
     let started = Instant::now();
     let done = |what: String| eprintln!("{:6.1} s: {what}", started.elapsed().as_secs_f64());
     let mut site = Site::new(16);

@@ -117,8 +117,13 @@ async fn run_every_page(select: fn(&str) -> String) {
     let read = |name: &str| fs::read_to_string(runbook.join(name)).unwrap();
     let index = read(INDEX);
     let files = fs::read_dir(&runbook).unwrap();
-    let mut pages: Vec<_> = files.map(|it| it.unwrap().file_name()).collect();
-    pages.retain(|name| name != INDEX && Path::new(name).extension().is_some_and(|it| it == "md"));
+    let mut pages: Vec<_> = files.map(|file| file.unwrap().file_name()).collect();
+    pages.retain(|name| {
+        name != INDEX
+            && Path::new(name)
+                .extension()
+                .is_some_and(|extension| extension == "md")
+    });
     assert!(pages.len() >= 2, "{pages:?}");
     let runs = stream::iter(&pages).map(async |name| {
         let name = name.to_str().unwrap();

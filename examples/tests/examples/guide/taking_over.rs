@@ -140,7 +140,7 @@ async fn the_manager_takes_over_a_running_group() {
         back.applied_index_at_least(last, "to reapply its log")
             .await
             .unwrap();
-        back.metrics(|it| it.current_leader.is_some(), "a leader")
+        back.metrics(|metrics| metrics.current_leader.is_some(), "a leader")
             .await
             .unwrap();
         rafts.lock().unwrap().insert(id, raft);

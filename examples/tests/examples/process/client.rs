@@ -60,9 +60,10 @@ impl Connection {
         let mut body = vec![0; length];
         self.0.read_exact(&mut body).await?;
         let body = String::from_utf8(body).unwrap();
-        match head.starts_with("HTTP/1.1 200") {
-            true => Ok(body),
-            false => Err(io::Error::other(head + &body)),
+        if head.starts_with("HTTP/1.1 200") {
+            Ok(body)
+        } else {
+            Err(io::Error::other(head + &body))
         }
     }
 
@@ -102,7 +103,7 @@ async fn for_each(
                 let response = connection.response().await;
                 check(
                     key,
-                    response.unwrap_or_else(|it| panic!("{key} at {address}: {it}")),
+                    response.unwrap_or_else(|error| panic!("{key} at {address}: {error}")),
                 );
             }
         }
@@ -112,7 +113,9 @@ async fn for_each(
 
 /// Writes the keys `{prefix}-0` to `{prefix}-{count - 1}`, and returns them.
 pub(crate) async fn write_keys(addresses: &[&str], prefix: &str, count: usize) -> Vec<String> {
-    let keys: Vec<_> = (0..count).map(|it| format!("{prefix}-{it}")).collect();
+    let keys: Vec<_> = (0..count)
+        .map(|number| format!("{prefix}-{number}"))
+        .collect();
     for_each(addresses, &keys, put, |_, _| {}).await;
     keys
 }
@@ -179,9 +182,12 @@ impl Load {
     pub(crate) async fn more(&self, count: usize) {
         let so_far = || self.state.acknowledged.lock().unwrap().len();
         let wanted = so_far() + count;
-        wait_for("more writes", async || match so_far() >= wanted {
-            true => Ok(()),
-            false => Err(format!("{:?}", self.state.failures.lock().unwrap().last())),
+        wait_for("more writes", async || {
+            if so_far() >= wanted {
+                Ok(())
+            } else {
+                Err(format!("{:?}", self.state.failures.lock().unwrap().last()))
+            }
         })
         .await;
     }

@@ -97,7 +97,10 @@ async fn eventually(what: &'static str, holds: impl AsyncFn() -> bool) {
 
 fn size(folder: &Path) -> u64 {
     let files = std::fs::read_dir(folder).unwrap().flatten();
-    files.flat_map(|it| it.metadata()).map(|it| it.len()).sum()
+    files
+        .flat_map(|file| file.metadata())
+        .map(|metadata| metadata.len())
+        .sum()
 }
 
 const PLAIN: &str = r#"exec "$@""#;

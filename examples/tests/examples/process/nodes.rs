@@ -17,7 +17,7 @@ use crate::support::{CLUSTER, LONG, wait_for};
 
 /// Returns a command that runs `kv` from the directory `KV_PROGRAMS`, or from this build.
 pub(crate) fn kv() -> Command {
-    let program = std::env::var_os("KV_PROGRAMS").map(|it| Path::new(&it).join("kv"));
+    let program = std::env::var_os("KV_PROGRAMS").map(|directory| Path::new(&directory).join("kv"));
     let mut command = Command::new(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_kv").into()));
     command.env_remove("RUST_LOG").stdin(Stdio::null());
     command.kill_on_drop(true);
@@ -85,7 +85,7 @@ impl Site {
     /// Configures nodes that have new addresses and each other as peers.
     pub(crate) fn cluster<const N: usize>(&mut self, ids: [u64; N]) -> [Node; N] {
         let mut nodes = ids.map(|id| self.node(id));
-        let peers: BTreeMap<_, _> = nodes.iter().map(|it| (it.id, it.as_peer())).collect();
+        let peers: BTreeMap<_, _> = nodes.iter().map(|node| (node.id, node.as_peer())).collect();
         for node in &mut nodes {
             let others = peers.iter().filter(|(id, _)| **id != node.id);
             node.flags.extend(others.map(|(_, peer)| peer.clone()));

@@ -65,7 +65,7 @@ async fn restart(cluster: &mut Cluster) {
 async fn refused(cluster: &Cluster) -> Status {
     let is_refused = |link: &Link| {
         let mut reasons = link.last_problem.iter().chain(&link.last_code);
-        link.state == "parked" && reasons.any(|it| it.contains("STALE_INCARNATION"))
+        link.state == "parked" && reasons.any(|reason| reason.contains("STALE_INCARNATION"))
     };
     wait_for("a fatal refusal", async || {
         let status = cluster.clients.status(RESTORED).await?;

@@ -162,7 +162,9 @@ async fn a_node_stops_gracefully_and_keeps_its_data() {
         node.shows("/healthz", r#""groups_with_leader":2"#).await;
         let status = node.status().await;
         let groups = status["groups"].as_array().unwrap().iter();
-        groups.map(|it| it["term"].as_u64().unwrap()).collect()
+        groups
+            .map(|group| group["term"].as_u64().unwrap())
+            .collect()
     }
 
     let (_site, mut node) = valid();
