@@ -265,6 +265,10 @@ async fn serve(listener: impl Listener, router: Router, lifetime: Duration) {
         let connection = http.serve_connection(TokioIo::new(stream), service);
         let task = connections.spawn(timeout(lifetime, connection));
         silent.push_back(NewConnection { task, has_request });
+        debug_assert!(
+            connections.len() <= CONNECTIONS_MAX + 1,
+            "at most one connection exceeds the limit"
+        );
     }
 }
 

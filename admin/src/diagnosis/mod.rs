@@ -75,6 +75,10 @@ impl Diagnosis {
     /// Diagnoses the cluster that `overview` describes.
     pub fn of(overview: &Overview) -> Self {
         let mut causes = causes::find(overview);
+        debug_assert!(
+            causes.iter().all(|cause| cause.effects.worst().is_some()),
+            "a cause without an effect would be sorted first"
+        );
         causes.sort_by_key(|cause| cause.effects.worst());
         let mut effects = Effects::default();
         for cause in &causes {

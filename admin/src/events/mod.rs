@@ -136,6 +136,10 @@ struct Kept {
 
 impl Kept {
     fn push(&mut self, told: Told) {
+        debug_assert!(
+            self.events.len() <= EVENTS_KEPT_MAX,
+            "the history is over its limit"
+        );
         if self.events.len() == EVENTS_KEPT_MAX {
             self.events.pop_front();
         }

@@ -228,6 +228,10 @@ impl<W: Write> Write for Output<W> {
     /// Reports the dropped lines. The thread calls this whenever it has emptied the queue.
     fn flush(&mut self) -> io::Result<()> {
         let dropped = self.failed + self.overflow.get().map_or(0, ErrorCounter::dropped_lines);
+        debug_assert!(
+            dropped >= self.reported,
+            "the counts of dropped lines only grow"
+        );
         let unreported = dropped - self.reported;
         if unreported > 0 {
             let priority = journal::prefix(Level::WARN);

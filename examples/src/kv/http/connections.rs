@@ -190,7 +190,8 @@ impl Connection {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        lock(&self.open.by_number).remove(&self.number);
+        let removed = lock(&self.open.by_number).remove(&self.number);
+        debug_assert!(removed.is_some(), "only its slot removes a connection");
         self.open.released.notify_waiters();
     }
 }

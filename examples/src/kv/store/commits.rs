@@ -156,6 +156,7 @@ impl Commits {
     /// `flushes` holds the flush operations that are waiting for the new write, and each of them
     /// receives its result.
     pub(super) fn write_behind(&mut self, flushes: Vec<Queued>) -> Result<(), StoreError> {
+        debug_assert!(self.writes_behind, "the logs must be in files");
         if let Err(error) = self.join() {
             refuse(flushes, &error);
             return Err(error);

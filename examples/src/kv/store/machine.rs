@@ -100,6 +100,10 @@ impl GroupMachine {
         self.group.growth.applied(entries.len(), piece.bytes);
         let is_awaited = piece.responders.iter().any(Option::is_some);
         let answers = self.apply_entries(entries, piece.bytes, is_awaited).await?;
+        debug_assert!(
+            !is_awaited || answers.len() == piece.responders.len(),
+            "each entry must have a response"
+        );
         // A starting node reads the cluster state before it replays the log, so the stored state
         // must always be current.
         if piece.is_of_cluster {

@@ -304,6 +304,7 @@ impl MemTables {
         let unpinned = self.pinned.write();
         let written = lock(&self.tables).frozen.take();
         drop(unpinned);
+        debug_assert!(written.is_some(), "only a frozen table can be written");
         // Free the rows without holding a lock.
         drop(written);
     }

@@ -54,6 +54,7 @@ impl Tables<'_> {
     /// `rows` is the maximum number of entries to delete, and is reduced by the number that were
     /// deleted.
     fn sweep_log(&mut self, group: u64, upto: u64, rows: &mut usize) -> Result<bool, StoreError> {
+        debug_assert!(*rows > 0, "the sweep has used up its rows");
         let first = {
             let mut range = self
                 .log

@@ -95,6 +95,7 @@ impl Tail {
     /// evicts the oldest durable entries while the buffer is over its size limit.
     pub(in crate::kv::store) fn durable(&self, mark: u64) {
         let mut ends = lock(&self.ends);
+        debug_assert!(mark < ends.next_mark, "the mark must come from `push`");
         let durable = ends.durable.max(mark + 1);
         ends.durable = durable;
         while ends.bytes > TAIL_BYTES {
