@@ -27,6 +27,30 @@ type Opening = BoxFuture<'static, Result<StoppedGroup, FactoryError>>;
 
 type GroupCheck = dyn Fn(&BTreeSet<GroupName>) -> Result<(), FactoryError> + Send;
 
+/// A group whose storage has been opened.
+pub(super) struct OpenGroup {
+    pub(super) group: StoppedGroup,
+    /// The state that the group had when it was opened.
+    pub(super) head: GroupHead,
+}
+
+/// A group that is treated as having no data on this node.
+pub(super) struct Unusable {
+    pub(super) name: GroupName,
+    /// The error if the group's data is damaged, or `None` if it is discarded or outvoted.
+    pub(super) damage: Option<StorageError>,
+}
+
+impl Unusable {
+    /// Describes a group that is discarded or outvoted.
+    fn given_up(name: &GroupName) -> Self {
+        Self {
+            name: name.clone(),
+            damage: None,
+        }
+    }
+}
+
 /// The storage of a node that is not running. Dropping it unlocks the incarnation's directory and
 /// drops the storage of all groups.
 pub struct StoppedNode {
@@ -36,17 +60,16 @@ pub struct StoppedNode {
     pub(super) meta_name: GroupName,
     pub(super) meta_id: u64,
     open: Box<dyn FnMut(GroupName, GroupId) -> Opening + Send>,
-    /// The groups that are open, by ID, with the state that each had when it was opened.
-    groups: BTreeMap<u64, (StoppedGroup, GroupHead)>,
+    /// The groups that are open, by ID.
+    groups: BTreeMap<u64, OpenGroup>,
     pub(super) storage: Option<Box<dyn RecoveryStorage>>,
     pub(super) check: Option<Box<GroupCheck>>,
     /// The groups whose data the operator has given up.
     pub(super) discarded: BTreeSet<GroupName>,
     /// The IDs of the groups whose replica is outvoted, or has a digest that fails.
     pub(super) outvoted: BTreeSet<u64>,
-    /// The groups that are treated as having no data on this node, by ID. A group has an error if
-    /// its data is damaged, and none if it is discarded or outvoted.
-    pub(super) unusable: BTreeMap<u64, (GroupName, Option<StorageError>)>,
+    /// The groups that are treated as having no data on this node, by ID.
+    pub(super) unusable: BTreeMap<u64, Unusable>,
 }
 
 impl fmt::Debug for StoppedNode {
@@ -97,17 +120,21 @@ impl StoppedNode {
     {
         let directory = StoppedIncarnation::open(directory)?;
         let mut group = StoppedGroup::of::<C, L, SM, S>(group, NodeIds::same(), Some(Into::into));
-        let loaded = group.replica.load(me).await;
-        let loaded = loaded.map_err(RecoveryError::of(&group.name))?;
+        let head = group
+            .replica
+            .load(me)
+            .await
+            .map_err(RecoveryError::of(&group.name))?;
+        let meta_id = group.id.get();
         Ok(Self {
             me,
             outvoted: wrong_replicas(&directory)?,
             directory,
             meta,
             meta_name: group.name.clone(),
-            meta_id: group.id.get(),
+            meta_id,
             open: Box::new(move |name, id| open(name, id).boxed()),
-            groups: BTreeMap::from([(group.id.get(), (group, loaded))]),
+            groups: BTreeMap::from([(meta_id, OpenGroup { group, head })]),
             storage: None,
             check: None,
             discarded: BTreeSet::new(),
@@ -174,18 +201,23 @@ impl StoppedNode {
         output: &'a mut (dyn AsyncWrite + Send + Unpin),
     ) -> BoxFuture<'a, Result<BackupSummary, RecoveryError>> {
         Box::pin(async move {
-            let (node, uid) = (self.me, self.directory.cluster_uid());
+            let node = self.me;
+            let uid = self.directory.cluster_uid();
             if let Some(journal) = Journal::repeatable(&self.directory)?
                 && journal.finished.is_none()
             {
-                let earlier = journal.operation;
-                return Err(RecoveryError::OtherOperation { node, earlier });
+                return Err(RecoveryError::OtherOperation {
+                    node,
+                    earlier: journal.operation,
+                });
             }
             if uid == 0 {
                 return Err(RecoveryError::NoData { node });
             }
+
             let mut heads = self.heads().await?;
             self.check_damage(|_| false)?;
+            // The meta group comes first.
             heads.sort_by_key(|head| head.group.id != self.meta_id);
             let header = self.header(cluster, heads.len());
             let mut writer = Writer::start(output, header, WAIT_MAX).await?;
@@ -198,9 +230,12 @@ impl StoppedNode {
                     continue;
                 }
                 let failed = RecoveryError::of(&head.group.name);
-                let (group, _) = self.group(&head.group.name, head.group.id).await?;
-                let exported = group.replica.export(head, &mut writer).await;
-                exported.map_err(failed)?;
+                let open = self.group(&head.group.name, head.group.id).await?;
+                open.group
+                    .replica
+                    .export(head, &mut writer)
+                    .await
+                    .map_err(failed)?;
             }
             Ok(writer.finish().await?)
         })
@@ -235,9 +270,14 @@ impl StoppedNode {
         &self,
         is_replaced: impl Fn(u64) -> bool,
     ) -> Result<(), RecoveryError> {
-        for (&id, (name, damage)) in &self.unusable {
-            if let Some(damage) = damage.as_ref().filter(|_| !is_replaced(id)) {
-                return Err(RecoveryError::unusable(name)(damage.clone().into()));
+        for (&id, unusable) in &self.unusable {
+            if let Some(damage) = &unusable.damage
+                && !is_replaced(id)
+            {
+                return Err(RecoveryError::Unusable {
+                    group: unusable.name.clone(),
+                    source: damage.clone().into(),
+                });
             }
         }
         Ok(())
@@ -250,20 +290,31 @@ impl StoppedNode {
         id: u64,
     ) -> Result<GroupHead, RecoveryError> {
         if self.discarded.contains(name) {
-            self.unusable.insert(id, (name.clone(), None));
+            self.unusable.insert(id, Unusable::given_up(name));
         }
         if !self.unusable.contains_key(&id) {
             let can_replace = self.storage.is_some();
             let source = match self.group(name, id).await {
-                Ok((_, head)) => return Ok(head.clone()),
+                Ok(open) => return Ok(open.head.clone()),
                 Err(RecoveryError::Group { source, .. }) if can_replace => source,
                 Err(error) => return Err(error),
             };
-            let damage = source.downcast_ref::<StorageError>();
-            let Some(damage) = damage.filter(|it| it.is_snapshot_lost()).cloned() else {
-                return Err(RecoveryError::unusable(name)(source));
+            let damage = match source.downcast_ref::<StorageError>() {
+                Some(error) if error.is_snapshot_lost() => error.clone(),
+                _ => {
+                    return Err(RecoveryError::Unusable {
+                        group: name.clone(),
+                        source,
+                    });
+                }
             };
-            self.unusable.insert(id, (name.clone(), Some(damage)));
+            self.unusable.insert(
+                id,
+                Unusable {
+                    name: name.clone(),
+                    damage: Some(damage),
+                },
+            );
         }
         Ok(GroupHead::empty(name.clone(), GroupId::new(id)))
     }
@@ -273,13 +324,15 @@ impl StoppedNode {
         self.groups.remove(&id);
         self.unusable
             .entry(id)
-            .or_insert_with(|| (name.clone(), None));
+            .or_insert_with(|| Unusable::given_up(name));
     }
 
     /// Returns the application's storage, which is needed to replace the group `name`.
     pub(super) fn storage(&self, name: &GroupName) -> Result<&dyn RecoveryStorage, RecoveryError> {
-        let missing = || RecoveryError::of(name)("call with_storage to discard a group".into());
-        self.storage.as_deref().ok_or_else(missing)
+        self.storage.as_deref().ok_or_else(|| RecoveryError::Group {
+            group: name.clone(),
+            source: "call with_storage to discard a group".into(),
+        })
     }
 
     /// Describes this node's data for every group that the node knows. Opens only the groups that
@@ -302,42 +355,49 @@ impl StoppedNode {
                 heads.push(self.head(&name, id).await?);
             }
         }
+
         // A replica that has to catch up may lack writes that it has acknowledged.
         let is_behind = self.directory.is_behind()?;
         let left = left_groups(&self.directory)?;
         let caught_up = unfinished_restore(&self.directory)?;
-        let is_catching_up = |head: &&mut GroupHead| {
+        for head in &mut heads {
             let id = head.group.id;
-            is_behind
-                || left.contains(&id)
-                || caught_up.as_ref().is_some_and(|ids| !ids.contains(&id))
-        };
-        for head in heads.iter_mut().filter(is_catching_up) {
-            head.voters.clear();
+            let is_restoring = caught_up.as_ref().is_some_and(|ids| !ids.contains(&id));
+            if is_behind || left.contains(&id) || is_restoring {
+                head.voters.clear();
+            }
         }
         Ok(heads)
     }
 
-    /// Returns a group and the state that it had when it was opened. Opens the group if necessary.
+    /// Returns a group, and opens it if necessary.
     pub(super) async fn group(
         &mut self,
         name: &GroupName,
         id: u64,
-    ) -> Result<&mut (StoppedGroup, GroupHead), RecoveryError> {
+    ) -> Result<&mut OpenGroup, RecoveryError> {
         match self.groups.entry(id) {
             Entry::Occupied(open) => Ok(open.into_mut()),
             Entry::Vacant(slot) => {
-                let group = (self.open)(name.clone(), GroupId::new(id)).await;
-                let mut group = group.map_err(RecoveryError::of(name))?;
-                let loaded = group.replica.load(self.me).await;
-                Ok(slot.insert((group, loaded.map_err(RecoveryError::of(name))?)))
+                let mut group = (self.open)(name.clone(), GroupId::new(id))
+                    .await
+                    .map_err(RecoveryError::of(name))?;
+                let head = group
+                    .replica
+                    .load(self.me)
+                    .await
+                    .map_err(RecoveryError::of(name))?;
+                Ok(slot.insert(OpenGroup { group, head }))
             }
         }
     }
 
     /// Returns the names of the open groups other than `meta`, by ID.
     pub(super) fn opened(&self) -> BTreeMap<u64, GroupName> {
-        let others = self.groups.iter().filter(|(id, _)| **id != self.meta_id);
-        others.map(|(&id, it)| (id, it.0.name.clone())).collect()
+        self.groups
+            .iter()
+            .filter(|&(&id, _)| id != self.meta_id)
+            .map(|(&id, open)| (id, open.group.name.clone()))
+            .collect()
     }
 }

@@ -5,20 +5,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_transport::{GroupId, chance};
 
+use super::node::{OpenGroup, Unusable};
 use super::replica::Found;
 use super::{
     DeletedCopy, GroupCopy, GroupRecovery, RecoveryError, RecoveryReport, ScratchGroup,
     StoppedNode, state,
 };
 use crate::cluster::{Journal, reset_inventory};
-use crate::data::backup::{BackupFile, BackupKind, GroupHead};
+use crate::data::backup::{BackupFile, BackupHeader, BackupKind, GroupHead};
 use crate::data::data_loss::data_loss;
 use crate::group::{CONTRADICTED_FILE, parse_contradicted};
 use crate::observation::compare::forget_replicas;
 use crate::{ClusterSpec, GroupName, MetaCommand};
 
-/// The copies of each group. A copy has the position of its file, unless it is the node's own.
-type Copies = BTreeMap<(GroupName, u64), Vec<(Option<usize>, GroupHead)>>;
+/// A copy of a group, on the node or in a file.
+struct Candidate {
+    /// The position of the file that has the copy, or `None` for the node's own copy.
+    file: Option<usize>,
+    head: GroupHead,
+}
+
+/// The copies of each group, by its name and ID.
+type Copies = BTreeMap<(GroupName, u64), Vec<Candidate>>;
 
 /// A restore or recovery whose arguments have been checked. Call [`Recovery::plan`] next.
 #[derive(Debug)]
@@ -61,7 +69,9 @@ impl Recovery {
         state::validate(&spec)?;
         let node = spec.me;
         let first = spec.members.iter().map(|member| member.node).min();
-        if let Some(first) = first.filter(|&first| first != node) {
+        if let Some(first) = first
+            && first != node
+        {
             return Err(RecoveryError::NotFirst { node, first });
         }
         Ok(Self {
@@ -116,47 +126,56 @@ impl Recovery {
         let is_repeated = earlier.is_some();
         let journal = self.journal(&node, &own, earlier)?;
         let mut outdated = BTreeSet::new();
-        for (at, file) in self.files.iter().enumerate() {
+        for (position, file) in self.files.iter().enumerate() {
             check_origin(file, journal.former, &node)?;
             if node.knows_later_start(&file.summary.header)? {
-                outdated.insert(at);
+                outdated.insert(position);
             }
         }
         if let Some(check) = &node.check {
-            let in_files = self.files.iter().flat_map(|it| &it.summary.groups);
-            let mut names = BTreeSet::from_iter(in_files.map(|it| it.name.clone()));
+            let mut names: BTreeSet<_> = self
+                .files
+                .iter()
+                .flat_map(|file| &file.summary.groups)
+                .map(|group| group.name.clone())
+                .collect();
             names.extend(node.meta.state().groups.keys().cloned());
             check(&names).map_err(RecoveryError::OtherGroups)?;
         }
+
         let contradicted = parse_contradicted(node.directory.kept(CONTRADICTED_FILE)?);
-        let (mut groups, mut imports, mut kept) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut imports = BTreeMap::new();
+        let mut kept = Vec::new();
         for ((name, id), copies) in self.copies(&mut node).await? {
-            let copies: Vec<_> = copies.iter().map(|(file, head)| (*file, head)).collect();
             let found = self.found(&node, id, &copies);
             let newest = newest(&mut node, &name, id, &found).await?;
-            match newest.and_then(|at| copies.get(at)) {
-                Some(&(Some(file), _)) => drop(imports.insert(id, file)),
-                Some((None, _)) => kept.push((name.clone(), id)),
+            let chosen = newest.and_then(|position| copies.get(position));
+            match chosen {
+                Some(copy) => match copy.file {
+                    Some(file) => {
+                        imports.insert(id, file);
+                    }
+                    None => kept.push((name.clone(), id)),
+                },
                 None if id == node.meta_id => return Err(RecoveryError::NoData { node: node.me }),
                 None if self.is_restore && !node.discarded.contains(&name) => {
-                    let error = "the backup is partial, and has no data for the group";
-                    return Err(RecoveryError::unusable(&name)(error.into()));
+                    return Err(RecoveryError::Unusable {
+                        group: name,
+                        source: "the backup is partial, and has no data for the group".into(),
+                    });
                 }
                 None => {}
             }
+
             // A contradicted replica may hold the only copy of some writes, even if it is outvoted.
             let is_outvoted = node.outvoted.contains(&id) && !contradicted.contains(&id);
             if is_outvoted && imports.contains_key(&id) && node.storage.is_some() {
                 node.give_up(&name, id);
             }
-            let mut group = self.describe(&node, (name, id), &copies, newest, &outdated);
-            group.deleted = node.unusable.get(&id).map(|(name, damage)| match damage {
-                Some(_) => DeletedCopy::Damaged,
-                None if node.discarded.contains(name) => DeletedCopy::Discarded,
-                None => DeletedCopy::Outvoted,
-            });
-            groups.push(group);
+            groups.push(self.describe(&node, name, id, &copies, chosen, &outdated));
         }
+
         node.check_damage(|id| imports.contains_key(&id))?;
         if !self.is_restore {
             self.check_histories(&mut node, &imports, &contradicted)
@@ -166,13 +185,15 @@ impl Recovery {
         if !self.is_restore && node.storage.is_some() {
             self.try_copies(&mut node, &kept, &imports).await?;
         }
+
         let survivors = self.survivors();
-        let mut lost = BTreeSet::from_iter(node.meta.state().admitted().map(|it| it.record.node));
-        lost.extend(groups.iter().flat_map(|it| it.voters.iter().copied()));
-        lost.retain(|node| !self.is_restore && !survivors.contains(node));
-        let current = (0..self.files.len()).filter(|at| !outdated.contains(at));
-        let current = current.map(Some).chain([None]);
-        let outdated = &survivors - &current.filter_map(|file| self.holder(file)).collect();
+        let mut lost = BTreeSet::new();
+        if !self.is_restore {
+            lost.extend(node.meta.state().admitted().map(|entry| entry.record.node));
+            lost.extend(groups.iter().flat_map(|group| group.voters.iter().copied()));
+            lost.retain(|node| !survivors.contains(node));
+        }
+        let outdated = &survivors - &self.current_survivors(&outdated);
         let report = RecoveryReport {
             former_uid: journal.former,
             survivors,
@@ -194,14 +215,13 @@ impl Recovery {
     async fn copies(&self, node: &mut StoppedNode) -> Result<Copies, RecoveryError> {
         let retired = node.meta.state().retired.clone();
         let mut in_files = Vec::new();
-        for (at, file) in self.files.iter().enumerate() {
+        for (position, file) in self.files.iter().enumerate() {
             let is_export = file.summary.header.kind == BackupKind::Export;
-            for head in file
-                .heads
-                .iter()
-                .filter(|it| !retired.contains(&it.group.id))
-            {
+            for head in &file.heads {
                 let group = &head.group;
+                if retired.contains(&group.id) {
+                    continue;
+                }
                 // An interrupted run may have stored a group that is not assigned to this node.
                 if group.last_index.is_some() {
                     node.head(&group.name, group.id).await?;
@@ -210,15 +230,26 @@ impl Recovery {
                 if is_export && node.discarded.contains(&group.name) {
                     head.group.last_index = None;
                 }
-                in_files.push((Some(at), head));
+                in_files.push(Candidate {
+                    file: Some(position),
+                    head,
+                });
             }
         }
-        let own = node.heads().await?.into_iter().map(|head| (None, head));
+
+        let own = node
+            .heads()
+            .await?
+            .into_iter()
+            .map(|head| Candidate { file: None, head });
         let mut copies = Copies::new();
-        for (file, head) in own.chain(in_files) {
-            let key = (head.group.name.clone(), head.group.id);
-            let of_group = copies.entry(key).or_default();
-            of_group.extend(head.group.last_index.map(|_| (file, head)));
+        for copy in own.chain(in_files) {
+            let group = &copy.head.group;
+            // A group is listed even if none of its copies has a log.
+            let of_group = copies.entry((group.name.clone(), group.id)).or_default();
+            if group.last_index.is_some() {
+                of_group.push(copy);
+            }
         }
         Ok(copies)
     }
@@ -231,20 +262,23 @@ impl Recovery {
         imports: &BTreeMap<u64, usize>,
         contradicted: &BTreeSet<u64>,
     ) -> Result<(), RecoveryError> {
-        for (at, file) in self.files.iter().enumerate() {
-            if !imports.values().any(|&source| source == at) {
+        for (position, file) in self.files.iter().enumerate() {
+            if !imports.values().any(|&source| source == position) {
                 continue;
             }
             let mut reader = file.read().await?;
             while let Some(head) = reader.next_group().await? {
                 let name = &head.group.name;
                 let id = head.group.id;
-                if imports.get(&id) != Some(&at) || node.unusable.contains_key(&id) {
+                if imports.get(&id) != Some(&position) || node.unusable.contains_key(&id) {
                     continue;
                 }
-                let (group, _) = node.group(name, id).await?;
-                let continued = group.replica.is_continued_by(&head, &mut reader).await;
-                if !continued.map_err(RecoveryError::of(name))? || contradicted.contains(&id) {
+                let replica = &mut node.group(name, id).await?.group.replica;
+                let is_continued = replica
+                    .is_continued_by(&head, &mut reader)
+                    .await
+                    .map_err(RecoveryError::of(name))?;
+                if !is_continued || contradicted.contains(&id) {
                     let reason = format!(
                         "its history of group {name} lacks writes that node {} has applied; to keep \
                          those writes, leave the file out, and to keep the file's history, recover \
@@ -268,19 +302,27 @@ impl Recovery {
     ) -> Result<(), RecoveryError> {
         let meta = node.meta_id;
         for (name, id) in kept.iter().filter(|(_, id)| *id != meta) {
-            let (scratch, header) = (scratch(node, name, *id).await?, node.header("", 1));
-            let (group, head) = node.group(name, *id).await?;
-            let tried = scratch.try_replica(&mut *group.replica, head.clone(), header);
-            tried.await.map_err(RecoveryError::unusable(name))?;
+            let scratch = scratch(node, name, *id).await?;
+            let header = node.header("", 1);
+            let OpenGroup { group, head } = node.group(name, *id).await?;
+            scratch
+                .try_replica(&mut *group.replica, head.clone(), header)
+                .await
+                .map_err(RecoveryError::unusable(name))?;
         }
-        for (at, file) in self.files.iter().enumerate() {
+
+        for (position, file) in self.files.iter().enumerate() {
             let mut reader = file.read().await?;
             while let Some(head) = reader.next_group().await? {
-                let (name, id) = (&head.group.name, head.group.id);
-                if id != meta && imports.get(&id) == Some(&at) {
+                let name = &head.group.name;
+                let id = head.group.id;
+                if id != meta && imports.get(&id) == Some(&position) {
                     let mut scratch = scratch(node, name, id).await?;
-                    let tried = scratch.0.try_copy(&head, &mut reader).await;
-                    tried.map_err(RecoveryError::unusable(name))?;
+                    scratch
+                        .machine
+                        .try_copy(&head, &mut reader)
+                        .await
+                        .map_err(RecoveryError::unusable(name))?;
                 }
             }
         }
@@ -294,11 +336,13 @@ impl Recovery {
         own: &[GroupHead],
         earlier: Option<Journal>,
     ) -> Result<Journal, RecoveryError> {
-        let (node, stored) = (stopped.me, stopped.directory.cluster_uid());
+        let node = stopped.me;
+        let stored_uid = stopped.directory.cluster_uid();
         if node != self.spec.me {
             let reason = format!("it is for node {}, not node {node}", self.spec.me);
             return Err(RecoveryError::Members(reason));
         }
+
         let files = self.files.iter().map(|file| {
             let header = &file.summary.header;
             match header.kind {
@@ -307,20 +351,25 @@ impl Recovery {
             }
         });
         let operation = Journal::describe(self.is_restore, &files.collect());
-        let former = match (earlier, self.files.first()) {
-            (Some(earlier), _) if earlier.operation == operation => return Ok(earlier),
-            (Some(earlier), _) => {
-                let earlier = earlier.operation;
-                return Err(RecoveryError::OtherOperation { node, earlier });
+        if let Some(earlier) = earlier {
+            if earlier.operation != operation {
+                return Err(RecoveryError::OtherOperation {
+                    node,
+                    earlier: earlier.operation,
+                });
             }
-            (None, Some(file)) if self.is_restore => {
-                if stored != 0 || own.iter().any(|it| it.group.last_index.is_some()) {
+            return Ok(earlier);
+        }
+
+        let former = match self.files.first() {
+            Some(file) if self.is_restore => {
+                if stored_uid != 0 || own.iter().any(|head| head.group.last_index.is_some()) {
                     return Err(RecoveryError::NotEmpty { node });
                 }
                 file.summary.header.uid
             }
-            (None, _) if stored == 0 => return Err(RecoveryError::NoData { node }),
-            (None, _) => stored,
+            _ if stored_uid == 0 => return Err(RecoveryError::NoData { node }),
+            _ => stored_uid,
         };
         Ok(Journal {
             uid: chance::random::<u128>().max(1),
@@ -330,94 +379,113 @@ impl Recovery {
         })
     }
 
+    /// Returns the header of the file at the position `file`, if the copy is in a file.
+    fn header(&self, file: Option<usize>) -> Option<&BackupHeader> {
+        Some(&self.files.get(file?)?.summary.header)
+    }
+
     /// Returns the node whose data a copy holds, or `None` for an online backup. A copy without a
     /// file is this node's own.
     fn holder(&self, file: Option<usize>) -> Option<u64> {
-        let Some(file) = file.and_then(|at| self.files.get(at)) else {
-            return Some(self.spec.me);
-        };
-        let header = &file.summary.header;
-        (header.kind == BackupKind::Export).then_some(header.node)
+        match self.header(file) {
+            Some(header) if header.kind == BackupKind::Export => Some(header.node),
+            Some(_) => None,
+            None => Some(self.spec.me),
+        }
     }
 
     /// Returns this node and the nodes that have provided an export.
     fn survivors(&self) -> BTreeSet<u64> {
-        let others = (0..self.files.len()).filter_map(|file| self.holder(Some(file)));
-        others.chain([self.spec.me]).collect()
+        self.current_survivors(&BTreeSet::new())
+    }
+
+    /// Returns this node and the nodes that have provided an export, apart from the files at the
+    /// positions `outdated`.
+    fn current_survivors(&self, outdated: &BTreeSet<usize>) -> BTreeSet<u64> {
+        (0..self.files.len())
+            .filter(|file| !outdated.contains(file))
+            .filter_map(|file| self.holder(Some(file)))
+            .chain([self.spec.me])
+            .collect()
     }
 
     /// Returns whether the copy of the group `id` in `file`, or else on `node`, is known to be wrong.
     fn is_outvoted(&self, node: &StoppedNode, id: u64, file: Option<usize>) -> bool {
-        match file.and_then(|at| self.files.get(at)) {
-            Some(file) => file.summary.header.outvoted.contains(&id),
+        match self.header(file) {
+            Some(header) => header.outvoted.contains(&id),
             None => node.outvoted.contains(&id),
         }
     }
 
     /// Returns the facts by which the `copies` of the group `id` are ranked.
-    fn found<'a>(
-        &self,
-        node: &StoppedNode,
-        id: u64,
-        copies: &[(Option<usize>, &'a GroupHead)],
-    ) -> Vec<Found<'a>> {
-        let found = copies.iter().map(|&(file, head)| {
+    fn found<'a>(&self, node: &StoppedNode, id: u64, copies: &'a [Candidate]) -> Vec<Found<'a>> {
+        let mut found = Vec::new();
+        for copy in copies {
             // The node's own copy can be deleted only through the application's storage.
-            let is_replaceable = file.is_some() || node.storage.is_some();
-            Found {
-                head,
-                kind: file
-                    .and_then(|at| self.files.get(at))
-                    .map(|file| file.summary.header.kind),
-                is_outvoted: is_replaceable && self.is_outvoted(node, id, file),
-            }
-        });
-        found.collect()
+            let is_replaceable = copy.file.is_some() || node.storage.is_some();
+            found.push(Found {
+                head: &copy.head,
+                kind: self.header(copy.file).map(|header| header.kind),
+                is_outvoted: is_replaceable && self.is_outvoted(node, id, copy.file),
+            });
+        }
+        found
     }
 
     /// Describes the `copies` of a group. `outdated` has the positions of the outdated exports.
     fn describe(
         &self,
         node: &StoppedNode,
-        (name, id): (GroupName, u64),
-        copies: &[(Option<usize>, &GroupHead)],
-        newest: Option<usize>,
+        name: GroupName,
+        id: u64,
+        copies: &[Candidate],
+        chosen: Option<&Candidate>,
         outdated: &BTreeSet<usize>,
     ) -> GroupRecovery {
-        let describe = |&(file, head): &(_, &GroupHead)| GroupCopy {
-            node: self.holder(file),
-            last_index: head.group.last_index.unwrap_or_default(),
+        let describe = |copy: &Candidate| GroupCopy {
+            node: self.holder(copy.file),
+            last_index: copy.head.group.last_index.unwrap_or_default(),
         };
-        let described = Vec::from_iter(copies.iter().map(describe));
-        let chosen = newest.and_then(|at| described.get(at)).copied();
+        let voters: &[BTreeSet<u64>] = match chosen {
+            Some(copy) => &copy.head.voters,
+            None => &[],
+        };
+        let chosen = chosen.map(describe);
         let outvoted: BTreeSet<_> = copies
             .iter()
-            .filter(|(file, _)| self.is_outvoted(node, id, *file))
-            .filter_map(|&(file, _)| self.holder(file))
+            .filter(|copy| self.is_outvoted(node, id, copy.file))
+            .filter_map(|copy| self.holder(copy.file))
             .collect();
-        let is_passed_over = |copy: &GroupCopy| {
-            copy.node.is_some_and(|node| outvoted.contains(&node)) && Some(*copy) != chosen
-        };
-        let intact: Vec<_> = copies
-            .iter()
-            .filter(|(file, head)| {
-                head.is_intact_replica() && file.is_none_or(|at| !outdated.contains(&at))
-            })
-            .map(describe)
-            .filter(|copy| !is_passed_over(copy))
-            .collect();
-        let voters = newest.and_then(|at| copies.get(at));
-        let voters = voters.map_or(&[][..], |(_, head)| &head.voters);
+
+        let mut intact = Vec::new();
+        for copy in copies {
+            let described = describe(copy);
+            let is_outdated = copy.file.is_some_and(|file| outdated.contains(&file));
+            let is_outvoted = described.node.is_some_and(|node| outvoted.contains(&node));
+            let is_passed_over = is_outvoted && Some(described) != chosen;
+            if copy.head.is_intact_replica() && !is_outdated && !is_passed_over {
+                intact.push(described);
+            }
+        }
+
+        let deleted = node
+            .unusable
+            .get(&id)
+            .map(|unusable| match unusable.damage {
+                Some(_) => DeletedCopy::Damaged,
+                None if node.discarded.contains(&unusable.name) => DeletedCopy::Discarded,
+                None => DeletedCopy::Outvoted,
+            });
         GroupRecovery {
             name,
             voters: voters.iter().flatten().copied().collect(),
             loss: data_loss(voters, &intact, chosen),
-            copies: described,
+            copies: copies.iter().map(describe).collect(),
             outvoted,
             disputed: BTreeSet::new(),
             failed: None,
             chosen,
-            deleted: None,
+            deleted,
         }
     }
 }
@@ -430,22 +498,25 @@ async fn newest(
     copies: &[Found<'_>],
 ) -> Result<Option<usize>, RecoveryError> {
     let position = if node.unusable.contains_key(&id) {
-        scratch(node, name, id).await?.0.newest(copies)
+        scratch(node, name, id).await?.machine.newest(copies)
     } else if copies.is_empty() {
         Ok(None)
     } else {
-        node.group(name, id).await?.0.replica.newest(copies)
+        node.group(name, id).await?.group.replica.newest(copies)
     };
     position.map_err(RecoveryError::of(name))
 }
 
+/// Creates a scratch state machine for a group. The future does not borrow `node`, which is not
+/// `Sync`.
 fn scratch(
     node: &StoppedNode,
     name: &GroupName,
     id: u64,
 ) -> impl Future<Output = Result<ScratchGroup, RecoveryError>> + use<> {
-    let created = node.storage(name);
-    let created = created.map(|storage| storage.scratch(name.clone(), GroupId::new(id)));
+    let created = node
+        .storage(name)
+        .map(|storage| storage.scratch(name.clone(), GroupId::new(id)));
     let failed = RecoveryError::of(name);
     async move { created?.await.map_err(failed) }
 }
@@ -457,9 +528,10 @@ fn check_origin(file: &BackupFile, uid: u128, node: &StoppedNode) -> Result<(), 
         let reason = format!("it comes from cluster {found:032x}, not from {uid:032x}");
         return Err(foreign(file, reason));
     }
-    let (name, id) = (&node.meta_name, node.meta_id);
+    let name = &node.meta_name;
+    let id = node.meta_id;
     let first = file.summary.groups.first();
-    if first.is_none_or(|first| (&first.name, first.id) != (name, id)) {
+    if first.is_none_or(|first| first.name != *name || first.id != id) {
         let reason =
             format!("it has no group {name} with ID {id}, so another application wrote it");
         return Err(foreign(file, reason));
@@ -468,8 +540,10 @@ fn check_origin(file: &BackupFile, uid: u128, node: &StoppedNode) -> Result<(), 
 }
 
 fn foreign(file: &BackupFile, reason: String) -> RecoveryError {
-    let path = file.path.clone();
-    RecoveryError::Foreign { path, reason }
+    RecoveryError::Foreign {
+        path: file.path.clone(),
+        reason,
+    }
 }
 
 /// A change that a restore or recovery makes to a node's storage.
@@ -552,8 +626,9 @@ impl RecoveryPlan {
         done(RecoveryAction::Begin, None);
         self.node.directory.change_cluster(self.journal.uid)?;
         done(RecoveryAction::ChangeClusterId, None);
+
         let replaced = self.node.unusable.keys().copied().collect();
-        for (id, (name, _)) in std::mem::take(&mut self.node.unusable) {
+        for (id, Unusable { name, .. }) in std::mem::take(&mut self.node.unusable) {
             let deleted = self
                 .node
                 .storage(&name)?
@@ -563,6 +638,7 @@ impl RecoveryPlan {
         }
         self.import(&mut done).await?;
         self.take_over(&mut done).await?;
+
         forget_replicas(&self.node.directory, &replaced)?;
         reset_inventory(&self.node.directory, self.node.opened())?;
         self.journal.finished = Some(self.node.directory.epoch());
@@ -574,15 +650,18 @@ impl RecoveryPlan {
     /// Copies the logs that are more recent than this node's own from the files.
     async fn import(&mut self, done: Progress<'_>) -> Result<(), RecoveryError> {
         let me = self.node.me;
-        for (at, file) in self.recovery.files.iter().enumerate() {
+        for (position, file) in self.recovery.files.iter().enumerate() {
             let mut reader = file.read().await?;
             while let Some(head) = reader.next_group().await? {
-                let (name, id) = (&head.group.name, head.group.id);
-                if self.imports.get(&id) == Some(&at) {
-                    let (group, _) = self.node.group(name, id).await?;
+                let name = &head.group.name;
+                let id = head.group.id;
+                if self.imports.get(&id) == Some(&position) {
+                    let replica = &mut self.node.group(name, id).await?.group.replica;
                     let mut done = |action| done(action, Some(name));
-                    let imported = group.replica.import(me, &head, &mut reader, &mut done);
-                    imported.await.map_err(RecoveryError::of(name))?;
+                    replica
+                        .import(me, &head, &mut reader, &mut done)
+                        .await
+                        .map_err(RecoveryError::of(name))?;
                 }
             }
         }
@@ -592,27 +671,41 @@ impl RecoveryPlan {
     /// Makes this node the only voter of every group, and replaces the cluster state.
     async fn take_over(&mut self, done: Progress<'_>) -> Result<(), RecoveryError> {
         let Self { node, recovery, .. } = self;
-        let (me, meta_name, meta_id) = (node.me, node.meta_name.clone(), node.meta_id);
+        let me = node.me;
+        let meta_name = node.meta_name.clone();
+        let meta_id = node.meta_id;
+
         // The end of the meta group's log may create or delete groups.
-        let (meta, _) = node.group(&meta_name, meta_id).await?;
-        let applied = meta.replica.apply_all().await;
-        applied.map_err(RecoveryError::of(&meta_name))?;
+        let meta = &mut node.group(&meta_name, meta_id).await?.group.replica;
+        meta.apply_all()
+            .await
+            .map_err(RecoveryError::of(&meta_name))?;
         done(RecoveryAction::ApplyLog, Some(&meta_name));
+
         let old = node.meta.state();
-        let mut new = match recovery.is_restore {
-            true => state::restored(&old, &recovery.spec)?,
-            false => state::recovered(&old, &recovery.spec, &self.report.survivors)?,
+        let mut new = if recovery.is_restore {
+            state::restored(&old, &recovery.spec)?
+        } else {
+            state::recovered(&old, &recovery.spec, &self.report.survivors)?
         };
         new.uid = self.journal.uid;
-        let own = new.nodes.get(&me).filter(|_| old.uid != 0);
-        let own = &own.ok_or(RecoveryError::NoData { node: me })?.record;
+        let own = match new.nodes.get(&me) {
+            Some(entry) if old.uid != 0 => &entry.record,
+            _ => return Err(RecoveryError::NoData { node: me }),
+        };
+
         for (name, record) in &new.groups {
-            let reset = || MetaCommand::Reset(Box::new(new.clone()));
-            let command = (record.id == meta_id).then(reset);
-            let (group, _) = node.group(name, record.id).await?;
+            let command = if record.id == meta_id {
+                Some(MetaCommand::Reset(Box::new(new.clone())))
+            } else {
+                None
+            };
+            let replica = &mut node.group(name, record.id).await?.group.replica;
             let mut done = |action| done(action, Some(name));
-            let taken = group.replica.take_over(own, command, &mut done);
-            taken.await.map_err(RecoveryError::of(name))?;
+            replica
+                .take_over(own, command, &mut done)
+                .await
+                .map_err(RecoveryError::of(name))?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! The storage is therefore valid after a crash at any point.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
@@ -185,12 +185,14 @@ where
     S: SnapshotIo,
 {
     fn raft_id(&self, node: u64) -> Outcome<C::NodeId> {
-        let id = self.ids.try_raft(NodeId::new(node)?);
-        Ok(id.ok_or_else(|| format!("`NodeIds` has no Raft ID for node {node}"))?)
+        match self.ids.try_raft(NodeId::new(node)?) {
+            Some(id) => Ok(id),
+            None => Err(format!("`NodeIds` has no Raft ID for node {node}").into()),
+        }
     }
 
     fn standard() -> Outcome<StandardMembership<C>> {
-        Ok(StandardMembership::check().ok_or("it has a custom membership type")?)
+        StandardMembership::check().ok_or_else(|| "it has a custom membership type".into())
     }
 
     async fn term(&mut self) -> Outcome<C::Term> {
@@ -219,13 +221,20 @@ where
     }
 
     async fn append(&mut self, entries: Vec<C::Entry>) -> Outcome {
-        let appended = self.spec.log.blocking_append(entries).await;
-        Ok(appended.map_err(|error| error.to_string())?)
+        self.spec
+            .log
+            .blocking_append(entries)
+            .await
+            .map_err(|error| error.to_string().into())
     }
 
     async fn build_snapshot(&mut self) -> Outcome<SnapshotOf<C, S::Data>> {
-        let builder = self.spec.machine.try_create_snapshot_builder(true).await;
-        let mut builder = builder.ok_or("the state machine refused to build a snapshot")?;
+        let mut builder = self
+            .spec
+            .machine
+            .try_create_snapshot_builder(true)
+            .await
+            .ok_or("the state machine refused to build a snapshot")?;
         Ok(builder.build_snapshot().await?)
     }
 
@@ -254,21 +263,29 @@ where
 {
     fn load(&mut self, me: u64) -> Work<'_, GroupHead> {
         async move {
-            let (me, standard) = (self.raft_id(me)?, Self::standard()?);
+            let me = self.raft_id(me)?;
+            let standard = Self::standard()?;
             let GroupSpec { log, machine, .. } = &mut self.spec;
             let mut helper = StorageHelper::<C, L, SM>::new(log, machine).with_id(me);
-            let loaded = helper.get_initial_state().await.map(drop);
-            loaded.map_err(|error| error.to_string())?;
-            let memberships = helper.get_membership().await;
-            let memberships = memberships.map_err(|error| error.to_string())?;
+            helper
+                .get_initial_state()
+                .await
+                .map_err(|error| error.to_string())?;
+            let memberships = helper
+                .get_membership()
+                .await
+                .map_err(|error| error.to_string())?;
+
             let mut raft = RaftHead::<C>::new(self.term().await?, Default::default());
             raft.last = self.spec.log.get_log_state().await?.last_log_id;
-            raft.committed = self.spec.machine.applied_state().await?.0;
+            let (applied, _) = self.spec.machine.applied_state().await?;
+            raft.committed = applied;
+
             let mut head = GroupSnapshot::of(self.spec.name.clone(), self.spec.id, &raft)?.head;
             let membership = standard.get(memberships.effective().membership());
             for voters in membership.get_joint_config() {
-                let voters = voters.iter().map(|node| self.ids.number(node));
-                head.voters.push(BTreeSet::from_iter(voters));
+                let voters = voters.iter().map(|node| self.ids.number(node)).collect();
+                head.voters.push(voters);
             }
             Ok(head)
         }
@@ -283,12 +300,14 @@ where
         async move {
             let log = self.spec.log.get_log_state().await?;
             let mut current = self.spec.machine.get_current_snapshot().await?;
-            let covered = current.as_ref().and_then(|it| it.meta.last_log_id.clone());
+            let covered = current
+                .as_ref()
+                .and_then(|current| current.meta.last_log_id.clone());
             if covered < log.last_purged_log_id {
                 current = Some(self.build_snapshot().await?);
             }
             if let Some(deferred) =
-                current.take_if(|it| self.spec.snapshots.is_deferred(&it.snapshot))
+                current.take_if(|current| self.spec.snapshots.is_deferred(&current.snapshot))
             {
                 // Opening the data builds a snapshot, which may be more recent than `deferred`.
                 match self.spec.snapshots.open(deferred.snapshot).await {
@@ -298,16 +317,21 @@ where
                     _ => current = self.spec.machine.get_current_snapshot().await?,
                 }
             }
-            let (meta, data) = current.map(|it| (it.meta, it.snapshot)).unzip();
+
+            let (meta, data) = current
+                .map(|current| (current.meta, current.snapshot))
+                .unzip();
             let mut raft = RaftHead::<C>::new(self.term().await?, meta.unwrap_or_default());
             raft.last = log.last_log_id;
-            let (mut next, end) = (raft.snapshot.next_index(), raft.last.next_index());
+            let mut next = raft.snapshot.next_index();
+            let end = raft.last.next_index();
             let mut snapshot = GroupSnapshot::of(self.spec.name.clone(), self.spec.id, &raft)?;
             snapshot.head.voters = loaded.voters;
             if let Some(data) = data {
                 snapshot = snapshot.with_data(&self.spec.snapshots, data).await?;
             }
             writer.group(snapshot, &mut |_| {}).await?;
+
             while next < end {
                 for entry in self.read(next, end).await? {
                     let entry = encode(&entry)?;
@@ -327,13 +351,13 @@ where
     ) -> Work<'a, bool> {
         async move {
             let theirs = decode::<RaftHead<C>>(&head.raft)?.history();
-            let Some(applied) = self.spec.machine.applied_state().await?.0 else {
+            let (applied, _) = self.spec.machine.applied_state().await?;
+            let Some(applied) = applied else {
                 return Ok(true);
             };
             let applied = entry_of::<C>(applied);
-            if let Some(snapshot) = theirs
-                .committed
-                .filter(|entry| entry.index >= applied.index)
+            if let Some(snapshot) = theirs.committed
+                && snapshot.index >= applied.index
             {
                 return Ok(!snapshot.contradicts(&applied));
             }
@@ -361,8 +385,11 @@ where
             let (applied, _) = self.spec.machine.applied_state().await?;
             self.spec.log.truncate_after(applied.clone()).await?;
             done(Action::TruncateLog);
+
             let mut next = applied.next_index();
-            if let Some(last) = raft.snapshot.filter(|last| last.index() >= next) {
+            if let Some(last) = raft.snapshot
+                && last.index() >= next
+            {
                 next = last.index().saturating_add(1);
                 let meta = SnapshotMetaOf::<C> {
                     last_log_id: Some(last.clone()),
@@ -373,6 +400,7 @@ where
                 done(Action::InstallSnapshot);
                 self.spec.log.purge(last).await?;
             }
+
             let mut batch = Vec::new();
             while let Some(entry) = reader.next_entry().await? {
                 let entry: C::Entry = decode(&entry)?;
@@ -401,11 +429,13 @@ where
             let last = self.spec.log.get_log_state().await?.last_log_id;
             let end = last.next_index();
             self.spec.log.save_committed(last).await?;
-            let mut next = self.spec.machine.applied_state().await?.0.next_index();
+            let (applied, _) = self.spec.machine.applied_state().await?;
+            let mut next = applied.next_index();
             while next < end {
                 let entries = self.read(next, end).await?;
                 next += entries.len() as u64;
-                let entries: Vec<_> = entries.into_iter().map(|it| Ok((it, None))).collect();
+                // No caller waits for the responses.
+                let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
                 self.spec.machine.apply(stream::iter(entries)).await?;
             }
             Ok(())
@@ -423,13 +453,8 @@ where
             let id = self.raft_id(me.node)?;
             self.vote_after(me.node, C::Term::default()).await?;
             let leader = LeaderIdOf::<C>::new(self.term().await?, id.clone()).to_committed();
-            let index = self
-                .spec
-                .log
-                .get_log_state()
-                .await?
-                .last_log_id
-                .next_index();
+            let log = self.spec.log.get_log_state().await?;
+            let index = log.last_log_id.next_index();
             let mut last = LogIdOf::<C>::new(leader.clone(), index);
             let alone = Self::standard()?.initial(BTreeMap::from([(id, C::Node::of(me))]));
             #[allow(clippy::useless_conversion, reason = "openraft's alpha needs it")]
@@ -440,15 +465,21 @@ where
             }
             self.append(entries).await?;
             done(Action::ChangeMembership);
+
             self.apply_all().await?;
             done(Action::ApplyLog);
+
             if self.build_snapshot().await?.meta.last_log_id.as_ref() != Some(&last) {
                 let disk = self.spec.log_sizes.as_deref().map(LogSizes::disk);
-                let error = disk.and_then(|disk| disk.snapshot_errors().get(self.spec.id));
-                let other = || "the state machine built a snapshot without its last entry".into();
-                return Err(error.map_or_else(other, Into::into));
+                return Err(
+                    match disk.and_then(|disk| disk.snapshot_errors().get(self.spec.id)) {
+                        Some(error) => error.into(),
+                        None => "the state machine built a snapshot without its last entry".into(),
+                    },
+                );
             }
             done(Action::BuildSnapshot);
+
             self.spec.log.purge(last).await?;
             // A purge may be buffered, but it is durable once a later vote is.
             self.vote_after(me.node, C::Term::default()).await?;

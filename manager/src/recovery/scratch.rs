@@ -39,7 +39,9 @@ pub trait RecoveryStorage: Send + Sync {
 }
 
 /// A temporary state machine, from [`RecoveryStorage::scratch`].
-pub struct ScratchGroup(pub(super) Box<dyn Scratch>);
+pub struct ScratchGroup {
+    pub(super) machine: Box<dyn Scratch>,
+}
 
 impl fmt::Debug for ScratchGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,11 +57,13 @@ impl ScratchGroup {
         SM: RaftStateMachine<C, SnapshotData = S::Data>,
         S: SnapshotIo,
     {
-        Self(Box::new(Typed::<C, SM, S> {
-            machine,
-            snapshots,
-            types: PhantomData,
-        }))
+        Self {
+            machine: Box::new(Typed::<C, SM, S> {
+                machine,
+                snapshots,
+                types: PhantomData,
+            }),
+        }
     }
 
     /// Tries the copy in `replica`, by exporting it to a pipe. `loaded` describes that copy.
@@ -77,9 +81,8 @@ impl ScratchGroup {
         };
         let read = async {
             let (mut reader, _) = Reader::open(input).await?;
-            let head = reader.next_group().await?;
-            let head = head.ok_or("the export is empty")?;
-            self.0.try_copy(&head, &mut reader).await
+            let head = reader.next_group().await?.ok_or("the export is empty")?;
+            self.machine.try_copy(&head, &mut reader).await
         };
         try_join(write, read).await.map(drop)
     }
@@ -142,6 +145,7 @@ where
                 let snapshot = sink.finish().await?;
                 self.machine.install_snapshot(&meta, snapshot).await?;
             }
+
             loop {
                 let mut batch = Vec::new();
                 while (batch.len() as u64) < BATCH_ENTRIES
@@ -154,8 +158,12 @@ where
                 }
                 self.machine.apply(stream::iter(batch)).await?;
             }
-            let builder = self.machine.try_create_snapshot_builder(true).await;
-            let mut builder = builder.ok_or("the state machine refused to build a snapshot")?;
+
+            let mut builder = self
+                .machine
+                .try_create_snapshot_builder(true)
+                .await
+                .ok_or("the state machine refused to build a snapshot")?;
             if builder.build_snapshot().await?.meta.last_log_id != raft.last {
                 return Err("the state machine built a snapshot without its last entry".into());
             }

@@ -14,17 +14,20 @@ use crate::{
 /// Checks the configured members.
 pub(super) fn validate(spec: &ClusterSpec) -> Result<(), RecoveryError> {
     let mut ids = BTreeSet::new();
-    if let Some(twice) = spec.members.iter().find(|it| !ids.insert(it.node)) {
-        let reason = format!("node {} is listed twice", twice.node);
-        return Err(RecoveryError::Members(reason));
+    for member in &spec.members {
+        if !ids.insert(member.node) {
+            let reason = format!("node {} is listed twice", member.node);
+            return Err(RecoveryError::Members(reason));
+        }
     }
     bootstrapped(spec.me, spec.members.clone()).map(drop)
 }
 
 /// Returns the state of a cluster that `me` has just bootstrapped with `members`.
 fn bootstrapped(me: u64, mut members: Vec<NodeRecord>) -> Result<MetaState, RecoveryError> {
-    let own = members.iter().position(|member| member.node == me);
-    let own = own.ok_or_else(|| RecoveryError::Members(format!("node {me} is not listed")))?;
+    let Some(own) = members.iter().position(|member| member.node == me) else {
+        return Err(RecoveryError::Members(format!("node {me} is not listed")));
+    };
     let meta = Meta::new();
     let bootstrap = MetaCommand::Found {
         uid: 1,
@@ -46,27 +49,33 @@ pub(super) fn restored(old: &MetaState, spec: &ClusterSpec) -> Result<MetaState,
     state.nodes = bootstrapped(spec.me, spec.members.clone())?.nodes;
     // The new nodes record their own zones, which may have other names.
     state.zones = None;
+
     let members: BTreeSet<_> = state.nodes.keys().copied().collect();
     let others: Vec<_> = members
         .iter()
         .copied()
-        .filter(|&it| it != spec.me)
+        .filter(|&member| member != spec.me)
         .collect();
     let mut turns = others.iter().copied().cycle();
     for (name, group) in &mut state.groups {
-        let listed = spec.groups.iter().find(|it| it.name == *name);
-        (group.voters, group.learners) = match (old.replication_factor(name), listed) {
+        let listed = spec.groups.iter().find(|listed| listed.name == *name);
+        if let Some(factor) = old.replication_factor(name) {
             // The restored node is added below, and rebalancing later moves its surplus away.
-            (Some(factor), _) => {
-                let count = others.len().min(factor.saturating_sub(1));
-                let voters: BTreeSet<_> = turns.by_ref().take(count).collect();
-                let is_meta = old.meta.as_ref() == Some(name);
-                let learners = is_meta.then(|| &members - &voters);
-                (voters, learners.unwrap_or_default())
-            }
-            (None, Some(listed)) => (listed.voters.clone(), &listed.learners - &listed.voters),
-            (None, None) => (members.clone(), BTreeSet::new()),
-        };
+            let count = others.len().min(factor.saturating_sub(1));
+            group.voters = turns.by_ref().take(count).collect();
+            let is_meta = old.meta.as_ref() == Some(name);
+            group.learners = if is_meta {
+                &members - &group.voters
+            } else {
+                BTreeSet::new()
+            };
+        } else if let Some(listed) = listed {
+            group.voters.clone_from(&listed.voters);
+            group.learners = &listed.learners - &listed.voters;
+        } else {
+            group.voters.clone_from(&members);
+            group.learners.clear();
+        }
     }
     Ok(led_by(spec.me, state))
 }
@@ -78,15 +87,23 @@ pub(super) fn recovered(
     spec: &ClusterSpec,
     survivors: &BTreeSet<u64>,
 ) -> Result<MetaState, RecoveryError> {
-    let staying = survivors.iter().filter_map(|&node| {
-        let configured = spec.members.iter().find(|it| it.node == node);
-        let entry = old.nodes.get(&node);
-        let stays = |it| matches!(it, NodeStanding::Joining | NodeStanding::Member);
-        let stored = entry.filter(|it| stays(it.standing)).map(|it| &it.record);
-        let record = configured.or(stored).cloned();
-        record.filter(|_| node == spec.me || stored.is_some())
-    });
-    let staying = bootstrapped(spec.me, staying.collect())?;
+    let mut records = Vec::new();
+    for &node in survivors {
+        let stored = old
+            .nodes
+            .get(&node)
+            .filter(|entry| matches!(entry.standing, NodeStanding::Joining | NodeStanding::Member))
+            .map(|entry| &entry.record);
+        if stored.is_none() && node != spec.me {
+            continue;
+        }
+        let configured = spec.members.iter().find(|member| member.node == node);
+        if let Some(record) = configured.or(stored) {
+            records.push(record.clone());
+        }
+    }
+    let staying = bootstrapped(spec.me, records)?;
+
     let mut state = old.clone();
     state.abandon_operations();
     for entry in state.nodes.values_mut() {
@@ -108,21 +125,23 @@ fn led_by(me: u64, mut state: MetaState) -> MetaState {
         replication.is_paused = false;
         // A node that a move has demoted would otherwise stay a learner for good.
         for (name, moving) in std::mem::take(&mut replication.moves) {
-            let group = state.groups.get_mut(&name);
-            if let Some((group, node)) = group.zip(moving.from)
+            if let Some(node) = moving.from
+                && let Some(group) = state.groups.get_mut(&name)
                 && state.meta.as_ref() != Some(&name)
             {
                 group.learners.remove(&node);
             }
         }
     }
-    let admitted: BTreeSet<_> = state.admitted().map(|it| it.record.node).collect();
+
+    let admitted: BTreeSet<_> = state.admitted().map(|entry| entry.record.node).collect();
     for group in state.groups.values_mut() {
         group.voters = &group.voters & &admitted;
         group.learners = &group.learners & &admitted;
         group.voters.insert(me);
         group.learners.remove(&me);
-        (group.founder, group.founded) = (me, true);
+        group.founder = me;
+        group.founded = true;
     }
     state
 }
@@ -162,9 +181,11 @@ mod tests {
         assert!(
             groups
                 .clone()
-                .all(|it| it.founded && it.learners.is_empty())
+                .all(|group| group.founded && group.learners.is_empty())
         );
-        groups.map(|it| Vec::from_iter(it.voters.clone())).collect()
+        groups
+            .map(|group| group.voters.iter().copied().collect())
+            .collect()
     }
 
     #[test]
@@ -172,7 +193,7 @@ mod tests {
         let spec = ClusterSpec::new(2, [node(2, 1), node(8, 1), node(9, 1)]);
         let spec = spec.with_groups([NewGroup::new(orders(1), [9])]);
         let state = restored(&old(), &spec).unwrap();
-        let records = state.nodes.values().map(|it| it.record.clone());
+        let records = state.nodes.values().map(|entry| entry.record.clone());
         assert_eq!(records.collect::<Vec<_>>(), spec.members);
         assert_eq!(voters(&state), [vec![2, 8, 9], vec![2, 8, 9], vec![2, 9]]);
         assert_eq!(restored(&state, &spec).unwrap(), state);
@@ -184,7 +205,7 @@ mod tests {
         let spec = ClusterSpec::new(5, [node(1, 0), node(5, 1)]);
         let survivors = BTreeSet::from([4, 5]);
         let state = recovered(&old(), &spec, &survivors).unwrap();
-        let standings: Vec<_> = state.nodes.values().map(|it| it.standing).collect();
+        let standings: Vec<_> = state.nodes.values().map(|entry| entry.standing).collect();
         assert_eq!(standings, [Removed, Removed, Removed, Joining, Member]);
         assert!(!state.nodes[&4].seated, "it starts with empty storage");
         assert_eq!(state.nodes[&5].record, node(5, 1));
