@@ -81,15 +81,18 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let authority = Authority::new(ClusterName::new("orders.example")?)?;
 //! let credentials = authority.issue(NodeId::new(1)?)?.credentials(&authority)?;
-//! let transport = Transport::builder(CredentialStore::new(credentials));
-//! let transport = transport.bind("127.0.0.1:0".parse()?).start()?;
+//! let transport = Transport::builder(CredentialStore::new(credentials))
+//!     .bind("127.0.0.1:0".parse()?)
+//!     .start()?;
 //! let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive())?;
 //!
 //! # let directory = tempfile::tempdir()?;
-//! let (name, id) = (GroupName::parse("orders/0")?, GroupId::new(7));
+//! let name = GroupName::parse("orders/0")?;
+//! let id = GroupId::new(7);
 //! let storage = Storage::open(&directory, LogStoreOptions::default())?;
 //! let (log, machine) = storage.group::<Types, _>(id, Orders).await?;
-//! let (settings, snapshots) = (Arc::new(raft_config::lan()), machine.snapshots());
+//! let settings = Arc::new(raft_config::lan());
+//! let snapshots = machine.snapshots();
 //! let spec = GroupSpec::new(name, id, settings, log, machine, snapshots);
 //! let orders = manager.start_group(spec).await?;
 //! orders.raft().initialize(BTreeMap::from([(1, ())])).await?;

@@ -43,10 +43,13 @@ where
         state: S,
     ) -> Result<Self, StorageError> {
         let (log, machine) = storage.group(id, state).await?;
-        let (sizes, snapshots, digests) = (log.sizes(), machine.snapshots(), machine.digests());
+        let sizes = log.sizes();
+        let snapshots = machine.snapshots();
+        let digests = machine.digests();
         let copies = machine.copies();
         let mut spec = Self::new(name, id, raft, log, machine, snapshots).with_log_sizes(sizes);
-        (spec.digests, spec.copies) = (Some(digests), Some(copies));
+        spec.digests = Some(digests);
+        spec.copies = Some(copies);
         Ok(spec)
     }
 }
@@ -72,8 +75,9 @@ impl Meta {
         raft: Arc<Config>,
     ) -> Result<(Self, StoredGroup<MetaTypes, Self>), StorageError> {
         let meta = Self::new();
-        let group = StoredGroup::open(storage, GroupName::meta(), Self::GROUP, raft, meta.clone());
-        Ok((meta, group.await?))
+        let group =
+            StoredGroup::open(storage, GroupName::meta(), Self::GROUP, raft, meta.clone()).await?;
+        Ok((meta, group))
     }
 }
 
@@ -88,9 +92,10 @@ impl State for Meta {
     fn checkpoint(&self) -> io::Result<Checkpoint> {
         let state = self.state();
         Ok(Box::new(move |output: &mut dyn Write| {
-            let encoded = LargeValue::<MetaState>::encode(&state);
-            let bytes = encoded.and_then(|it| it.verify_with(decode_own));
-            output.write_all(&bytes.map_err(io::Error::other)?)
+            let bytes = LargeValue::<MetaState>::encode(&state)
+                .and_then(|encoded| encoded.verify_with(decode_own))
+                .map_err(io::Error::other)?;
+            output.write_all(&bytes)
         }))
     }
 

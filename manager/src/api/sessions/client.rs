@@ -86,13 +86,9 @@ where
         limits: SessionLimits,
         deadline: Instant,
     ) -> Result<Self, RequestError> {
-        let opened = group
-            .read_point(ReadPolicy::ReadIndex, deadline)
-            .await?
-            .1
-            .index();
+        let (_, point) = group.read_point(ReadPolicy::ReadIndex, deadline).await?;
         let name = group.name().clone();
-        Ok(Self::new(name, opened, limits, group.clone()))
+        Ok(Self::new(name, point.index(), limits, group.clone()))
     }
 
     /// Opens a session with a group that this node does not host. In all other respects, this is

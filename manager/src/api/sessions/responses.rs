@@ -10,62 +10,80 @@ use serde::{Deserialize, Serialize, Serializer};
 /// without allocating.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(from = "BTreeMap<u64, R>")]
-pub(super) struct Responses<R>(VecDeque<(u64, R)>);
+pub(super) struct Responses<R> {
+    /// The sequence numbers and their responses, in ascending order.
+    queue: VecDeque<(u64, R)>,
+}
 
 /// The capacity below which a queue never gives memory back.
 const KEPT_CAPACITY: usize = 64;
 
 impl<R> Responses<R> {
     pub(super) fn get(&self, sequence: u64) -> Option<&R> {
-        let (_, response) = &self.0[self.position(sequence).ok()?];
+        let (_, response) = &self.queue[self.position(sequence).ok()?];
         Some(response)
     }
 
     pub(super) fn sequences(&self) -> impl Iterator<Item = u64> {
-        self.0.iter().map(|&(sequence, _)| sequence)
+        self.queue.iter().map(|&(sequence, _)| sequence)
     }
 
     pub(super) fn insert(&mut self, sequence: u64, response: R) {
         match self.position(sequence) {
-            Ok(position) => self.0[position] = (sequence, response),
-            Err(position) => self.0.insert(position, (sequence, response)),
+            Ok(position) => self.queue[position] = (sequence, response),
+            Err(position) => self.queue.insert(position, (sequence, response)),
         }
     }
 
     /// Removes the responses up to and including the one for `sequence`.
     pub(super) fn remove_up_to(&mut self, sequence: u64) {
-        while self.0.front().is_some_and(|(first, _)| *first <= sequence) {
-            self.0.pop_front();
+        while self
+            .queue
+            .front()
+            .is_some_and(|(first, _)| *first <= sequence)
+        {
+            self.queue.pop_front();
         }
-        if self.0.capacity() > KEPT_CAPACITY.max(8 * self.0.len()) {
-            self.0.shrink_to(KEPT_CAPACITY.max(2 * self.0.len()));
+        if self.queue.capacity() > KEPT_CAPACITY.max(8 * self.queue.len()) {
+            self.queue
+                .shrink_to(KEPT_CAPACITY.max(2 * self.queue.len()));
         }
     }
 
     /// Returns the position of `sequence`, or as an error the position at which it belongs.
     fn position(&self, sequence: u64) -> Result<usize, usize> {
-        match self.0.back() {
-            Some((last, _)) if *last < sequence => Err(self.0.len()),
-            _ => self.0.binary_search_by_key(&sequence, |(it, _)| *it),
+        match self.queue.back() {
+            Some((last, _)) if *last < sequence => Err(self.queue.len()),
+            _ => self
+                .queue
+                .binary_search_by_key(&sequence, |&(stored, _)| stored),
         }
     }
 }
 
 impl<R> Default for Responses<R> {
     fn default() -> Self {
-        Self(VecDeque::new())
+        Self {
+            queue: VecDeque::new(),
+        }
     }
 }
 
 impl<R> From<BTreeMap<u64, R>> for Responses<R> {
     fn from(responses: BTreeMap<u64, R>) -> Self {
-        Self(responses.into_iter().collect())
+        Self {
+            queue: responses.into_iter().collect(),
+        }
     }
 }
 
 impl<R: Serialize> Serialize for Responses<R> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(sequence, it)| (sequence, it)))
+        serializer.collect_map(
+            self.queue
+                .iter()
+                .map(|(sequence, response)| (sequence, response)),
+        )
     }
 }
 
@@ -103,6 +121,6 @@ mod tests {
         let mut responses = Responses::default();
         (1..=4_096).for_each(|sequence| responses.insert(sequence, 0_u8));
         responses.remove_up_to(4_095);
-        assert_eq!(responses.0.capacity(), KEPT_CAPACITY);
+        assert_eq!(responses.queue.capacity(), KEPT_CAPACITY);
     }
 }

@@ -100,11 +100,15 @@ struct Stored<R> {
 
 impl<R> From<Stored<R>> for SessionTable<R> {
     fn from(stored: Stored<R>) -> Self {
-        let clients = stored.clients.iter();
+        let uses = stored
+            .clients
+            .iter()
+            .map(|(&id, client)| (client.last_use, id))
+            .collect();
         Self {
             limits: stored.limits,
             forgotten: stored.forgotten,
-            uses: clients.map(|(&id, client)| (client.last_use, id)).collect(),
+            uses,
             clients: stored.clients,
         }
     }
@@ -134,11 +138,12 @@ impl<R> SessionTable<R> {
     /// Returns everything that decides whether a command is applied, for a comparison of replicas.
     /// The responses are left out, because equal responses may be represented in different ways.
     pub fn without_responses(&self) -> impl Serialize + use<R> {
-        let clients = self.clients.iter().map(|(&id, client)| {
-            let sequences = Vec::from_iter(client.answers.sequences());
-            (id, client.last_use, client.highest, sequences)
-        });
-        (self.limits, self.forgotten, Vec::from_iter(clients))
+        let mut clients = Vec::with_capacity(self.clients.len());
+        for (&id, client) in &self.clients {
+            let sequences: Vec<_> = client.answers.sequences().collect();
+            clients.push((id, client.last_use, client.highest, sequences));
+        }
+        (self.limits, self.forgotten, clients)
     }
 
     /// Applies a command at most once, and returns its response. For a new command, this calls the
@@ -162,11 +167,11 @@ impl<R> SessionTable<R> {
     {
         match self.judge(id, log_index) {
             Delivery::Fresh => {
-                let answer = run();
-                self.record(id, log_index, answer.clone());
-                Ok(answer)
+                let response = run();
+                self.record(id, log_index, response.clone());
+                Ok(response)
             }
-            Delivery::Repeated(answer) => Ok(answer.clone()),
+            Delivery::Repeated(response) => Ok(response.clone()),
             Delivery::Stale => Err(StaleCommand { id }),
         }
     }
@@ -190,15 +195,15 @@ impl<R> SessionTable<R> {
         if id.sequence.saturating_add(window) <= client.highest || id.sequence == 0 {
             return Delivery::Stale;
         }
-        let Some(answer) = client.answers.get(id.sequence) else {
+        let Some(response) = client.answers.get(id.sequence) else {
             return Delivery::Fresh;
         };
         client.last_use = log_index;
-        Delivery::Repeated(answer)
+        Delivery::Repeated(response)
     }
 
     /// Stores the response to a command that was just applied.
-    pub fn record(&mut self, id: CommandId, log_index: u64, answer: R) {
+    pub fn record(&mut self, id: CommandId, log_index: u64, response: R) {
         if !self.clients.contains_key(&id.client) {
             self.make_room();
             self.uses.insert((log_index, id.client));
@@ -209,7 +214,7 @@ impl<R> SessionTable<R> {
             answers: Responses::default(),
         });
         client.last_use = log_index;
-        client.answers.insert(id.sequence, answer);
+        client.answers.insert(id.sequence, response);
         client.advance(id.sequence, self.limits);
     }
 
