@@ -13,15 +13,18 @@ use quicraft_storage::Storage;
 use quicraft_transport::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use crate::cluster::inspection::exports::{open_local, while_saving};
+use crate::cluster::inspection::exports::{Patience, open_local, while_saving};
 use crate::data::backup::{GroupSnapshot, RaftHead, decode};
 use crate::plan::rank::Rank;
 use crate::requests::forward::reaches;
 use crate::{FactoryError, GroupName, RaftManager};
 
-/// The time that each replica first gets to begin its snapshot, and the most that it gets. The time
-/// doubles, so that neither a hung replica nor one that reports no progress prevents the copy.
-const PATIENCE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60 * 60));
+/// The time that each replica first gets to begin its snapshot. The time doubles, so that neither a
+/// hung replica nor one that reports no progress prevents the copy.
+const FIRST_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The longest time that a replica gets to begin its snapshot.
+const PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// How much longer a replica that has begun its snapshot may write nothing.
 const SAVING_FACTOR: u32 = 6;
@@ -62,21 +65,28 @@ impl RaftManager {
         C: RaftTypeConfig,
         C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
     {
-        let (transport, (mut patience, longest)) = (self.transport(), PATIENCE);
+        let transport = self.transport();
+        let peers = &self.local().peers;
         let ranked = self.rank_sources((name, id), replicas).await;
+        let mut to_begin = FIRST_PATIENCE;
         loop {
-            let (mut reasons, mut has_timed_out) = (Vec::new(), false);
+            let patience = Patience {
+                to_begin,
+                between_writes: to_begin * SAVING_FACTOR,
+            };
+            let mut reasons = Vec::new();
+            let mut has_timed_out = false;
             for &(node, rank) in &ranked {
                 let copy = async {
                     if !transport.peer(NodeId::new(node)?).is_linked() {
                         return Err("it is not connected".into());
                     }
                     let open = |deadline| open_local(transport, node, name, id.get(), deadline);
-                    let (peers, patience) =
-                        (&self.local().peers, (patience, patience * SAVING_FACTOR));
-                    let opened = while_saving(peers, (node, id.get()), patience, open).await;
-                    has_timed_out |= opened.is_none();
-                    let opened = opened.ok_or("its snapshot makes no progress")?;
+                    let Some(opened) = while_saving(peers, node, id.get(), patience, open).await
+                    else {
+                        has_timed_out = true;
+                        return Err("its snapshot makes no progress".into());
+                    };
                     store::<C>(storage, id, purged, opened?).await
                 };
                 match copy.await {
@@ -87,11 +97,14 @@ impl RaftManager {
                     Err(error) => reasons.push(format!("node {node}: {error}")),
                 }
             }
-            if !has_timed_out || patience == longest {
-                let group = name.clone();
-                return Err(StateNotCopied { group, reasons });
+
+            if !has_timed_out || to_begin == PATIENCE_MAX {
+                return Err(StateNotCopied {
+                    group: name.clone(),
+                    reasons,
+                });
             }
-            patience = longest.min(2 * patience);
+            to_begin = PATIENCE_MAX.min(2 * to_begin);
         }
     }
 
@@ -103,16 +116,19 @@ impl RaftManager {
     ) -> BoxFuture<'a, Vec<(u64, Rank)>> {
         Box::pin(async move {
             // A node that has just started has no reports yet.
-            let nodes = replicas.iter().copied();
-            let linked = nodes
-                .clone()
-                .filter(|&node| reaches(self.transport(), node));
-            let linked: Vec<_> = linked.collect();
+            let linked: Vec<_> = replicas
+                .iter()
+                .copied()
+                .filter(|&node| reaches(self.transport(), node))
+                .collect();
             let deadline = Instant::now() + self.config().ask_timeout;
             let table = self.monitor().refresh(linked, deadline).await;
+
             let state = self.local().peers.cluster();
-            let ranked = nodes.map(|node| (node, Rank::of(&state, &table, group, node)));
-            let mut ranked: Vec<_> = ranked.collect();
+            let mut ranked: Vec<_> = replicas
+                .iter()
+                .map(|&node| (node, Rank::of(&state, &table, group, node)))
+                .collect();
             ranked.sort_by_key(|(_, rank)| rank.as_source());
             ranked
         })
@@ -123,12 +139,13 @@ async fn store<C>(
     storage: &Storage,
     id: GroupId,
     purged: u64,
-    GroupSnapshot { head, chunks }: GroupSnapshot,
+    snapshot: GroupSnapshot,
 ) -> Result<(), FactoryError>
 where
     C: RaftTypeConfig,
     C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
 {
+    let GroupSnapshot { head, chunks } = snapshot;
     let raft: RaftHead<C> = decode(&head.raft)?;
     if raft.snapshot.index() < Some(purged) {
         return Err(format!("it has not applied entry {purged} yet").into());
@@ -137,8 +154,8 @@ where
         last_log_id: raft.snapshot,
         last_membership: raft.membership,
     };
-    let stored = storage.store_snapshot::<C>(id, &position, head.group.snapshot_bytes, chunks);
-    stored
+    storage
+        .store_snapshot::<C>(id, &position, head.group.snapshot_bytes, chunks)
         .await
         .map_err(|error| match std::error::Error::source(&error) {
             Some(source) => format!("{error}: {source}").into(),

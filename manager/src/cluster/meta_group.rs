@@ -47,15 +47,18 @@ where
         async move {
             let options = RequestOptions::until(deadline).idempotent();
             let proposed = self.propose(command.into(), options).await?;
-            let reply = proposed.response.try_into();
-            let reply = reply.map_err(|_| RequestError::Failed {
-                group: self.name().clone(),
-                asked: NodeAt {
-                    node: proposed.leader,
-                    address: None,
-                },
-                reason: "the state machine did not return a MetaReply for a MetaCommand".to_owned(),
-            })?;
+            let reply = proposed
+                .response
+                .try_into()
+                .map_err(|_| RequestError::Failed {
+                    group: self.name().clone(),
+                    asked: NodeAt {
+                        node: proposed.leader,
+                        address: None,
+                    },
+                    reason: "the state machine did not return a MetaReply for a MetaCommand"
+                        .to_owned(),
+                })?;
             Ok((proposed.log_id.index(), reply))
         }
         .boxed()
@@ -67,8 +70,11 @@ where
 
     fn applied(&self, index: u64) -> BoxFuture<'_, ()> {
         async move {
-            let applied = self.raft().wait(None);
-            let applied = applied.applied_index_at_least(Some(index), "meta").await;
+            let applied = self
+                .raft()
+                .wait(None)
+                .applied_index_at_least(Some(index), "meta")
+                .await;
             if applied.is_err() {
                 // The Raft has stopped and applies nothing more. Every caller has a deadline or is
                 // cancelled with the cluster.

@@ -92,11 +92,14 @@ impl ClusterRuntime {
                  that it leaves; pass Incarnation::persisted(directory) to the transport's builder"
             );
         }
+
         switches.load(transport)?;
-        let inventory = Inventory::open(transport, startup.blank);
-        let inventory = Arc::new(inventory.map_err(ClusterError::GroupNotes)?);
+        let inventory = Inventory::open(transport, startup.blank)
+            .map_err(|error| ClusterError::GroupNotes(error.to_string()))?;
+        let inventory = Arc::new(inventory);
         directory.local.watcher.follow(&meta);
         directory.local.peers.follow(&meta);
+
         let cluster = Arc::new(Cluster::new(
             directory,
             spec,
@@ -128,9 +131,11 @@ impl ClusterRuntime {
             switches,
             registration: Mutex::default(),
         });
+
         let service = service(Arc::downgrade(&runtime));
         let registration = cluster.transport().register(CONTROL, service)?;
         *lock(&runtime.registration) = Some(registration);
+
         cluster.spawn(removed_peers::ban(Arc::clone(&cluster)));
         runtime.roster.seed();
         // The stored state may list more members than the configuration. The roster accepts connections
@@ -168,32 +173,51 @@ impl ClusterRuntime {
         // A cluster is joined only once, so the cell is still empty.
         let group = cluster.group.get_or_init(|| group);
         cluster.set_phase(Phase::Running);
-        let (shared, membership) = (|| Arc::clone(cluster), || Arc::clone(&self.membership));
-        let former = self.roster.former.own.clone();
+
+        let former_addresses = self.roster.former.own.clone();
         cluster.spawn(Arc::clone(&self.roster).run(Arc::clone(group), floor));
-        cluster.spawn(announce_address(shared(), membership(), former));
-        cluster.spawn(announce_zone(shared()));
-        cluster.spawn(peer_addresses::search(shared()));
-        cluster.spawn(peer_addresses::verify(shared(), Arc::clone(&self.roster)));
+        cluster.spawn(announce_address(
+            Arc::clone(cluster),
+            Arc::clone(&self.membership),
+            former_addresses,
+        ));
+        cluster.spawn(announce_zone(Arc::clone(cluster)));
+        cluster.spawn(peer_addresses::search(Arc::clone(cluster)));
+        cluster.spawn(peer_addresses::verify(
+            Arc::clone(cluster),
+            Arc::clone(&self.roster),
+        ));
+
         let controller = Controller {
-            cluster: shared(),
+            cluster: Arc::clone(cluster),
             replicas: Arc::clone(&self.replicas),
             planner: Arc::clone(&self.planner),
-            membership: membership(),
+            membership: Arc::clone(&self.membership),
         };
         cluster.spawn(controller.run(Arc::clone(group)));
-        let (directory, meta) = (cluster.directory.clone(), cluster.meta.clone());
-        cluster.spawn(steer_leaders(directory, Arc::clone(&cluster.monitor), meta));
+        cluster.spawn(steer_leaders(
+            cluster.directory.clone(),
+            Arc::clone(&cluster.monitor),
+            cluster.meta.clone(),
+        ));
+
         cluster.spawn(placement.delete_left_groups());
-        cluster.spawn(second_cluster::watch(shared()));
-        cluster.spawn(follow_restores(shared(), Arc::clone(&self.inventory)));
-        let (replicas, known) = (Arc::clone(&self.replicas), &self.switches);
-        cluster.spawn(releases::follow(shared(), replicas, known.clone()));
-        cluster.spawn(releases::offer_until_active(shared()));
+        cluster.spawn(second_cluster::watch(Arc::clone(cluster)));
+        cluster.spawn(follow_restores(
+            Arc::clone(cluster),
+            Arc::clone(&self.inventory),
+        ));
+        cluster.spawn(releases::follow(
+            Arc::clone(cluster),
+            Arc::clone(&self.replicas),
+            self.switches.clone(),
+        ));
+        cluster.spawn(releases::offer_until_active(Arc::clone(cluster)));
         cluster.spawn(compare_periodically(Arc::clone(&cluster.local)));
+
         let formation = Formation {
-            cluster: shared(),
-            membership: membership(),
+            cluster: Arc::clone(cluster),
+            membership: Arc::clone(&self.membership),
         };
         cluster.spawn(formation.run(Arc::clone(group)));
     }

@@ -118,27 +118,35 @@ impl ClusterSpec {
     /// Returns whether a group existed before the cluster and is being taken over. A later group
     /// with the same name has another ID.
     pub(super) fn takes_over(&self, name: &GroupName, id: u64) -> bool {
-        let mut groups = self.groups.iter();
-        self.taken_over.contains(name) && groups.any(|it| it.name == *name && it.id == Some(id))
+        self.taken_over.contains(name)
+            && self
+                .groups
+                .iter()
+                .any(|group| group.name == *name && group.id == Some(id))
     }
 
     /// Validates the member list and the factors. `own` is the node ID in this node's certificate.
     pub(crate) fn validate(&self, own: u64) -> Result<(), ClusterError> {
-        let misconfigured = |node| Err(ClusterError::Misconfigured { node, own });
         let mut ids = BTreeSet::new();
         for member in &self.members {
             member.validate()?;
             if !ids.insert(member.node) {
-                return misconfigured(member.node);
+                return Err(ClusterError::Misconfigured {
+                    node: member.node,
+                    own,
+                });
             }
         }
         if self.me != own {
-            return misconfigured(self.me);
+            return Err(ClusterError::Misconfigured { node: self.me, own });
         }
         if !ids.contains(&self.me) {
-            let node = self.me;
-            return Err(ClusterError::NotConfigured { node, members: ids });
+            return Err(ClusterError::NotConfigured {
+                node: self.me,
+                members: ids,
+            });
         }
+
         for (family, replicas) in self.replication.clone() {
             let factor = ReplicationCommand::Factor { family, replicas };
             MetaState::default().check(&MetaCommand::Replication(factor))?;
@@ -170,13 +178,16 @@ impl ClusterSpec {
         meta: &GroupName,
         id: Option<u64>,
     ) -> MetaCommand {
-        let own = || NodeRecord::new(self.me, Vec::<String>::new());
-        let others = self.members.iter().filter(|it| it.node != self.me);
+        let founder = match self.own() {
+            Some(record) => record.clone(),
+            None => NodeRecord::new(self.me, Vec::<String>::new()),
+        };
+        let others = self.members.iter().filter(|member| member.node != self.me);
         let mut meta = NewGroup::new(meta.clone(), self.configured()).bootstrapped_by(self.me);
         meta.id = id;
         MetaCommand::Found {
             uid,
-            founder: self.own().cloned().unwrap_or_else(own),
+            founder,
             joining: others.cloned().collect(),
             meta,
             groups: self.groups.clone(),

@@ -10,9 +10,9 @@ use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::SnapshotIo;
 use tokio::time::Instant;
 
-use super::RaftManager;
 use super::factory::{GroupFactory, ManagedFactory};
 use super::service::ControlService;
+use super::{RaftManager, Shared};
 use crate::cluster::operations::groups;
 use crate::cluster::{
     ChangeOptions, ChangeReport, ClusterRuntime, ClusterSpec, Membership, MetaGroup, MetaStartup,
@@ -85,19 +85,21 @@ impl RaftManager {
         let log = group.log.get_log_state().await.map_err(unreadable)?;
         let mut reader = group.log.get_log_reader().await;
         let vote = reader.read_vote().await.map_err(unreadable)?;
-        let last = log.last_log_id.as_ref().map(|id| id.index());
-        let blank = last.is_none() && vote.is_none() && meta.state().uid == 0;
+        let last_log_index = log.last_log_id.as_ref().map(|id| id.index());
+        let blank = last_log_index.is_none() && vote.is_none() && meta.state().uid == 0;
         if blank {
             spec.validate_bootstrap(&group.name, group.id)?;
         }
-        let (name, manager) = (group.name.clone(), self.clone());
+
+        let name = group.name.clone();
+        let manager = self.clone();
         let start = async move {
             let started = manager.start_group::<C, L, SM, S>(group).await?;
             Ok(Arc::new(started) as Arc<dyn MetaGroup>)
         };
         let startup = MetaStartup {
             blank,
-            last_log_index: last,
+            last_log_index,
             start: start.boxed(),
         };
         self.start_runtime(spec, meta, name, startup, factory)
@@ -117,21 +119,24 @@ impl RaftManager {
             return Err(ClusterError::ShuttingDown);
         }
         let mut slot = lock(&self.shared.cluster);
-        if slot.is_none() {
-            let surroundings = Surroundings {
-                directory: self.directory().clone(),
-                factory: Arc::new(ManagedFactory {
-                    manager: self.clone(),
-                    factory,
-                }),
-                monitor: Arc::clone(self.monitor()),
-                watched: Arc::downgrade(&self.shared) as _,
-                switches: self.switches().clone(),
-            };
-            let service = |runtime| Arc::new(ControlService::new(self, runtime)) as _;
-            let runtime = ClusterRuntime::start(surroundings, spec, meta, name, startup, service)?;
-            *slot = Some(runtime);
+        if slot.is_some() {
+            return Ok(());
         }
+
+        let surroundings = Surroundings {
+            directory: self.directory().clone(),
+            factory: Arc::new(ManagedFactory {
+                manager: self.clone(),
+                factory,
+            }),
+            monitor: Arc::clone(self.monitor()),
+            watched: Arc::<Shared>::downgrade(&self.shared),
+            switches: self.switches().clone(),
+        };
+        let runtime = ClusterRuntime::start(surroundings, spec, meta, name, startup, |runtime| {
+            Arc::new(ControlService::new(self, runtime))
+        })?;
+        *slot = Some(runtime);
         Ok(())
     }
 
@@ -457,9 +462,8 @@ impl RaftManager {
         deadline: Instant,
     ) -> Result<(), ClusterError> {
         let cluster = &self.runtime()?.cluster;
-        groups::delete(cluster, &|it| it == group, deadline)
-            .await
-            .map(drop)
+        groups::delete(cluster, &|name| name == group, deadline).await?;
+        Ok(())
     }
 
     /// Permanently deletes all groups of the family `name`, like [`RaftManager::delete_group`], and
@@ -478,12 +482,8 @@ impl RaftManager {
         name: &str,
         deadline: Instant,
     ) -> Result<usize, ClusterError> {
-        groups::delete(
-            &self.runtime()?.cluster,
-            &|it| it.family() == name,
-            deadline,
-        )
-        .await
+        let cluster = &self.runtime()?.cluster;
+        groups::delete(cluster, &|group| group.family() == name, deadline).await
     }
 
     /// Sets the zone of `node`, or clears it if `zone` is `None`.

@@ -36,14 +36,16 @@ impl Inspector {
 
     /// Returns the handle to this node's cluster state, through which a test can falsify that state.
     pub fn meta(&self) -> Option<Meta> {
-        Some(self.0.upgrade()?.directory.cluster()?.meta.clone())
+        let shared = self.0.upgrade()?;
+        Some(shared.directory.cluster()?.meta.clone())
     }
 
     /// Returns the manager's current state, or `None` if the manager no longer exists.
     pub fn internals(&self) -> Option<Internals> {
         let shared = self.0.upgrade()?;
         let local = &shared.directory.local;
-        let (counts, active) = (local.table.counts(), local.table.active());
+        let counts = local.table.counts();
+        let active = local.table.active();
         Some(Internals {
             is_watched: local.watcher.runs(),
             groups: counts.all,

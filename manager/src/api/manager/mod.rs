@@ -112,18 +112,21 @@ impl RaftManager {
         if transport.config().admit_lost_disks {
             return Err(InvalidConfig::AdmitsLostDisks);
         }
+
         crate::node::watch::reserve_descriptors();
         crate::node::watch::describe_metrics();
         let local = Arc::new(LocalGroups::new(transport, config)?);
         let shared = Arc::new_cyclic(|shared: &Weak<Shared>| {
-            let (local, slot) = (Arc::clone(&local), Weak::<Shared>::clone(shared));
-            let (transport, ask_timeout) = (local.transport.clone(), local.config.ask_timeout);
-            let directory = Directory::new(local, slot);
+            let directory = Directory::new(Arc::clone(&local), Weak::<Shared>::clone(shared));
             let nodes = {
                 let directory = directory.clone();
                 move || directory.admitted()
             };
-            let clock = Arc::new(ClusterClock::new(transport, ask_timeout, nodes));
+            let clock = Arc::new(ClusterClock::new(
+                local.transport.clone(),
+                local.config.ask_timeout,
+                nodes,
+            ));
             Shared {
                 monitor: Arc::new(Monitor::new(directory.clone(), Arc::clone(&clock))),
                 clock,
@@ -133,6 +136,7 @@ impl RaftManager {
                 diagnostics: Mutex::default(),
             }
         });
+
         // Start the watcher last: its task exits if it runs before `shared` exists.
         let watched: Weak<dyn Watched> = Arc::<Shared>::downgrade(&shared);
         let monitor = Arc::downgrade(&shared.monitor);
@@ -290,10 +294,13 @@ impl RaftManager {
         SM: RaftStateMachine<C, SnapshotData = S::Data>,
         S: SnapshotIo + Clone,
     {
-        let (stamper, clock) = (Box::new(stamper), Arc::clone(&self.shared.clock));
+        let clock = Arc::clone(&self.shared.clock);
         clock.follow(|task| self.local().watcher.spawn_owned(task));
-        let stamping = Some(Stamping { stamper, clock });
-        self.start(spec, NodeIds::same(), stamping).await
+        let stamping = Stamping {
+            stamper: Box::new(stamper),
+            clock,
+        };
+        self.start(spec, NodeIds::same(), Some(stamping)).await
     }
 
     async fn start<C, L, SM, S>(
@@ -313,14 +320,14 @@ impl RaftManager {
         let local = self.local();
         let reservation = local.table.reserve(&spec.name, spec.id)?;
         let cluster = self.shared.runtime();
-        let (transport, id) = (&local.transport, spec.id.get());
-        if cluster.is_none() && needs_cluster(transport, id) {
+        if cluster.is_none() && needs_cluster(&local.transport, spec.id.get()) {
             return Err(StartGroupError::NeedsCluster { group: spec.name });
         }
-        let in_cluster = cluster
-            .as_ref()
-            .map(|it| it.in_cluster(&spec.name, spec.id));
-        let in_cluster = in_cluster.unwrap_or(InCluster::NO);
+        let in_cluster = match &cluster {
+            Some(cluster) => cluster.in_cluster(&spec.name, spec.id),
+            None => InCluster::NO,
+        };
+
         let origin = local.origin(spec.name.clone(), spec.id);
         let group = Group::start(origin, local.services(), spec, ids, in_cluster, stamping).await?;
         let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
@@ -329,6 +336,7 @@ impl RaftManager {
             drop(group.shutdown().await);
             return Err(stopping);
         }
+
         let repairable = Arc::clone(&group.inner.repairable);
         lock(&local.repairable).insert(group.name().clone(), repairable);
         local.raise(Event::GroupOpened {
@@ -453,8 +461,10 @@ impl RaftManager {
     {
         // Create the futures up front, because rustc cannot prove that a stream of closures over
         // `dyn GroupOperations` is `Send`.
-        let groups = self.local().running().into_iter();
-        let pending: Vec<_> = groups
+        let pending: Vec<_> = self
+            .local()
+            .running()
+            .into_iter()
             .map(|group| (group.name().clone(), operation(group)))
             .collect();
         each_group(pending, self.config().parallelism, |done| done).await
@@ -488,19 +498,24 @@ impl RaftManager {
             for group in &groups {
                 group.refuse_requests();
             }
+
             let deadline = Instant::now() + self.config().drain_timeout;
-            let drained = leaders::drain(self.leaders(), local.me(), deadline);
-            let drained = drained.await.into_iter();
-            let drained = drained.map(|drained| (drained.group, drained.result));
-            let drained: BTreeMap<_, _> = drained.collect();
+            let drained = leaders::drain(self.leaders(), local.me(), deadline).await;
+            let drained: BTreeMap<_, _> = drained
+                .into_iter()
+                .map(|drained| (drained.group, drained.result))
+                .collect();
+
             let runtime = lock(&self.shared.cluster).take();
             if let Some(runtime) = runtime {
                 runtime.shutdown().await;
             }
+
             let named = groups
                 .into_iter()
-                .map(|group| (group.name().clone(), group));
-            let results = each_group(named.collect(), self.config().parallelism, |group| {
+                .map(|group| (group.name().clone(), group))
+                .collect();
+            let results = each_group(named, self.config().parallelism, |group| {
                 let leadership = drained.get(group.name()).cloned();
                 async move {
                     let requests_cut = group.settle(deadline).await;

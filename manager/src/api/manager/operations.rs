@@ -95,16 +95,14 @@ impl RaftManager {
 
     fn balance_boxed(&self, deadline: Instant) -> BoxFuture<'_, Vec<GroupResult<LeaderMove>>> {
         Box::pin(async move {
-            self.leaders()
-                .balance(
-                    self.monitor(),
-                    self.directory().all(),
-                    &Rest::new(),
-                    &|| true,
-                    deadline,
-                )
-                .await
-                .moves
+            let groups = self.directory().all();
+            // An operator's request does not wait for the cluster to be calm.
+            let may_move = || true;
+            let balanced = self
+                .leaders()
+                .balance(self.monitor(), groups, &Rest::new(), &may_move, deadline)
+                .await;
+            balanced.moves
         })
     }
 
@@ -185,8 +183,8 @@ impl RaftManager {
         let own = status
             .nodes
             .iter_mut()
-            .find(|it| it.node == runtime.cluster.me());
-        if let Some(vitals) = own.and_then(|it| it.vitals.as_mut()) {
+            .find(|view| view.node == runtime.cluster.me());
+        if let Some(vitals) = own.and_then(|view| view.vitals.as_mut()) {
             vitals.data_bytes = data_bytes;
         }
         status.lowest_release = self.lowest_release();
@@ -332,8 +330,9 @@ impl RaftManager {
         step_timeout: Duration,
         mut progress: impl FnMut(BackupProgress<'_>) + Send,
     ) -> Result<BackupSummary, BackupError> {
-        let runtime = self.runtime();
-        let runtime = runtime.map_err(|error| BackupError::Cluster(Box::new(error)))?;
+        let runtime = self
+            .runtime()
+            .map_err(|error| BackupError::Cluster(Box::new(error)))?;
         write_backup(
             &runtime.cluster,
             &mut output,
@@ -362,8 +361,9 @@ impl RaftManager {
         step_timeout: Duration,
         mut progress: impl FnMut(BackupProgress<'_>) + Send,
     ) -> Result<BackupSummary, BackupError> {
-        let runtime = self.runtime();
-        let runtime = runtime.map_err(|error| BackupError::Cluster(Box::new(error)))?;
+        let runtime = self
+            .runtime()
+            .map_err(|error| BackupError::Cluster(Box::new(error)))?;
         write_backup(
             &runtime.cluster,
             &mut output,

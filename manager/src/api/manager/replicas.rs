@@ -28,8 +28,11 @@ impl RaftManager {
     /// The cluster switches when you call [`activate_release`](Self::activate_release), or by
     /// itself with [`activates_releases`](crate::RaftManagerConfig::activates_releases).
     pub fn active_release(&self) -> u64 {
-        let applied = self.directory().state().map(|it| releases::active_in(&it));
-        applied.unwrap_or(0).max(*self.switches().release.borrow())
+        let applied = self
+            .directory()
+            .state()
+            .map_or(0, |state| releases::active_in(&state));
+        applied.max(*self.switches().release.borrow())
     }
 
     /// Returns the protocol version that the cluster has switched to, or `None` if it may still have
@@ -42,7 +45,7 @@ impl RaftManager {
     /// soon as all nodes use a new version, unless the release number is 0 or the switch is
     /// [held back](Self::hold_release).
     pub fn active_protocol(&self) -> Option<u16> {
-        let applied = self.directory().state().and_then(|it| it.protocol);
+        let applied = self.directory().state().and_then(|state| state.protocol);
         applied.max(*self.switches().protocol.borrow())
     }
 
@@ -132,23 +135,30 @@ impl RaftManager {
             let directory = self.directory();
             let is_all = groups == GroupSelection::All;
             let names = match groups {
-                GroupSelection::All => directory.all().iter().map(|it| it.name().clone()).collect(),
+                GroupSelection::All => directory
+                    .all()
+                    .iter()
+                    .map(|group| group.name().clone())
+                    .collect(),
                 GroupSelection::Some(names) => names,
             };
             let meta = directory.state().and_then(|state| state.meta.clone());
-            let named = names.into_iter().map(|name| (name.clone(), name));
-            let compared = each_group(named.collect(), COMPARISONS_MAX, |name| async move {
+            let named = names.into_iter().map(|name| (name.clone(), name)).collect();
+            let mut results = each_group(named, COMPARISONS_MAX, |name| async move {
                 compare::request(&directory.find(&name)?, deadline).await
-            });
-            let mut results = compared.await;
-            results.retain_mut(|GroupResult { group, result }| match result {
-                _ if meta.as_ref() != Some(group) => true,
-                Ok(comparison) => {
-                    // Versions up to 0.1.5 provide no digest of this group.
-                    comparison.omit_members_without_digests();
-                    !is_all || !comparison.is_match()
+            })
+            .await;
+
+            results.retain_mut(|GroupResult { group, result }| {
+                if meta.as_ref() != Some(group) {
+                    return true;
                 }
-                Err(_) => !is_all,
+                let Ok(comparison) = result else {
+                    return !is_all;
+                };
+                // Versions up to 0.1.5 provide no digest of this group.
+                comparison.omit_members_without_digests();
+                !is_all || !comparison.is_match()
             });
             results
         })
@@ -208,6 +218,6 @@ impl RaftManager {
         source: Option<u64>,
         options: &'a ChangeOptions,
     ) -> BoxFuture<'a, Result<(), ClusterError>> {
-        Box::pin(async move { rebuild(&*self.membership()?, (group, node), source, options).await })
+        Box::pin(async move { rebuild(&*self.membership()?, group, node, source, options).await })
     }
 }

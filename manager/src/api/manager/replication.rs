@@ -39,8 +39,10 @@ impl RaftManager {
         replicas: usize,
         deadline: Instant,
     ) -> Result<(), ClusterError> {
-        let family = family.to_owned();
-        let command = ReplicationCommand::Factor { family, replicas };
+        let command = ReplicationCommand::Factor {
+            family: family.to_owned(),
+            replicas,
+        };
         factors::record(&self.runtime()?.cluster, command, deadline).await
     }
 

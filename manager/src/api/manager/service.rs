@@ -48,18 +48,23 @@ impl Service for ControlService {
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let (runtime, exports) = (self.runtime.upgrade(), Arc::clone(&self.exports));
+        let runtime = self.runtime.upgrade();
+        let exports = Arc::clone(&self.exports);
         let manager = self.manager.upgrade().map(|shared| RaftManager { shared });
         async move {
-            let stopped =
-                || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
-            let (manager, runtime) = manager.zip(runtime).ok_or_else(stopped)?;
-            let (cluster, deadline) = (&runtime.cluster, context.deadline);
+            let (Some(manager), Some(runtime)) = (manager, runtime) else {
+                return Err(Refusal::new(
+                    RefusalCode::Stopped,
+                    "this node's manager has shut down",
+                ));
+            };
+            let cluster = &runtime.cluster;
+            let deadline = context.deadline;
             let from = context.from.node().get();
             if matches!(context.method, method::IDENTITY | method::SEAT) {
-                let checked = admission::check_version(cluster, from, context.version);
-                checked.map_err(not_now)?;
+                admission::check_version(cluster, from, context.version).map_err(not_now)?;
             }
+
             match context.method {
                 method::IDENTITY => encoded(&admission::identify(cluster, from, deadline).await),
                 method::SEAT => {
@@ -77,11 +82,10 @@ impl Service for ControlService {
                         broadcast::act_locally(&cluster.local, &act.groups, act.action, deadline);
                     encoded(&acted.await)
                 }
-                method::NEIGHBOURS => {
-                    let starting =
-                        || Refusal::new(RefusalCode::Busy, "the meta group is not running");
-                    encoded(&runtime.roster.neighbours().ok_or_else(starting)?)
-                }
+                method::NEIGHBOURS => match runtime.roster.neighbours() {
+                    Some(neighbours) => encoded(&neighbours),
+                    None => Err(not_now("the meta group is not running")),
+                },
                 method::STATUS => encoded(&manager.report()),
                 method::SNAPSHOT => {
                     let request = decoded(&body)?;
@@ -110,7 +114,8 @@ impl Service for ControlService {
                 }
                 method::WHEREABOUTS => encoded(&whereabouts(cluster.transport(), decoded(&body)?)),
                 method::DIAGNOSTICS => {
-                    encoded(&manager.diagnostic_file(&decoded::<String>(&body)?))
+                    let name: String = decoded(&body)?;
+                    encoded(&manager.diagnostic_file(&name))
                 }
                 method::VITALS => vitals(&manager, context.version, deadline).await,
                 method::HEALTH => encoded(&manager.monitor().peer_report()),
@@ -141,9 +146,10 @@ async fn serve_repair(
         method::INSPECT => {
             let inspected = repairs.inspect(&decoded(body)?, context.deadline).await;
             let inspection = inspected.map_err(not_now)?;
-            match has_old_messages {
-                true => encoded(&inspection),
-                false => encoded(&(&inspection, inspection.outvoted())),
+            if has_old_messages {
+                encoded(&inspection)
+            } else {
+                encoded(&(&inspection, inspection.outvoted()))
             }
         }
         method::BACKUP_CONTENTS => {
@@ -153,11 +159,13 @@ async fn serve_repair(
             encoded(&contents.map_err(not_now)?)
         }
         _ => {
-            let (request, newest) = match has_old_messages {
-                true => (decoded(body)?, BTreeMap::new()),
-                false => decoded(body)?,
+            let (request, newest) = if has_old_messages {
+                (decoded(body)?, BTreeMap::new())
+            } else {
+                decoded(body)?
             };
-            encoded(&repairs.take_over(request, newest).await.map_err(not_now)?)
+            let taken = repairs.take_over(request, newest).await;
+            encoded(&taken.map_err(not_now)?)
         }
     }
 }
@@ -171,6 +179,7 @@ fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
         .map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()))
 }
 
-fn encoded(answer: &impl Serialize) -> Result<Bytes, Refusal> {
-    forward::encoded(answer).map_err(|error| Refusal::new(RefusalCode::Internal, error.to_string()))
+fn encoded(response: &impl Serialize) -> Result<Bytes, Refusal> {
+    forward::encoded(response)
+        .map_err(|error| Refusal::new(RefusalCode::Internal, error.to_string()))
 }

@@ -17,27 +17,40 @@ const PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Returns the ID of the operation that was last cancelled or has last failed.
 fn last_undone(state: &MetaState) -> Option<u64> {
-    let mut ended = state.operations.ended.iter();
-    ended.rfind(|it| it.1 != Outcome::Done).map(|it| it.0.id)
+    let (operation, _) = state
+        .operations
+        .ended
+        .iter()
+        .rfind(|(_, outcome)| *outcome != Outcome::Done)?;
+    Some(operation.id)
 }
 
 impl Controller {
     /// Audits the groups after each change, and then at growing intervals. Runs until the cluster
     /// stops.
     pub(super) async fn audit_periodically(&self) {
-        let (cluster, config) = (&self.cluster, self.cluster.config());
+        let cluster = &self.cluster;
+        let config = cluster.config();
         let delay = config.rebalance_delay.max(config.watch_interval);
-        let (mut changes, mut pause, mut undone) = (cluster.meta.changes(), delay, None);
+        let mut changes = cluster.meta.changes();
+        let mut pause = delay;
+        let mut undone = None;
         while !cluster.stop.is_cancelled() {
             // A call that has just changed a record is probably still at work, unless it was stopped.
             let delay = scan_interval(delay, cluster.meta.state().groups.len());
-            drop(timeout(delay, changes.wait_for(|it| last_undone(it) != undone)).await);
+            let newly_undone = changes.wait_for(|state| last_undone(state) != undone);
+            drop(timeout(delay, newly_undone).await);
             sleep(config.retry_max).await;
             undone = last_undone(&changes.borrow_and_update());
+
             let is_clean = self.audit().await;
-            pause = match timeout(pause - delay.min(pause), changes.changed()).await {
-                Err(_) if is_clean => PAUSE_MAX.min(pause * 2),
-                _ => delay,
+            let is_quiet = timeout(pause.saturating_sub(delay), changes.changed())
+                .await
+                .is_err();
+            pause = if is_clean && is_quiet {
+                PAUSE_MAX.min(pause * 2)
+            } else {
+                delay
             };
         }
     }
@@ -45,30 +58,15 @@ impl Controller {
     /// Makes every group match its record, and returns whether that has succeeded.
     async fn audit(&self) -> bool {
         let cluster = &self.cluster;
-        let is_due = |state: &MetaState, name: &GroupName, record: &GroupRecord| {
-            // Without recorded operations, a difference may be a step of a call on another node.
-            let is_placed =
-                state.replication_factor(name).is_some() || state.spread_settings(name).is_some();
-            (is_placed || state.records_operations())
-                && state.replica_move(name).is_none()
-                && state.operations.rebuild_in(name).is_none()
-                && !cluster.progress.is_unused(state, name)
-                && !self.matches_here(name, record)
-        };
-        let due = |state: &MetaState| {
-            let groups = state.groups.iter().filter(|it| is_due(state, it.0, it.1));
-            Vec::from_iter(groups.map(|(name, _)| (name.clone(), name.clone())))
-        };
-        if due(&cluster.meta.state()).is_empty() {
+        if self.due_groups(&cluster.meta.state()).is_empty() {
             return true;
         }
-        let Ok(groups) = cluster
-            .current_state(cluster.ask_deadline())
-            .await
-            .map(|it| due(&it))
-        else {
-            return false;
+        let due = match cluster.current_state(cluster.ask_deadline()).await {
+            Ok(state) => self.due_groups(&state),
+            Err(_) => return false,
         };
+
+        let groups = due.into_iter().map(|name| (name.clone(), name)).collect();
         let audited = each_group(groups, cluster.config().parallelism, async |name| {
             let options = ChangeOptions::until(Instant::now() + cluster.config().step_timeout);
             let is_chosen = |node, _| !cluster.meta.state().operations.adds(node);
@@ -79,18 +77,42 @@ impl Controller {
             }
             Ok(matched.is_ok())
         });
-        audited.await.iter().all(|it| matches!(it.result, Ok(true)))
+        audited
+            .await
+            .iter()
+            .all(|group| matches!(group.result, Ok(true)))
+    }
+
+    /// Returns the groups that may differ from their record, and that nothing else is changing.
+    fn due_groups(&self, state: &MetaState) -> Vec<GroupName> {
+        let mut due = Vec::new();
+        for (name, record) in &state.groups {
+            // Without recorded operations, a difference may be a step of a call on another node.
+            let is_placed =
+                state.replication_factor(name).is_some() || state.spread_settings(name).is_some();
+            if (is_placed || state.records_operations())
+                && state.replica_move(name).is_none()
+                && state.operations.rebuild_in(name).is_none()
+                && !self.cluster.progress.is_unused(state, name)
+                && !self.matches_here(name, record)
+            {
+                due.push(name.clone());
+            }
+        }
+        due
     }
 
     /// Returns whether the local replica shows that a group has its recorded members, which saves a
     /// request. A replica that has a leader learns of every change.
     fn matches_here(&self, name: &GroupName, record: &GroupRecord) -> bool {
-        self.cluster.local.operations(name).is_ok_and(|group| {
-            let sample = group.sample();
-            let status = &sample.status;
-            sample.has_leader.unwrap_or_else(|| status.leader.is_some())
-                && sample.voter_sets.iter().eq([&record.voters])
-                && status.learners.iter().eq(&record.learners)
-        })
+        let Ok(group) = self.cluster.local.operations(name) else {
+            return false;
+        };
+        let sample = group.sample();
+        let status = &sample.status;
+        let has_leader = sample.has_leader.unwrap_or_else(|| status.leader.is_some());
+        has_leader
+            && sample.voter_sets.iter().eq([&record.voters])
+            && status.learners.iter().eq(&record.learners)
     }
 }

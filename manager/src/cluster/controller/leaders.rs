@@ -21,17 +21,18 @@ impl Controller {
     /// Makes a pass after each change, and further passes at growing intervals until the leaders
     /// are even. Runs until the cluster stops.
     pub(super) async fn even_out_leaders(&self) {
-        let (cluster, mut changes) = (&self.cluster, self.cluster.meta.changes());
+        let cluster = &self.cluster;
+        let mut changes = cluster.meta.changes();
         let is_enabled = |state: &MetaState| match &state.replication {
             Some(replication) => !replication.is_paused,
             None => cluster.config().balances_leaders,
         };
         let rest = Rest::new();
-        while let Ok(state) = changes
-            .wait_for(|it| is_enabled(it))
-            .await
-            .map(|it| Arc::clone(&it))
-        {
+        loop {
+            let state = match changes.wait_for(|state| is_enabled(state)).await {
+                Ok(state) => Arc::clone(&state),
+                Err(_) => return,
+            };
             let is_calm = self.watch_for_changes(&state);
             let changed = async {
                 while is_calm() {
@@ -53,21 +54,25 @@ impl Controller {
     /// Records the current observations. The returned function checks that they have not changed, and
     /// that the cluster state is still `state`.
     fn watch_for_changes(&self, state: &Arc<MetaState>) -> impl Fn() -> bool + Sync {
-        let (cluster, transport) = (&self.cluster, self.cluster.transport());
-        // The number of links that were ever established also reveals a quick restart of a peer.
-        let links = move || {
-            let nodes = state.admitted().flat_map(|it| NodeId::new(it.record.node));
-            let peers = nodes.filter(|&it| it != transport.node_id());
-            peers
-                .map(|it| transport.peer(it).status().links_total)
-                .sum::<u64>()
-        };
-        let before = (cluster.peers().table(), links());
+        let table = self.cluster.peers().table();
+        let links_total = self.links_total(state);
         move || {
-            Arc::ptr_eq(state, &cluster.meta.state())
-                && before.0.is_like(&cluster.peers().table())
-                && before.1 == links()
+            Arc::ptr_eq(state, &self.cluster.meta.state())
+                && table.is_like(&self.cluster.peers().table())
+                && links_total == self.links_total(state)
         }
+    }
+
+    /// Returns the number of links that were ever established to the nodes in `state`. That number
+    /// also reveals a quick restart of a peer.
+    fn links_total(&self, state: &MetaState) -> u64 {
+        let transport = self.cluster.transport();
+        state
+            .admitted()
+            .filter_map(|entry| NodeId::new(entry.record.node).ok())
+            .filter(|&node| node != transport.node_id())
+            .map(|peer| transport.peer(peer).status().links_total)
+            .sum()
     }
 
     async fn make_passes(&self, state: &MetaState, rest: &Rest, is_calm: &MayMove<'_>) {
@@ -88,14 +93,19 @@ impl Controller {
     /// No leader moves unless the cluster still `is_calm`. A node that has just returned has the whole
     /// log within a moment, but needs a few seconds to find out that it is behind in applying it.
     async fn balance(&self, state: &MetaState, rest: &Rest, is_calm: &MayMove<'_>) -> bool {
-        let (directory, deadline) = (&self.cluster.directory, Instant::now() + PAUSE_MAX);
+        let directory = &self.cluster.directory;
+        let deadline = Instant::now() + PAUSE_MAX;
         let mut groups = directory.all();
-        groups.retain(|it| state.meta.as_ref() != Some(it.name()));
-        groups.retain(|it| !self.cluster.progress.is_unused(state, it.name()));
+        groups.retain(|group| state.meta.as_ref() != Some(group.name()));
+        groups.retain(|group| !self.cluster.progress.is_unused(state, group.name()));
+
         let balanced = Leaders::new(directory)
             .balance(&self.cluster.monitor, groups, rest, is_calm, deadline)
             .await;
-        let mut results = balanced.moves.iter().map(|it| &it.result);
-        balanced.is_complete && results.all(|it| matches!(it, Ok(LeaderMove::Kept { .. })))
+        balanced.is_complete
+            && balanced
+                .moves
+                .iter()
+                .all(|group| matches!(group.result, Ok(LeaderMove::Kept { .. })))
     }
 }

@@ -19,58 +19,66 @@ const TAKEOVER_AFTER: Duration = PROBE_INTERVAL.saturating_mul(4);
 impl Controller {
     /// Carries out abandoned operations. Runs until the cluster stops.
     pub(super) async fn finish_operations(&self) {
-        let (cluster, mut changes) = (&self.cluster, self.cluster.meta.changes());
-        let (mut attempts, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let cluster = &self.cluster;
+        let mut changes = cluster.meta.changes();
+        let mut attempts = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
         let mut attended_at = BTreeMap::new();
         while !cluster.stop.is_cancelled() {
             if attempts.is_empty() {
-                drop(
-                    changes
-                        .wait_for(|it| !it.operations.running.is_empty())
-                        .await,
-                );
+                let has_operations = changes.wait_for(|state| !state.operations.running.is_empty());
+                drop(has_operations.await);
             }
-            let (state, table, now) = (
-                cluster.meta.state(),
-                cluster.peers().table(),
-                Instant::now(),
-            );
+
+            let state = cluster.meta.state();
+            let table = cluster.peers().table();
+            let now = Instant::now();
             attended_at.retain(|&id, _| state.operations.get(id).is_some());
             for operation in &state.operations.running {
-                let (id, at) = (operation.id, attended_at.entry(operation.id).or_insert(now));
+                let id = operation.id;
+                let last_attended = attended_at.entry(id).or_insert(now);
                 if table.progress_of(id).is_some() {
-                    *at = now;
+                    *last_attended = now;
                 }
                 let is_due = match operation.intent {
                     Intent::Create { .. } | Intent::Retire { .. } => false,
                     Intent::Drain { .. } => true,
-                    _ => now - *at >= TAKEOVER_AFTER,
+                    _ => now - *last_attended >= TAKEOVER_AFTER,
                 };
                 if is_due && busy.insert(id) {
                     attempts.push(Box::pin(self.attempt_operation(operation.clone())));
                 }
             }
             drop(state);
+
             tokio::select! {
                 biased;
-                Some(id) = attempts.next() => drop(busy.remove(&id)),
+                Some(id) = attempts.next() => {
+                    busy.remove(&id);
+                }
                 () = sleep(PROBE_INTERVAL) => {}
             }
         }
     }
 
     /// Tries to finish an operation until it has ended, and returns its ID.
-    async fn attempt_operation(&self, Operation { id, intent, .. }: Operation) -> u64 {
-        let (cluster, node) = (&self.cluster, self.cluster.me());
+    async fn attempt_operation(&self, operation: Operation) -> u64 {
+        let Operation { id, intent, .. } = operation;
+        let cluster = &self.cluster;
+        let node = cluster.me();
         // Some stuck groups must not keep the others waiting, but a snapshot may take very long.
         let timeout = match intent {
             Intent::Rebuild { .. } => WAIT_MAX,
             _ => cluster.config().change_timeout,
         };
-        let options = || ChangeOptions::until(Instant::now() + timeout);
-        while let Err(error) = self.membership.resume(id, &options()).await
-            && !cluster.stop.is_cancelled()
-        {
+        loop {
+            let options = ChangeOptions::until(Instant::now() + timeout);
+            let Err(error) = self.membership.resume(id, &options).await else {
+                return id;
+            };
+            if cluster.stop.is_cancelled() {
+                return id;
+            }
             tracing::info!(
                 target: "quicraft::cluster", node, %error, "operation {id} ({intent}) is not done"
             );
@@ -79,6 +87,5 @@ impl Controller {
             cluster.peers().set_progress(id, error.to_string());
             sleep(TAKEOVER_AFTER).await;
         }
-        id
     }
 }

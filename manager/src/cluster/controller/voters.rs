@@ -36,8 +36,20 @@ struct Attempt {
     progress: Option<GroupProgress>,
 }
 
-/// The last entry that a new replica has stored, and the stage and the bytes of its snapshot.
-type Reached = (Option<u64>, Option<(CopyStage, u64)>);
+/// The point that a new replica has reached. A greater value is further ahead.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+struct Reached {
+    /// The index of the last entry that the replica has stored.
+    last_index: Option<u64>,
+    /// The stage of the replica's snapshot, and the bytes that are done in that stage.
+    copied: Option<(CopyStage, u64)>,
+}
+
+/// The furthest point that a new replica has reached.
+struct Furthest {
+    reached: Reached,
+    since: Instant,
+}
 
 /// The work in progress.
 #[derive(Default)]
@@ -49,42 +61,58 @@ struct Work {
     unmatched: BTreeSet<GroupName>,
     /// The groups whose latest attempt at a move has found no leader.
     leaderless: BTreeSet<GroupName>,
-    /// The furthest point that each slow move has reached, and since when.
-    stored: HashMap<GroupName, (Reached, Instant)>,
+    /// The progress of each slow move.
+    furthest: HashMap<GroupName, Furthest>,
 }
 
 impl Controller {
     /// Begins, continues and ends changes of voters. Runs until the cluster stops.
     pub(super) async fn change_voters(&self) {
-        let (cluster, mut changes) = (&self.cluster, self.cluster.meta.changes());
-        drop(
-            changes
-                .wait_for(|it| it.replication.is_some() || it.zones.is_some())
-                .await,
-        );
+        let cluster = &self.cluster;
+        let mut changes = cluster.meta.changes();
+        let places_voters =
+            changes.wait_for(|state| state.replication.is_some() || state.zones.is_some());
+        drop(places_voters.await);
         // Resuming the moves of an outdated state would undo newer ones.
         while cluster.current_state(cluster.ask_deadline()).await.is_err() {
             cluster.pause().await;
         }
-        let (mut work, mut ended) = (Work::default(), Vec::new());
+
+        let mut work = Work::default();
+        let mut ended = Vec::new();
         // The table and the time of the latest plan, unless the cluster state has changed since.
         let mut latest: Option<(Table, Instant)> = None;
         while !cluster.stop.is_cancelled() {
             if changes.borrow_and_update().has_changed() {
                 latest = None;
             }
-            let (state, mut table, mut steps) =
-                (cluster.meta.state(), cluster.peers().table(), Vec::new());
+            let state = cluster.meta.state();
+            let mut table = cluster.peers().table();
             let groups = state.groups.len();
-            ended.extend(std::iter::from_fn(|| work.attempts.try_join_next()).flatten());
-            for attempt in ended.drain(..) {
-                latest.take_if(|_| attempt.moving.is_none());
-                steps.extend(self.conclude(&mut work, &state, &table, attempt));
+
+            while let Some(joined) = work.attempts.try_join_next() {
+                if let Ok(attempt) = joined {
+                    ended.push(attempt);
+                }
             }
+            let mut steps = Vec::new();
+            for attempt in ended.drain(..) {
+                if attempt.moving.is_none() {
+                    latest = None;
+                }
+                if let Some(step) = self.conclude(&mut work, &state, &table, attempt) {
+                    steps.push(step);
+                }
+            }
+
             work.leaderless
-                .retain(|it| state.replica_move(it).is_some());
-            let leaderless = work.leaderless.iter().filter_map(|it| state.groups.get(it));
-            table.leaderless.extend(leaderless.map(|it| it.id));
+                .retain(|group| state.replica_move(group).is_some());
+            for group in &work.leaderless {
+                if let Some(record) = state.groups.get(group) {
+                    table.leaderless.insert(record.id);
+                }
+            }
+
             let is_current = latest.as_ref().is_some_and(|(known, at)| {
                 known.is_like(&table)
                     && known.is_growing == table.is_growing
@@ -98,6 +126,7 @@ impl Controller {
                 latest = Some((table, Instant::now()));
             }
             drop(state);
+
             if !steps.is_empty() && !self.record(steps).await {
                 latest = None;
             }
@@ -115,15 +144,17 @@ impl Controller {
     /// is brought up to date, because this node may lack the result of the latest comparison.
     async fn plan(&self, state: &MetaState, table: &mut Table) -> Vec<Planned> {
         let planned = self.planner.plan(state, table, None).await;
-        let deletions = planned
+        let voters: BTreeSet<_> = planned
             .iter()
-            .filter(|change| change.from.is_some() && change.to.is_none());
-        let records = deletions.filter_map(|change| state.groups.get(&change.group));
-        let voters = records.flat_map(|record| record.voters.iter().copied());
-        let voters: BTreeSet<_> = voters.filter(|&node| table.is_up(node)).collect();
+            .filter(|change| change.from.is_some() && change.to.is_none())
+            .filter_map(|change| state.groups.get(&change.group))
+            .flat_map(|record| record.voters.iter().copied())
+            .filter(|&node| table.is_up(node))
+            .collect();
         if voters.is_empty() {
             return planned;
         }
+
         let cluster = &self.cluster;
         let mut current = cluster
             .monitor
@@ -155,22 +186,31 @@ impl Controller {
         }
     }
 
+    /// Starts an attempt for each recorded move that has none.
     fn continue_moves(&self, work: &mut Work) {
-        let (state, table) = (self.cluster.meta.state(), self.cluster.peers().table());
-        work.stored
+        let state = self.cluster.meta.state();
+        let table = self.cluster.peers().table();
+        work.furthest
             .retain(|group, _| state.replica_move(group).is_some());
-        for (group, &moving) in state.replication.iter().flat_map(|it| &it.moves) {
-            if work.busy.insert(group.clone()) {
-                // The move ends without effect once its node is recorded as a voter again.
-                let keep = schedule::needed_again(&state, &table, group);
-                let keep = Vec::from_iter(keep.map(|node| MetaCommand::Place {
+        let Some(replication) = &state.replication else {
+            return;
+        };
+
+        for (group, &moving) in &replication.moves {
+            if !work.busy.insert(group.clone()) {
+                continue;
+            }
+            let mut commands = Vec::new();
+            // The move ends without effect once its node is recorded as a voter again.
+            if let Some(node) = schedule::needed_again(&state, &table, group) {
+                commands.push(MetaCommand::Place {
                     node,
                     groups: GroupSelection::Some([group.clone()].into()),
                     role: Some(GroupRole::Voter),
-                }));
-                work.attempts
-                    .spawn(self.attempt(group.clone(), Some(moving), keep));
+                });
             }
+            work.attempts
+                .spawn(self.attempt(group.clone(), Some(moving), commands));
         }
     }
 
@@ -181,7 +221,8 @@ impl Controller {
         moving: Option<ReplicaMove>,
         commands: Vec<MetaCommand>,
     ) -> impl Future<Output = Attempt> + use<> {
-        let (cluster, replicas) = (Arc::clone(&self.cluster), Arc::clone(&self.replicas));
+        let cluster = Arc::clone(&self.cluster);
+        let replicas = Arc::clone(&self.replicas);
         async move {
             let options = ChangeOptions::until(Instant::now() + cluster.config().step_timeout);
             let follow = || match_record(&cluster, &replicas, &group, &options, |_, _| true);
@@ -201,10 +242,14 @@ impl Controller {
                 }
                 follow().await
             };
-            let (result, mut progress) = (changed.await, None);
+            let result = changed.await;
+
+            let mut progress = None;
             if result.is_err() {
                 cluster.pause().await;
-                if let (Some(_), Ok(client)) = (moving, cluster.directory.placed(&group)) {
+                if moving.is_some()
+                    && let Ok(client) = cluster.directory.placed(&group)
+                {
                     progress = client.progress(cluster.ask_deadline()).await.ok();
                 }
             }
@@ -225,12 +270,15 @@ impl Controller {
         table: &Table,
         attempt: Attempt,
     ) -> Option<(GroupName, MoveStep)> {
-        let (node, peers, group) = (self.cluster.me(), self.cluster.peers(), attempt.group);
+        let node = self.cluster.me();
+        let peers = self.cluster.peers();
+        let group = attempt.group;
         work.busy.remove(&group);
         work.leaderless.remove(&group);
         if attempt.result.is_err() && attempt.progress.is_none() {
             work.leaderless.insert(group.clone());
         }
+
         let Some(moving @ ReplicaMove { from, to, stage }) = attempt.moving else {
             let error = attempt.result.err()?;
             tracing::info!(
@@ -253,15 +301,19 @@ impl Controller {
             }
             return Some((group, MoveStep::Advance(moving)));
         };
+
         let is_for_move = |node, stage| stage == CopyStage::Saving || Some(node) == to;
         let copied = state
             .groups
             .get(&group)
-            .and_then(|it| table.furthest_copy(it.id, is_for_move));
-        let stall = to.map_or_else(Stall::default, |to| Stall {
-            strikes: peers.strikes(to),
-            ..work.stall(&group, to, attempt.progress.as_ref(), copied)
-        });
+            .and_then(|record| table.furthest_copy(record.id, is_for_move));
+        let stall = match to {
+            Some(to) => Stall {
+                strikes: peers.strikes(to),
+                ..work.stall(&group, to, attempt.progress.as_ref(), copied)
+            },
+            None => Stall::default(),
+        };
         let patience = self.cluster.config().change_timeout;
         let Some(reason) = schedule::is_hopeless((state, table), (&group, moving), stall, patience)
         else {
@@ -309,21 +361,31 @@ impl Work {
             return Stall::default();
         };
         let lag = progress.lag.get(&to).copied().flatten();
-        let stored = progress
+        let last_index = progress
             .last_log_index
             .zip(lag)
             .map(|(last, lag)| last.saturating_sub(lag));
         let has_responded = progress.since_acked.get(&to).is_some_and(Option::is_some);
-        let stored = (stored, copied.filter(|_| has_responded));
-        let known = self
-            .stored
+        let reached = Reached {
+            last_index,
+            copied: if has_responded { copied } else { None },
+        };
+
+        let furthest = self
+            .furthest
             .entry(group.clone())
-            .or_insert_with(|| (stored, Instant::now()));
-        if stored > known.0 {
-            *known = (stored, Instant::now());
+            .or_insert_with(|| Furthest {
+                reached,
+                since: Instant::now(),
+            });
+        if reached > furthest.reached {
+            *furthest = Furthest {
+                reached,
+                since: Instant::now(),
+            };
         }
         Stall {
-            duration: known.1.elapsed(),
+            duration: furthest.since.elapsed(),
             has_responded,
             strikes: 0,
         }

@@ -12,7 +12,7 @@ use quicraft_transport::{GroupId, chance};
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
-use super::exports;
+use super::exports::{self, ExportError, Patience};
 use crate::cluster::Cluster;
 use crate::data::backup::{
     BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupHead, GroupSnapshot,
@@ -35,11 +35,14 @@ pub(crate) fn write_backup<'a>(
         let unavailable = |error: ClusterError| BackupError::Cluster(Box::new(error));
         let credentials = cluster.transport().credentials();
         let began = credentials.now().as_secs();
-        let state = cluster.current_state(Instant::now() + LEADER_WAIT).await;
-        let state = state.map_err(unavailable)?;
+        let state = cluster
+            .current_state(Instant::now() + LEADER_WAIT)
+            .await
+            .map_err(unavailable)?;
         if state.uid == 0 {
             return Err(unavailable(crate::MetaRefusal::NotFounded.into()));
         }
+
         let header = BackupHeader {
             id: chance::random(),
             kind: BackupKind::Online,
@@ -51,11 +54,13 @@ pub(crate) fn write_backup<'a>(
             epoch: None,
             outvoted: BTreeSet::new(),
         };
+        // The meta group comes first.
         let mut groups: Vec<_> = state.groups.iter().collect();
         groups.sort_by_key(|(name, _)| Some(*name) != state.meta.as_ref());
+
         let mut writer = Writer::start(&mut output, header, limit).await?;
         for (name, record) in groups {
-            let written = match snapshot(cluster, (name, record), limit, is_partial).await {
+            let written = match snapshot(cluster, name, record, limit, is_partial).await {
                 Ok(snapshot) => writer.group(snapshot, &mut progress).await,
                 // The meta group's snapshot may still list the group. It is then restored empty.
                 Err(_) if cluster.meta.state().retired.contains(&record.id) => Ok(()),
@@ -83,24 +88,35 @@ pub(crate) fn write_backup<'a>(
 /// members with the best rank, this node is tried first.
 async fn snapshot(
     cluster: &Cluster,
-    (name, record): (&GroupName, &GroupRecord),
+    name: &GroupName,
+    record: &GroupRecord,
     limit: Duration,
     is_partial: bool,
 ) -> Result<GroupSnapshot, BackupError> {
     // The group may have moved since the backup began.
     let state = cluster.meta.state();
-    let now = state.groups.get(name).filter(|now| now.id == record.id);
-    let record = now.unwrap_or(record);
-    let mut members: Vec<_> = record.voters.union(&record.learners).copied().collect();
+    let current = state
+        .groups
+        .get(name)
+        .filter(|current| current.id == record.id);
+    let record = current.unwrap_or(record);
+
     let table = cluster.peers().table();
-    let voters = record.voters.iter();
-    let down = voters.filter(|&&it| !table.is_up(it) && table.is_reported_down(it));
+    let down = record
+        .voters
+        .iter()
+        .filter(|&&voter| !table.is_up(voter) && table.is_reported_down(voter))
+        .count();
     // Each member would wait for a leader first, and many groups may be in the same situation.
-    if is_partial && down.count() * 2 > record.voters.len() {
-        let (group, reason) = (name.clone(), "most of its voters are down".to_owned());
-        return Err(BackupError::Group { group, reason });
+    if is_partial && down * 2 > record.voters.len() {
+        return Err(BackupError::Group {
+            group: name.clone(),
+            reason: "most of its voters are down".to_owned(),
+        });
     }
+
     let rank = |node| Rank::of(&state, &table, (name, GroupId::new(record.id)), node);
+    let mut members: Vec<_> = record.voters.union(&record.learners).copied().collect();
     members.sort_by_key(|&node| {
         (
             rank(node).as_source(),
@@ -110,20 +126,23 @@ async fn snapshot(
             node != cluster.me(),
         )
     });
+
+    let patience = Patience {
+        to_begin: limit,
+        between_writes: limit,
+    };
     let mut errors = Vec::new();
     for node in members {
         let local = &cluster.local;
         let open = |deadline| async move {
-            match node == cluster.me() {
-                true => exports::open_here(local, name, record.id, deadline).await,
-                false => exports::open(&local.transport, node, name, record.id, deadline).await,
+            if node == cluster.me() {
+                exports::open_here(local, name, record.id, deadline).await
+            } else {
+                exports::open(&local.transport, node, name, record.id, deadline).await
             }
         };
-        let opened = exports::while_saving(&local.peers, (node, record.id), (limit, limit), open);
-        let opened = opened.await;
-        let opened =
-            opened.unwrap_or_else(|| Err(format!("its snapshot made no progress for {limit:?}")));
-        match opened {
+        let opened = exports::while_saving(&local.peers, node, record.id, patience, open).await;
+        match opened.unwrap_or(Err(ExportError::Stalled(limit))) {
             Ok(snapshot) => {
                 rank(node).warn_if_doubtful(name, node, "a backup");
                 return Ok(snapshot);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::{BoxFuture, OptionFuture, join};
+use futures_util::future::{BoxFuture, join};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -52,18 +52,30 @@ pub(crate) fn act(
 ) -> BoxFuture<'_, Vec<NodeActed>> {
     Box::pin(async move {
         let state = cluster.meta.state();
-        let known = state.admitted().map(|entry| entry.record.node);
-        let asked = known.filter(|node| nodes.as_ref().is_none_or(|it| it.contains(node)));
-        let asked: BTreeSet<_> = asked.collect();
+        let asked: BTreeSet<_> = state
+            .admitted()
+            .map(|entry| entry.record.node)
+            .filter(|node| nodes.as_ref().is_none_or(|nodes| nodes.contains(node)))
+            .collect();
         let act = Act { groups, action };
-        let own = asked.contains(&cluster.me());
-        let own = own.then(|| act_locally(&cluster.local, &act.groups, action, deadline));
+        let own = async {
+            if !asked.contains(&cluster.me()) {
+                return None;
+            }
+            Some(act_locally(&cluster.local, &act.groups, action, deadline).await)
+        };
         let others = cluster.ask_all(asked.iter().copied(), method::ACT, &act, deadline);
-        let (own, mut acted) = join(OptionFuture::from(own), others).await;
-        acted.extend(own.map(|groups| (cluster.me(), Ok(groups))));
-        let acted = acted.into_iter();
-        acted
-            .map(|(node, groups)| NodeActed { node, groups })
+        let (own, mut responses) = join(own, others).await;
+
+        if let Some(groups) = own {
+            responses.insert(cluster.me(), Ok(groups));
+        }
+        responses
+            .into_iter()
+            .map(|(node, response)| NodeActed {
+                node,
+                groups: response.map_err(|error| error.to_string()),
+            })
             .collect()
     })
 }
@@ -75,16 +87,21 @@ pub(crate) async fn act_locally(
     action: GroupAction,
     deadline: Instant,
 ) -> Vec<GroupActed> {
-    let selected = local.running().into_iter();
-    let selected = selected.filter(|group| groups.has(group.name()));
-    let selected = selected.map(|group| (group.name().clone(), group));
-    let parallelism = local.config.parallelism;
-    let acted = each_group(selected.collect(), parallelism, |group| async move {
+    let selected = local
+        .running()
+        .into_iter()
+        .filter(|group| groups.has(group.name()))
+        .map(|group| (group.name().clone(), group))
+        .collect();
+    let results = each_group(selected, local.config.parallelism, |group| async move {
         group.act(action, deadline).await
-    });
-    let acted = acted.await.into_iter().map(|acted| GroupActed {
-        group: acted.group,
-        outcome: acted.result.map_err(|error| error.to_string()),
-    });
-    acted.collect()
+    })
+    .await;
+    results
+        .into_iter()
+        .map(|acted| GroupActed {
+            group: acted.group,
+            outcome: acted.result.map_err(|error| error.to_string()),
+        })
+        .collect()
 }

@@ -23,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// Compares one of this node's groups after another, if the configuration asks for that.
 pub(in crate::cluster) async fn compare_periodically(local: Arc<LocalGroups>) {
-    let (mut pause, mut rechecks) = (FIRST_PAUSE, false);
+    let mut pause = FIRST_PAUSE;
+    let mut rechecks = false;
     while let Some(interval) = local.config.compare_interval {
         pause = pause.min(interval);
         sleep(pause).await;
@@ -45,18 +46,26 @@ pub(in crate::cluster) async fn compare_periodically(local: Arc<LocalGroups>) {
 /// Returns the group that has waited longest, among those that have changed since they last
 /// matched. If `rechecks` is `true`, those in which this node's replica is in doubt come first.
 fn next_group(local: &LocalGroups, rechecks: bool) -> Option<(GroupId, GroupClient)> {
-    let (mut replicas, cluster) = (local.findings.replicas(), local.peers.cluster());
+    let mut replicas = local.findings.replicas();
+    let cluster = local.peers.cluster();
     // Each node breaks ties in its own way, so that the nodes start with different groups.
-    let order = |id: GroupId| shard_hash(&[id.get(), local.me()].map(u64::to_le_bytes).concat());
+    let order =
+        |id: GroupId| shard_hash(&[id.get().to_le_bytes(), local.me().to_le_bytes()].concat());
     let doubts = local.findings.own_doubts();
     let is_urgent = |id: GroupId| rechecks && doubts.contains_key(&id.get());
     replicas.sort_by_cached_key(|(id, replica)| (!is_urgent(*id), replica.tried, order(*id)));
-    replicas.into_iter().find_map(|(id, replica)| {
-        let (group, client) = local.hosted(&replica.name).ok()?;
+
+    for (id, replica) in replicas {
+        let Ok((group, client)) = local.hosted(&replica.name) else {
+            continue;
+        };
         let status = group.status();
         let is_due = status.failure.is_none() && status.applied_index > replica.matched;
         // A verdict could keep the source of a rebuild from sending its state.
         let is_rebuilding = cluster.operations.rebuild_in(&replica.name).is_some();
-        (is_due && !is_rebuilding).then_some((id, client))
-    })
+        if is_due && !is_rebuilding {
+            return Some((id, client));
+        }
+    }
+    None
 }

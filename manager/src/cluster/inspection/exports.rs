@@ -4,6 +4,7 @@
 //! slows the transfer down, and nothing is buffered.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +26,7 @@ use crate::lock::lock;
 use crate::node::local_groups::LocalGroups;
 use crate::observation::peers::Peers;
 use crate::requests::control::{self, method};
-use crate::{GroupName, GroupOperations};
+use crate::{GroupName, GroupOperations, OperationError};
 
 /// The number of snapshots that a node keeps open for backups on other nodes. Each backup reads one
 /// snapshot at a time.
@@ -59,32 +60,77 @@ pub(crate) enum Request {
     ReadAt { token: u64, offset: u64 },
 }
 
-/// The response to a [`Request`], or an error message.
+/// The response to a [`Request`] on the wire, where an [`ExportError`] is sent as its message.
 type Response = Result<Bytes, String>;
+
+/// The reason why a node has not provided a snapshot, or the next part of it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExportError {
+    #[error("the group is not running there")]
+    NotRunning,
+    #[error("{0}")]
+    Snapshot(Box<OperationError>),
+    #[error("its snapshot made no progress for {0:?}")]
+    Stalled(Duration),
+    #[error("it is already serving {EXPORTS_MAX} backups; try again later")]
+    TooMany,
+    #[error("it closed the snapshot after a restart or a long pause")]
+    Closed,
+    #[error("it has no data at that offset")]
+    WrongOffset,
+    #[error("it sent group {0}")]
+    OtherGroup(GroupName),
+    /// The snapshot could not be read, or its head could not be encoded or decoded.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The request has not reached the node, or has no response.
+    #[error("{0}")]
+    Call(Box<dyn Error + Send + Sync>),
+    /// The node has responded with this error message.
+    #[error("{0}")]
+    Remote(String),
+}
+
+impl From<OperationError> for ExportError {
+    fn from(error: OperationError) -> Self {
+        Self::Snapshot(Box::new(error))
+    }
+}
+
+/// How long a node may take to save a snapshot without making progress.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Patience {
+    /// The time until the node must have begun to save the state.
+    pub(crate) to_begin: Duration,
+    /// The time for which the node may then write nothing.
+    pub(crate) between_writes: Duration,
+}
 
 /// Waits while `node` opens a snapshot of the group `id`, for as long as it makes progress. `open`
 /// receives a distant deadline.
 ///
-/// Returns `None` if the node has not begun to save the state within `patience.0`, or if it then
-/// writes nothing for `patience.1`.
+/// Returns `None` if the node has made no progress within `patience`.
 pub(crate) async fn while_saving<F: Future>(
     peers: &Peers,
-    (node, id): (u64, u64),
-    patience: (Duration, Duration),
+    node: u64,
+    id: u64,
+    patience: Patience,
     open: impl FnOnce(Instant) -> F,
 ) -> Option<F::Output> {
     let mut opening = pin!(open(Instant::now() + WAIT_MAX));
-    let (mut limit, mut furthest) = (patience.0, None);
+    let mut limit = patience.to_begin;
+    let mut furthest = None;
     loop {
         if let Ok(opened) = timeout(limit, &mut opening).await {
             return Some(opened);
         }
-        let is_saving = |at, stage| (at, stage) == (node, CopyStage::Saving);
+        let is_saving = |reporter, stage| reporter == node && stage == CopyStage::Saving;
         let saved = peers.table().furthest_copy(id, is_saving);
         if saved <= furthest {
             return None;
         }
-        (limit, furthest) = (patience.1, saved);
+        limit = patience.between_writes;
+        furthest = saved;
     }
 }
 
@@ -94,19 +140,19 @@ pub(super) async fn open_here(
     name: &GroupName,
     id: u64,
     deadline: Instant,
-) -> Result<GroupSnapshot, String> {
-    let snapshot = running(local, name, id)?.snapshot(deadline).await;
-    snapshot.map_err(|error| error.to_string())
+) -> Result<GroupSnapshot, ExportError> {
+    Ok(running(local, name, id)?.snapshot(deadline).await?)
 }
 
 fn running(
     local: &LocalGroups,
     name: &GroupName,
     id: u64,
-) -> Result<Arc<dyn GroupOperations>, &'static str> {
-    let group = local.operations(name).ok();
-    let group = group.filter(|group| group.id().get() == id);
-    group.ok_or("the group is not running there")
+) -> Result<Arc<dyn GroupOperations>, ExportError> {
+    match local.operations(name) {
+        Ok(group) if group.id().get() == id => Ok(group),
+        _ => Err(ExportError::NotRunning),
+    }
 }
 
 /// Opens an up-to-date snapshot of a group on another node.
@@ -116,9 +162,9 @@ pub(in crate::cluster) async fn open(
     name: &GroupName,
     id: u64,
     deadline: Instant,
-) -> Result<GroupSnapshot, String> {
+) -> Result<GroupSnapshot, ExportError> {
     let request = |token, group| Request::Open { token, group, id };
-    open_with(request, handle, node, (name, id), deadline).await
+    open_with(request, handle, node, name, id, deadline).await
 }
 
 /// Opens a snapshot of what another node has applied, even if the group has no majority.
@@ -129,33 +175,39 @@ pub(crate) async fn open_local(
     name: &GroupName,
     id: u64,
     deadline: Instant,
-) -> Result<GroupSnapshot, String> {
+) -> Result<GroupSnapshot, ExportError> {
     let request = |token, group| Request::OpenLocal { token, group, id };
-    open_with(request, handle, node, (name, id), deadline).await
+    open_with(request, handle, node, name, id, deadline).await
 }
 
 async fn open_with(
     request: impl FnOnce(u64, GroupName) -> Request,
     handle: &TransportHandle,
     node: u64,
-    (name, id): (&GroupName, u64),
+    name: &GroupName,
+    id: u64,
     deadline: Instant,
-) -> Result<GroupSnapshot, String> {
-    let (token, began) = (chance::random(), Instant::now());
+) -> Result<GroupSnapshot, ExportError> {
+    let token = chance::random();
+    let began = Instant::now();
     let head = ask(handle, node, request(token, name.clone()), deadline).await?;
-    let head = GroupHead::decode(&head).map_err(|error| error.to_string())?;
-    if (&head.group.name, head.group.id) != (name, id) {
-        return Err(format!("it sent group {}", head.group.name));
+    let head = GroupHead::decode(&head)?;
+    if head.group.name != *name || head.group.id != id {
+        return Err(ExportError::OtherGroup(head.group.name));
     }
+
     let chunks = stream::try_unfold((handle.clone(), 0), move |(handle, offset)| async move {
         // Waiting for longer than the copy has taken so far would cost more than starting again.
-        let chunk = read(&handle, node, token, offset, began.elapsed()).await;
-        let chunk = chunk.map_err(|error| io::Error::other(format!("node {node}: {error}")))?;
+        let chunk = read(&handle, node, token, offset, began.elapsed())
+            .await
+            .map_err(|error| io::Error::other(format!("node {node}: {error}")))?;
         let offset = offset + chunk.len() as u64;
         Ok(Some((chunk, (handle, offset))))
     });
-    let chunks = chunks.boxed();
-    Ok(GroupSnapshot { head, chunks })
+    Ok(GroupSnapshot {
+        head,
+        chunks: chunks.boxed(),
+    })
 }
 
 /// Reads the bytes at `offset`. If the link fails, the read is repeated for up to `patience`.
@@ -165,32 +217,41 @@ async fn read(
     token: u64,
     offset: u64,
     patience: Duration,
-) -> Response {
-    let (began, deadline) = (Instant::now(), Instant::now() + EXPORT_IDLE);
+) -> Result<Bytes, ExportError> {
+    let began = Instant::now();
+    let deadline = Instant::now() + EXPORT_IDLE;
     if control::is_outdated(handle, node) {
         return ask(handle, node, Request::Read { token }, deadline).await;
     }
-    let request = Request::ReadAt { token, offset };
     loop {
-        match control::ask(handle, node, method::SNAPSHOT, &request, deadline).await {
-            Ok(response) => return response,
-            Err(error) if began.elapsed() >= patience.min(EXPORT_IDLE) => {
-                return Err(error.to_string());
-            }
-            Err(_) => {}
+        match ask(handle, node, Request::ReadAt { token, offset }, deadline).await {
+            Err(ExportError::Call(_)) if began.elapsed() < patience.min(EXPORT_IDLE) => {}
+            result => return result,
         }
         sleep(READ_PAUSE).await;
     }
 }
 
-async fn ask(handle: &TransportHandle, node: u64, request: Request, deadline: Instant) -> Response {
-    let response = control::ask::<_, Response>(handle, node, method::SNAPSHOT, &request, deadline);
-    response.await.map_err(|error| error.to_string())?
+async fn ask(
+    handle: &TransportHandle,
+    node: u64,
+    request: Request,
+    deadline: Instant,
+) -> Result<Bytes, ExportError> {
+    let response: Response = control::ask(handle, node, method::SNAPSHOT, &request, deadline)
+        .await
+        .map_err(ExportError::Call)?;
+    response.map_err(ExportError::Remote)
 }
 
-/// The snapshots that other nodes are reading from this node, by node ID and token.
+/// The ID of the node that reads a snapshot, and the token that the reader has chosen.
+type Key = (u64, u64);
+
+/// The snapshots that other nodes are reading from this node.
 #[derive(Default)]
-pub(crate) struct Exports(Mutex<BTreeMap<(u64, u64), Arc<Export>>>);
+pub(crate) struct Exports {
+    open: Mutex<BTreeMap<Key, Arc<Export>>>,
+}
 
 struct Export {
     length: u64,
@@ -212,7 +273,9 @@ struct Cursor {
 
 impl Export {
     fn is_finished(&self) -> bool {
-        self.cursor.try_lock().is_ok_and(|it| it.rest.is_none())
+        self.cursor
+            .try_lock()
+            .is_ok_and(|cursor| cursor.rest.is_none())
     }
 }
 
@@ -225,14 +288,24 @@ impl Exports {
         request: Request,
         deadline: Instant,
     ) -> Response {
+        let result = self.try_serve(local, from, request, deadline).await;
+        result.map_err(|error| error.to_string())
+    }
+
+    async fn try_serve(
+        self: &Arc<Self>,
+        local: &LocalGroups,
+        from: u64,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Bytes, ExportError> {
         match request {
             Request::Open { token, group, id } => {
                 let snapshot = open_here(local, &group, id, deadline).await?;
                 self.keep(local.transport.runtime(), (from, token), snapshot)
             }
             Request::OpenLocal { token, group, id } => {
-                let snapshot = running(local, &group, id)?.local_snapshot(deadline).await;
-                let snapshot = snapshot.map_err(|error| error.to_string())?;
+                let snapshot = running(local, &group, id)?.local_snapshot(deadline).await?;
                 self.keep(local.transport.runtime(), (from, token), snapshot)
             }
             Request::Read { token } => self.read((from, token), None).await,
@@ -245,23 +318,23 @@ impl Exports {
     fn keep(
         self: &Arc<Self>,
         runtime: &tokio::runtime::Handle,
-        key: (u64, u64),
+        key: Key,
         snapshot: GroupSnapshot,
-    ) -> Response {
-        let head = snapshot.head.encode().map_err(|error| error.to_string())?;
+    ) -> Result<Bytes, ExportError> {
+        let head = snapshot.head.encode()?;
         let length = snapshot.head.group.snapshot_bytes;
         if length == 0 {
             return Ok(head);
         }
-        let mut open = lock(&self.0);
+
+        let mut open = lock(&self.open);
         if open.len() >= EXPORTS_MAX {
             open.retain(|_, export| !export.is_finished());
         }
         if open.len() >= EXPORTS_MAX {
-            return Err(format!(
-                "it is already serving {EXPORTS_MAX} backups; try again later"
-            ));
+            return Err(ExportError::TooMany);
         }
+
         let closed = CancellationToken::new();
         let export = Export {
             length,
@@ -274,10 +347,11 @@ impl Exports {
             _checks: closed.clone().drop_guard(),
         };
         open.insert(key, Arc::new(export));
+
         // An open snapshot file occupies disk space even after it has been replaced.
         let exports = Arc::downgrade(self);
         let close_when_idle = async move {
-            while exports.upgrade().is_some_and(|it| it.retain(key)) {
+            while exports.upgrade().is_some_and(|exports| exports.retain(key)) {
                 sleep(EXPORT_IDLE).await;
             }
         };
@@ -287,40 +361,46 @@ impl Exports {
 
     /// Closes a snapshot unless it has been used since the last call. Returns whether it is still
     /// open.
-    fn retain(&self, key: (u64, u64)) -> bool {
-        let mut open = lock(&self.0);
-        let export = open.get(&key);
-        let used = export.is_some_and(|it| it.used.swap(false, Ordering::Relaxed));
+    fn retain(&self, key: Key) -> bool {
+        let mut open = lock(&self.open);
+        let used = open
+            .get(&key)
+            .is_some_and(|export| export.used.swap(false, Ordering::Relaxed));
         if !used {
             open.remove(&key);
         }
         used
     }
 
-    async fn read(&self, key: (u64, u64), offset: Option<u64>) -> Response {
-        let export = lock(&self.0).get(&key).map(Arc::clone);
-        let export = export.ok_or("it closed the snapshot after a restart or a long pause")?;
+    /// Returns the next bytes of a snapshot, or repeats the latest read if that began at `offset`.
+    async fn read(&self, key: Key, offset: Option<u64>) -> Result<Bytes, ExportError> {
+        let Some(export) = lock(&self.open).get(&key).map(Arc::clone) else {
+            return Err(ExportError::Closed);
+        };
         export.used.store(true, Ordering::Relaxed);
+
         let cursor = &mut *export.cursor.lock().await;
-        if offset == Some(cursor.position - cursor.latest.len() as u64) && !cursor.latest.is_empty()
-        {
-            return Ok(cursor.latest.clone());
+        if let Some(offset) = offset {
+            let latest_offset = cursor.position - cursor.latest.len() as u64;
+            if offset == latest_offset && !cursor.latest.is_empty() {
+                return Ok(cursor.latest.clone());
+            }
+            if offset != cursor.position {
+                return Err(ExportError::WrongOffset);
+            }
         }
-        let rest = cursor
-            .rest
-            .as_mut()
-            .filter(|_| offset.is_none_or(|it| it == cursor.position));
-        let chunk = rest.ok_or("it has no data at that offset")?.next().await;
-        let chunk = chunk.transpose().map(Option::unwrap_or_default);
+
+        let rest = cursor.rest.as_mut().ok_or(ExportError::WrongOffset)?;
+        let chunk = rest.next().await.unwrap_or_else(|| Ok(Bytes::new()));
         if let Ok(chunk) = &chunk {
             cursor.position += chunk.len() as u64;
             cursor.latest = chunk.clone();
         }
         // Closing the snapshot lets its file be deleted.
-        cursor
-            .rest
-            .take_if(|_| chunk.is_err() || cursor.position >= export.length);
-        chunk.map_err(|error| error.to_string())
+        if chunk.is_err() || cursor.position >= export.length {
+            cursor.rest = None;
+        }
+        Ok(chunk?)
     }
 }
 
@@ -346,7 +426,12 @@ mod tests {
         for token in 0..EXPORTS_MAX as u64 {
             keep(token).unwrap();
         }
-        assert!(keep(100).unwrap_err().contains("try again later"));
+        assert!(
+            keep(100)
+                .unwrap_err()
+                .to_string()
+                .contains("try again later")
+        );
         assert!(
             exports.read((3, 0), None).await.is_err(),
             "another node's token"

@@ -20,38 +20,53 @@ impl Cluster {
     /// Returns the status according to the nodes that respond by `deadline`.
     pub(crate) fn status(&self, deadline: Instant) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(async move {
-            let (state, monitor) = (self.meta.state(), &self.monitor);
+            let state = self.meta.state();
+            let monitor = &self.monitor;
+            let mut nodes: BTreeSet<_> = state.admitted().map(|entry| entry.record.node).collect();
             // Include this node even if it is not, or no longer, in the cluster.
-            let nodes = state.admitted().map(|it| it.record.node);
-            let nodes = BTreeSet::from_iter(nodes.chain([self.me()]));
-            let own = self.watched.upgrade();
-            let own = own.map(|it| self.local.watcher.report(&*it));
-            let vitals = nodes
-                .iter()
-                .map(async |&it| Some((it, monitor.vitals_of(it, deadline).await?)));
-            let (vitals, table, mut reports) = join3(
-                join_all(Vec::from_iter(vitals)),
+            nodes.insert(self.me());
+            let own_report = self
+                .watched
+                .upgrade()
+                .map(|watched| self.local.watcher.report(&*watched));
+
+            let mut vitals = Vec::new();
+            for &node in &nodes {
+                vitals.push(async move { Some((node, monitor.vitals_of(node, deadline).await?)) });
+            }
+            let (vitals, table, responses) = join3(
+                join_all(vitals),
                 monitor.refresh(nodes.clone(), deadline),
                 self.ask_all(nodes.clone(), method::STATUS, &(), deadline),
             )
             .await;
-            reports.extend(own.map(|it| (self.me(), Ok(it))));
+
+            let mut reports: BTreeMap<_, _> = responses
+                .into_iter()
+                .map(|(node, response)| (node, response.map_err(|error| error.to_string())))
+                .collect();
+            if let Some(report) = own_report {
+                reports.insert(self.me(), Ok(report));
+            }
             let observations = Observations {
                 table,
                 vitals: vitals.into_iter().flatten().collect(),
                 lag_max: Some(self.config().health_grace),
             };
+
             let mut status = assemble_with(reports, &state, observations);
             for group in &mut status.groups {
                 // During an upgrade, other nodes may still run the group.
-                let is_running = group.members.iter().any(|it| it.applied_index.is_some());
+                let is_running = group
+                    .members
+                    .iter()
+                    .any(|member| member.applied_index.is_some());
                 group.is_unused = !is_running && self.progress.is_unused(&state, &group.name);
             }
-            for node in status
-                .nodes
-                .iter_mut()
-                .filter(|it| it.reach.report().is_none())
-            {
+            for node in &mut status.nodes {
+                if node.reach.report().is_some() {
+                    continue;
+                }
                 node.refusal = self.refusal_of(node.node).map(str::to_owned);
                 let shutdown = self.shutdown_of(node.node);
                 node.is_restarting = shutdown.as_ref().is_some_and(is_restart);
@@ -65,8 +80,12 @@ impl Cluster {
     /// Returns the end of the last link to `peer`, if the peer closed it in order to stop.
     fn shutdown_of(&self, peer: u64) -> Option<LastClose> {
         let status = self.transport().peer(NodeId::new(peer).ok()?).status();
-        let close = status.last_close.filter(|_| status.state != LinkState::Up);
-        close.filter(|close| close.code == Some(CloseCode::Shutdown))
+        if status.state == LinkState::Up {
+            return None;
+        }
+        status
+            .last_close
+            .filter(|close| close.code == Some(CloseCode::Shutdown))
     }
 
     /// Returns the configured members that are refused because the cluster does not have them.
@@ -75,19 +94,15 @@ impl Cluster {
         let is_refused = |peer| self.refusal_of(peer) == Some(CloseCode::NotMember.label());
         let is_waiting = |node: u64| {
             if node == self.me() {
-                let awaited = self.progress.awaited_peers();
-                awaited.into_keys().any(is_refused)
+                self.progress.awaited_peers().into_keys().any(is_refused)
             } else {
                 state.uid != 0 && is_refused(node)
             }
         };
-        let unlisted = self
-            .spec
+        self.spec
             .members
             .iter()
-            .filter(|member| !state.nodes.contains_key(&member.node));
-        unlisted
-            .filter(|member| is_waiting(member.node))
+            .filter(|member| !state.nodes.contains_key(&member.node) && is_waiting(member.node))
             .filter_map(|member| Some((member.node, member.addresses.first()?.clone())))
             .collect()
     }

@@ -18,8 +18,10 @@ pub(crate) fn check_version(
     version: u16,
 ) -> Result<(), ClusterError> {
     if version < ZONES_SINCE && cluster.meta.state().zones.is_some() {
-        let version = Some(version);
-        return Err(ClusterError::UpgradeNeeded { node, version });
+        return Err(ClusterError::UpgradeNeeded {
+            node,
+            version: Some(version),
+        });
     }
     releases::check_joiner(cluster, node)
 }
@@ -28,22 +30,22 @@ pub(crate) fn check_version(
 pub(crate) async fn identify(cluster: &Cluster, from: u64, deadline: Instant) -> Identity {
     let uid = cluster.transport().cluster_uid();
     let Some(group) = cluster.group() else {
-        let configured = cluster.spec.configured();
-        return match uid {
-            0 => Identity::Empty {
-                configured,
-                forced: cluster.spec.force_found,
-            },
-            uid => Identity::Starting { uid },
+        if uid != 0 {
+            return Identity::Starting { uid };
+        }
+        return Identity::Empty {
+            configured: cluster.spec.configured(),
+            forced: cluster.spec.force_found,
         };
     };
-    let current = group.read(cluster.reply_deadline(deadline)).await.is_ok();
+
+    let is_current = group.read(cluster.reply_deadline(deadline)).await.is_ok();
     let state = cluster.meta.state();
     let entry = state.nodes.get(&from);
     let seated = entry.is_some_and(|entry| entry.seated);
     // A possibly stale state is reliable on one point only: a node that registered stays
     // registered.
-    if state.uid == 0 || !(current || seated) {
+    if state.uid == 0 || !(is_current || seated) {
         return Identity::Starting { uid };
     }
     Identity::Cluster {
@@ -60,14 +62,14 @@ pub(crate) async fn register(
     deadline: Instant,
 ) -> Result<Seated, RequestError> {
     let deadline = cluster.reply_deadline(deadline);
-    let command = MetaCommand::Seat { node };
-    match cluster.group() {
-        Some(group) => Ok(match group.record(command, deadline).await? {
-            (floor, MetaReply::Done) => Seated::Done { floor },
-            (_, MetaReply::Refused(refusal)) => Seated::Refused(refusal),
-        }),
-        None => Err(RequestError::Stopped {
+    let Some(group) = cluster.group() else {
+        return Err(RequestError::Stopped {
             group: cluster.meta_name.clone(),
-        }),
+        });
+    };
+    let (floor, reply) = group.record(MetaCommand::Seat { node }, deadline).await?;
+    match reply {
+        MetaReply::Done => Ok(Seated::Done { floor }),
+        MetaReply::Refused(refusal) => Ok(Seated::Refused(refusal)),
     }
 }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cluster::AskError;
 use crate::data::error::ClusterError;
 use crate::data::meta::NodeStanding;
 use crate::requests::control::Identity;
@@ -26,7 +27,7 @@ pub(super) struct Disk {
 }
 
 /// Each peer's response to an identity request, or the reason why the peer did not respond.
-type Heard = BTreeMap<u64, Result<Identity, String>>;
+type Heard = BTreeMap<u64, Result<Identity, AskError>>;
 
 /// The next action for this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,48 +53,54 @@ pub(super) fn decide(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError
     if let Some(verdict) = known_to_a_cluster(disk, heard)? {
         return Ok(verdict);
     }
-    let (mut silent, mut mismatch) = (BTreeMap::new(), None);
-    for peer in disk.configured.iter().filter(|&&peer| peer != disk.me) {
-        match heard.get(peer) {
+
+    let mut waits = BTreeMap::new();
+    let mut mismatch = None;
+    for &peer in disk.configured.iter().filter(|&&peer| peer != disk.me) {
+        let reason = match heard.get(&peer) {
             Some(Ok(Identity::Empty { configured, .. })) => {
-                if *configured != disk.configured {
-                    let (peer, theirs, ours) = (*peer, configured.clone(), disk.configured.clone());
-                    mismatch
-                        .get_or_insert((peer, ClusterError::OtherMembers { peer, theirs, ours }));
+                if *configured != disk.configured && mismatch.is_none() {
+                    mismatch = Some((peer, configured));
                 }
+                continue;
             }
             Some(Ok(Identity::Starting { .. } | Identity::Cluster { .. })) => {
-                silent.insert(*peer, "it is starting".to_owned());
+                "it is starting".to_owned()
             }
-            Some(Err(why)) => drop(silent.insert(*peer, why.clone())),
-            None => drop(silent.insert(*peer, "it was not asked yet".to_owned())),
-        }
+            Some(Err(error)) => error.to_string(),
+            None => "it was not asked yet".to_owned(),
+        };
+        waits.insert(peer, reason);
     }
-    if let Some((peer, error)) = mismatch {
+    if let Some((peer, theirs)) = mismatch {
+        let error = ClusterError::OtherMembers {
+            peer,
+            theirs: theirs.clone(),
+            ours: disk.configured.clone(),
+        };
         // New nodes may have different lists if they join a cluster whose members are silent for now.
-        if silent.is_empty() || disk.force_found {
+        if waits.is_empty() || disk.force_found {
             return Err(error);
         }
-        silent.insert(peer, error.to_string());
+        waits.insert(peer, error.to_string());
     }
+
     let forced = forced_before(disk, heard);
-    let founds = disk.force_found && forced.is_none();
-    if founds || (is_bootstrap_node(disk.me, &disk.configured) && silent.is_empty()) {
+    let is_forced = disk.force_found && forced.is_none();
+    if is_forced || (is_bootstrap_node(disk.me, &disk.configured) && waits.is_empty()) {
         return Ok(Verdict::Bootstrap { uid: disk.uid });
     }
-    let founder = forced.or_else(|| {
-        disk.configured
-            .first()
-            .copied()
-            .filter(|_| silent.is_empty())
-    });
-    if let Some(founder) = founder {
-        silent.insert(
-            founder,
-            "it is the bootstrap node and has not bootstrapped the cluster yet".to_owned(),
-        );
+
+    let bootstrap_node = match forced {
+        Some(peer) => Some(peer),
+        None if waits.is_empty() => disk.configured.first().copied(),
+        None => None,
+    };
+    if let Some(peer) = bootstrap_node {
+        let reason = "it is the bootstrap node and has not bootstrapped the cluster yet";
+        waits.insert(peer, reason.to_owned());
     }
-    Ok(Verdict::Wait(silent))
+    Ok(Verdict::Wait(waits))
 }
 
 /// Returns whether `me` is the bootstrap node: the configured member with the lowest ID.
@@ -108,25 +115,24 @@ pub(in crate::cluster) fn is_bootstrap_node(me: u64, configured: &BTreeSet<u64>)
 /// Nodes often share one configuration that forces a bootstrap, and they must not each create a
 /// separate cluster.
 fn forced_before(disk: &Disk, heard: &Heard) -> Option<u64> {
-    let mut before = heard.range(..disk.me);
-    let forced = before.find(|(_, it)| matches!(it, Ok(Identity::Empty { forced: true, .. })));
-    forced.map(|(peer, _)| *peer)
+    heard
+        .range(..disk.me)
+        .find(|(_, response)| matches!(response, Ok(Identity::Empty { forced: true, .. })))
+        .map(|(&peer, _)| peer)
 }
 
 /// Decides what a node with an empty disk does when a peer already belongs to a cluster. Returns
 /// `None` if no peer reports a cluster.
 fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, ClusterError> {
-    let lost = |uid| {
-        let node = disk.me;
-        Err(ClusterError::LostIdentity { node, uid })
-    };
+    let lost = |uid| Err(ClusterError::LostIdentity { node: disk.me, uid });
     let mut waits = BTreeMap::new();
-    let mut sits: Option<(u128, Vec<u64>)> = None;
-    for (&peer, heard) in heard {
-        let Ok(Identity::Cluster { uid, .. } | Identity::Starting { uid }) = heard else {
+    // The first cluster that would let this node register, and the peers that belong to it.
+    let mut admitting = None;
+    let mut via = Vec::new();
+    for (&peer, response) in heard {
+        let Ok(Identity::Cluster { uid, .. } | Identity::Starting { uid }) = *response else {
             continue;
         };
-        let uid = *uid;
         if disk.uid != 0 && uid != disk.uid {
             return Err(ClusterError::OtherCluster {
                 peer,
@@ -136,7 +142,7 @@ fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, Clu
         }
         let Ok(Identity::Cluster {
             standing, seated, ..
-        }) = heard
+        }) = response
         else {
             waits.insert(peer, "it is starting".to_owned());
             continue;
@@ -147,23 +153,29 @@ fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, Clu
                 waits.insert(peer, wait.to_owned());
             }
             Some(standing @ (NodeStanding::Leaving | NodeStanding::Removed)) => {
-                let node = disk.me;
-                return Err(ClusterError::Gone { node, standing });
+                return Err(ClusterError::Gone {
+                    node: disk.me,
+                    standing,
+                });
             }
             // A node stores the cluster ID before it registers, and part of the meta group's log
             // before it becomes a member.
             Some(NodeStanding::Joining) if *seated && disk.uid == 0 => return lost(uid),
             Some(NodeStanding::Member) if *seated => return lost(uid),
             Some(NodeStanding::Joining | NodeStanding::Member) => {
-                let (of, via) = sits.get_or_insert((uid, Vec::new()));
-                if *of == uid {
+                let first_uid = *admitting.get_or_insert(uid);
+                if first_uid == uid {
                     via.push(peer);
                 }
             }
         }
     }
-    let sits = sits.map(|(uid, via)| Verdict::Register { uid, via });
-    Ok(sits.or_else(|| (!waits.is_empty()).then_some(Verdict::Wait(waits))))
+
+    match admitting {
+        Some(uid) => Ok(Some(Verdict::Register { uid, via })),
+        None if waits.is_empty() => Ok(None),
+        None => Ok(Some(Verdict::Wait(waits))),
+    }
 }
 
 #[cfg(test)]
@@ -182,7 +194,7 @@ mod tests {
         }
     }
 
-    type Answer = Result<Identity, String>;
+    type Answer = Result<Identity, AskError>;
 
     fn empty_and(forced: bool) -> Answer {
         Ok(Identity::Empty {
@@ -204,7 +216,7 @@ mod tests {
     }
 
     fn silent() -> Answer {
-        Err("down".to_owned())
+        Err(AskError::Call(crate::FactoryError::from("down").into()))
     }
 
     /// Returns the decision of `decide`, with any error converted to its message.

@@ -11,7 +11,7 @@ mod first_contact;
 pub(super) mod identity;
 pub(super) mod second_cluster;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -60,6 +60,7 @@ pub(super) async fn join(
         first_contact::wait(cluster).await;
     }
     second_cluster::check(cluster)?;
+
     let mut disk = Disk {
         me: cluster.me(),
         uid: cluster.transport().cluster_uid(),
@@ -69,12 +70,20 @@ pub(super) async fn join(
     };
     let mut floor = startup.last_log_index.unwrap_or(0);
     let bootstraps = loop {
-        let asked = disk.configured.iter().copied().filter(|_| disk.blank);
-        let responses = cluster.ask_all(asked, method::IDENTITY, &(), cluster.ask_deadline());
-        match decide(&disk, &responses.await)? {
+        // A node that has data needs no responses.
+        let asked = if disk.blank {
+            disk.configured.clone()
+        } else {
+            BTreeSet::new()
+        };
+        let responses = cluster
+            .ask_all(asked, method::IDENTITY, &(), cluster.ask_deadline())
+            .await;
+        match decide(&disk, &responses)? {
             Verdict::Restart => break false,
             Verdict::Bootstrap { uid } => {
-                store_uid(cluster, if uid == 0 { random_uid() } else { uid })?;
+                let uid = if uid == 0 { random_uid() } else { uid };
+                store_uid(cluster, uid)?;
                 break true;
             }
             Verdict::Register { uid, via } => {
@@ -85,31 +94,35 @@ pub(super) async fn join(
                     break false;
                 }
             }
-            Verdict::Wait(mut why) => {
-                for (&peer, why) in &mut why {
+            Verdict::Wait(mut reasons) => {
+                for (&peer, reason) in &mut reasons {
                     if is_refused_by(cluster, peer, CloseCode::StaleIncarnation) {
-                        LOST_DATA.clone_into(why);
+                        *reason = LOST_DATA.to_owned();
                     } else if is_refused_by(cluster, peer, CloseCode::NotMember) {
-                        NOT_ADDED.clone_into(why);
+                        *reason = NOT_ADDED.to_owned();
                     }
                 }
-                cluster.set_phase(Phase::Asking(why));
+                cluster.set_phase(Phase::Asking(reasons));
             }
         }
         cluster.pause().await;
     };
+
     if disk.blank {
         // The peers have confirmed that this node is new, so it has nothing to catch up on.
         cluster.end_restore();
     }
-    let group = startup.start.await;
-    let group = group.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
+    let group = startup
+        .start
+        .await
+        .map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
     if bootstraps {
         // The group starts with this node alone. All other nodes are added like any later node.
-        let initialized = group
-            .bootstrap(cluster.spec.own().cloned().into_iter().collect())
-            .await;
-        initialized.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
+        let voters = cluster.spec.own().cloned().into_iter().collect();
+        group
+            .bootstrap(voters)
+            .await
+            .map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
     }
     Ok((group, floor))
 }
@@ -118,7 +131,7 @@ pub(super) async fn join(
 fn is_refused_by(cluster: &Cluster, peer: u64, code: CloseCode) -> bool {
     let refusal = NodeId::new(peer)
         .ok()
-        .and_then(|it| cluster.transport().peer(it).status().last_refusal);
+        .and_then(|id| cluster.transport().peer(id).status().last_refusal);
     !reaches(cluster.transport(), peer)
         && refusal.is_some_and(|refusal| refusal.by_peer && refusal.reason == code.label())
 }
@@ -128,22 +141,26 @@ fn is_refused_by(cluster: &Cluster, peer: u64, code: CloseCode) -> bool {
 ///
 /// Returns the log index of the registration, or `None` if no peer succeeded.
 async fn register(cluster: &Cluster, via: Vec<u64>) -> Result<Option<u64>, ClusterError> {
-    let mut why = BTreeMap::new();
+    let mut reasons = BTreeMap::new();
     for peer in via {
         let response = cluster.ask(peer, method::SEAT, &(), cluster.ask_deadline());
         match response.await {
             Ok(Seated::Done { floor }) => return Ok(Some(floor)),
             Ok(Seated::Refused(refusal)) => return Err(refusal.into()),
-            Err(error) => drop(why.insert(peer, error)),
+            Err(error) => {
+                reasons.insert(peer, error.to_string());
+            }
         }
     }
-    cluster.set_phase(Phase::Asking(why));
+    cluster.set_phase(Phase::Asking(reasons));
     Ok(None)
 }
 
 fn store_uid(cluster: &Cluster, uid: u128) -> Result<(), ClusterError> {
-    let kept = cluster.transport().set_cluster_uid(uid);
-    kept.map_err(|error| ClusterError::Uid(error.to_string()))
+    cluster
+        .transport()
+        .set_cluster_uid(uid)
+        .map_err(|error| ClusterError::Uid(error.to_string()))
 }
 
 /// Returns a random cluster ID. It is never 0, which means "no cluster".

@@ -9,7 +9,6 @@
 //! data is stopped only if two nodes of the same other cluster dial it.
 
 use std::collections::BTreeSet;
-use std::mem::replace;
 use std::sync::Arc;
 
 use crate::cluster::Cluster;
@@ -25,10 +24,15 @@ const EMPTY_LOG_END: u64 = 1;
 /// Returns an error if this node discovered, before a restart, that it had lost its disk and
 /// bootstrapped a second cluster.
 pub(super) fn check(cluster: &Cluster) -> Result<(), ClusterError> {
-    let text = cluster.transport().kept(FIRST_CLUSTER);
-    let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
-    let uid = text.map(|text| u128::from_str_radix(text.trim_end(), 16).unwrap_or(0));
-    uid.map_or(Ok(()), |uid| Err(lost_identity(cluster.me(), uid)))
+    let text = cluster
+        .transport()
+        .kept(FIRST_CLUSTER)
+        .map_err(|error| ClusterError::Uid(error.to_string()))?;
+    let Some(text) = text else {
+        return Ok(());
+    };
+    let uid = u128::from_str_radix(text.trim_end(), 16).unwrap_or(0);
+    Err(lost_identity(cluster.me(), uid))
 }
 
 /// Detects that this node has lost its disk and bootstrapped a second cluster, and marks the
@@ -43,7 +47,7 @@ pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>) {
     }
     let mut expected = cluster.transport().expected_by();
     let recovery = last_recovery(cluster.transport()).ok().flatten();
-    let former = recovery.map(|it| it.former);
+    let former = recovery.map(|journal| journal.former);
     let mut has_warned = false;
     // A peer may have dialled before this task started.
     expected.mark_changed();
@@ -61,7 +65,8 @@ pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>) {
         if peers.len() > 1 || !has_data(&cluster) {
             break uid;
         }
-        if !replace(&mut has_warned, true) {
+        if !has_warned {
+            has_warned = true;
             tracing::error!(
                 target: "quicraft::cluster",
                 node = cluster.me(), ?peers,
@@ -70,10 +75,12 @@ pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>) {
             );
         }
     };
+
     if let Err(error) = keep(cluster.transport(), FIRST_CLUSTER, format!("{uid:032x}\n")).await {
         tracing::warn!(
             target: "quicraft::cluster",
-            node = cluster.me(), error, "cannot store the ID of the first cluster"
+            node = cluster.me(), error = error.to_string(),
+            "cannot store the ID of the first cluster"
         );
     }
     cluster.set_phase(Phase::Failed(lost_identity(cluster.me(), uid)));
@@ -92,7 +99,9 @@ async fn has_had_another_node(cluster: &Cluster) -> bool {
 /// Returns whether the application may have stored anything in this cluster.
 fn has_data(cluster: &Cluster) -> bool {
     let groups = cluster.local.running();
-    let mut own = groups.iter().filter(|it| *it.name() != cluster.meta_name);
+    let mut own = groups
+        .iter()
+        .filter(|group| *group.name() != cluster.meta_name);
     // After a restart, the groups that hold the data may not be open yet.
     cluster.transport().epoch() > 1
         || own.any(|group| group.status().last_log_index > Some(EMPTY_LOG_END))

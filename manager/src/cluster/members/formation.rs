@@ -33,7 +33,8 @@ impl Formation {
     /// until the cluster stops.
     pub(in crate::cluster) async fn run(self, group: Arc<dyn MetaGroup>) {
         let cluster = &self.cluster;
-        let (mut changes, mut moves) = (cluster.meta.changes(), group.moves().fuse());
+        let mut changes = cluster.meta.changes();
+        let mut moves = group.moves().fuse();
         // Add nodes independently, because one may wait for a group that another bootstraps.
         let mut adding = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
@@ -41,23 +42,26 @@ impl Formation {
             let state = Arc::clone(&changes.borrow_and_update());
             let leader = group.leader();
             let leads = leader == Some(cluster.me());
-            let mut again = false;
+            let mut needs_retry = false;
             if !leads && !self.is_unlisted(leader) {
                 adding.clear();
                 busy.clear();
             } else if leads && state.uid == 0 {
-                again = !self.record_bootstrap(&*group).await;
+                needs_retry = !self.record_bootstrap(&*group).await;
             } else {
-                // A non-leader may itself be joining through an API call, which is the caller's job
-                // to finish.
-                let joiners = self.registered_joiners(&state).into_iter();
-                for node in joiners.filter(|&node| leads || node != cluster.me()) {
+                for node in self.registered_joiners(&state) {
+                    // A non-leader may itself be joining through an API call, which is the caller's
+                    // job to finish.
+                    if !leads && node == cluster.me() {
+                        continue;
+                    }
                     if busy.insert(node) {
                         adding.push(self.try_add(node));
                     }
                 }
             }
             drop(state);
+
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return; },
                 // The leader may have changed.
@@ -65,7 +69,7 @@ impl Formation {
                 Some(node) = adding.next() => {
                     busy.remove(&node);
                 }
-                () = cluster.pause(), if again => {}
+                () = cluster.pause(), if needs_retry => {}
             }
         }
     }
@@ -81,15 +85,19 @@ impl Formation {
 
     /// Proposes the bootstrap command, and returns whether it was recorded.
     async fn record_bootstrap(&self, group: &dyn MetaGroup) -> bool {
-        let (cluster, meta_name) = (&self.cluster, &self.cluster.meta_name);
+        let cluster = &self.cluster;
         // The first command of every group is then applied under the members' release.
         if !releases::offer(cluster).await {
             return false;
         }
         // After a failure, the factors are recorded later, and the meta group then sheds voters.
         drop(factors::declare(cluster).await);
-        let (uid, id) = (cluster.transport().cluster_uid(), group.id().get());
-        let command = cluster.spec.bootstrap_command(uid, meta_name, Some(id));
+
+        let meta_name = &cluster.meta_name;
+        let uid = cluster.transport().cluster_uid();
+        let command = cluster
+            .spec
+            .bootstrap_command(uid, meta_name, Some(group.id().get()));
         let recorded = cluster.record(command, cluster.ask_deadline()).await;
         let problem = recorded.as_ref().err().map(ToString::to_string);
         cluster.set_problem(meta_name, problem);
@@ -99,19 +107,28 @@ impl Formation {
     /// Returns the configured members that have registered and can now be added to their groups.
     /// Records a problem for each joining member that has not registered yet.
     fn registered_joiners(&self, state: &MetaState) -> Vec<u64> {
-        let joining = state.nodes.values().filter(|entry| {
+        let mut registered = Vec::new();
+        for entry in state.nodes.values() {
             let node = entry.record.node;
-            let configured = self.cluster.spec.members.iter().any(|it| it.node == node);
+            let is_configured = self
+                .cluster
+                .spec
+                .members
+                .iter()
+                .any(|member| member.node == node);
             let has_operation = state.operations.adds(node) || state.operations.removes(node);
-            entry.standing == NodeStanding::Joining && configured && !has_operation
-        });
-        let (registered, absent): (Vec<_>, Vec<_>) = joining.partition(|entry| entry.seated);
-        for entry in absent {
-            let why = Some("it has not registered yet".to_owned());
-            self.cluster
-                .set_problem(format_args!("node {}", entry.record.node), why);
+            if entry.standing != NodeStanding::Joining || !is_configured || has_operation {
+                continue;
+            }
+            if entry.seated {
+                registered.push(node);
+            } else {
+                let problem = "it has not registered yet".to_owned();
+                self.cluster
+                    .set_problem(format_args!("node {node}"), Some(problem));
+            }
         }
-        registered.iter().map(|entry| entry.record.node).collect()
+        registered
     }
 
     /// Makes one attempt to add `node` to its groups, and returns the node's ID. After a failure,

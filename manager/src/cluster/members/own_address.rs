@@ -65,13 +65,18 @@ impl FormerAddresses {
             former.extend(record.addresses.iter().map(line));
         }
         if former.len() > known {
-            let (node, peer) = (cluster.me(), record.node);
+            let node = cluster.me();
+            let peer = record.node;
             tracing::warn!(
                 target: "quicraft::cluster", node, peer, stored = ?record.addresses,
                 "not dialling a peer's stored address, because this node has a new address and may \
                  be a copy; if the peer is still there, list it among this node's members"
             );
-            let text = Vec::from_iter(former.iter().map(String::as_str)).join("\n");
+            let text = former
+                .iter()
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join("\n");
             if let Err(error) = cluster.transport().keep(FORMER_ADDRESSES, &text) {
                 tracing::warn!(
                     target: "quicraft::cluster",
@@ -79,29 +84,41 @@ impl FormerAddresses {
                 );
             }
         }
-        let addresses = record.addresses.iter();
-        let allowed = addresses.filter(|address| !former.contains(&line(address)));
-        allowed.filter_map(|address| address.parse().ok()).collect()
+
+        record
+            .addresses
+            .iter()
+            .filter(|address| !former.contains(&line(address)))
+            .filter_map(|address| address.parse().ok())
+            .collect()
     }
 
     /// Returns whether this node has started at a new address, and its configuration lists no peer
     /// where the stored cluster state does. The state must be from before this start.
     fn has_left_stored_peers(&self, cluster: &Cluster) -> bool {
-        let (before, now) = (self.own.as_ref(), cluster.spec.own());
-        before.zip(now).is_some_and(|(before, now)| {
-            *before != now.addresses.join("\n")
-                && !lists_a_stored_peer(&cluster.meta.state(), cluster.me(), &cluster.spec.members)
-        })
+        let (Some(before), Some(now)) = (&self.own, cluster.spec.own()) else {
+            return false;
+        };
+        *before != now.addresses.join("\n")
+            && !lists_a_stored_peer(&cluster.meta.state(), cluster.me(), &cluster.spec.members)
     }
 }
 
 /// Returns whether `members` lists a node other than `me` at an address that `state` has for it.
 fn lists_a_stored_peer(state: &MetaState, me: u64, members: &[NodeRecord]) -> bool {
-    members.iter().filter(|it| it.node != me).any(|member| {
-        let stored = state.nodes.get(&member.node).into_iter();
-        let mut stored = stored.flat_map(|entry| &entry.record.addresses);
-        stored.any(|address| member.addresses.contains(address))
-    })
+    members
+        .iter()
+        .filter(|member| member.node != me)
+        .any(|member| {
+            let Some(stored) = state.nodes.get(&member.node) else {
+                return false;
+            };
+            stored
+                .record
+                .addresses
+                .iter()
+                .any(|address| member.addresses.contains(address))
+        })
 }
 
 /// Records this node's addresses in the cluster if its configuration has changed since the last
@@ -121,24 +138,39 @@ pub(in crate::cluster) async fn announce_address(
     if before.as_ref() == Some(&text) {
         return;
     }
-    let mut last = String::new();
+
     // Without the file this is the first start, and bootstrapping or joining records the
     // address.
-    while before.is_some() {
+    if before.is_some() {
+        record_addresses(&cluster, &membership, addresses).await;
+    }
+    if let Err(error) = keep(cluster.transport(), ADDRESSES, text).await {
+        // The next start reports the same addresses again.
+        tracing::warn!(
+            target: "quicraft::cluster",
+            node = cluster.me(), error = error.to_string(), "cannot store this node's addresses"
+        );
+    }
+}
+
+/// Records this node's new `addresses` in the cluster, and retries until that has succeeded.
+async fn record_addresses(cluster: &Cluster, membership: &Membership, addresses: Vec<String>) {
+    let mut last_logged = String::new();
+    loop {
         let options = ChangeOptions::until(Instant::now() + cluster.config().change_timeout);
         let moved = membership.change_address(cluster.me(), addresses.clone(), &options);
         let Err(error) = moved.await else {
-            break;
+            return;
         };
         if let ClusterError::Refused(MetaRefusal::AddressTaken {
             address, holder, ..
         }) = &error
-            && !is_at(&cluster, *holder, address)
+            && !is_at(cluster, *holder, address)
         {
-            give_up_address(&cluster).await;
+            give_up_address(cluster).await;
         }
-        if error.to_string() != last {
-            last = error.to_string();
+        if error.to_string() != last_logged {
+            last_logged = error.to_string();
             tracing::warn!(
                 target: "quicraft::cluster",
                 node = cluster.me(), %error, "this node's new address is not recorded yet"
@@ -146,23 +178,19 @@ pub(in crate::cluster) async fn announce_address(
         }
         cluster.pause().await;
     }
-    if let Err(error) = keep(cluster.transport(), ADDRESSES, text).await {
-        // The next start reports the same addresses again.
-        tracing::warn!(
-            target: "quicraft::cluster",
-            node = cluster.me(), error, "cannot store this node's addresses"
-        );
-    }
 }
 
 /// Returns whether `node` could be at `address`. Returns `false` only if this node has a link
 /// to `node` at a different address.
 fn is_at(cluster: &Cluster, node: u64, address: &str) -> bool {
-    let linked = NodeId::new(node).ok().and_then(|node| {
-        let status = cluster.transport().peer(node).status();
-        status.address.filter(|_| status.state == LinkState::Up)
-    });
-    linked.is_none_or(|linked| linked.to_string() == address)
+    let Ok(node) = NodeId::new(node) else {
+        return true;
+    };
+    let status = cluster.transport().peer(node).status();
+    match status.address {
+        Some(linked) if status.state == LinkState::Up => linked.to_string() == address,
+        _ => true,
+    }
 }
 
 /// Replaces this node's address in the meta group with a placeholder, so that another node can

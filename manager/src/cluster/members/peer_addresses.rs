@@ -41,19 +41,26 @@ pub(crate) fn whereabouts(transport: &TransportHandle, node: u64) -> Option<Stri
     // Asking for an unknown peer would create its state.
     let node = transport.roster().get(NodeId::new(node).ok()?)?.node;
     let status = transport.peer(node).status();
-    let address = status.address.filter(|_| status.state == LinkState::Up)?;
+    if status.state != LinkState::Up {
+        return None;
+    }
+    let address = status.address?;
     Some(SocketAddr::new(address.ip().to_canonical(), address.port()).to_string())
 }
 
 /// Returns the other nodes of the cluster.
 fn peers(cluster: &Cluster) -> Vec<(Peer, NodeRecord)> {
     let state = cluster.meta.state();
-    let records = state.admitted().map(|entry| &entry.record);
-    let others = records.filter(|record| record.node != cluster.me());
-    let peer = |record: &NodeRecord| Some(cluster.transport().peer(NodeId::new(record.node).ok()?));
-    others
-        .filter_map(|record| Some((peer(record)?, record.clone())))
-        .collect()
+    let mut peers = Vec::new();
+    for entry in state.admitted() {
+        let record = &entry.record;
+        if record.node != cluster.me()
+            && let Ok(id) = NodeId::new(record.node)
+        {
+            peers.push((cluster.transport().peer(id), record.clone()));
+        }
+    }
+    peers
 }
 
 /// Asks other nodes for the addresses of the members that only they reach.
@@ -61,26 +68,39 @@ fn peers(cluster: &Cluster) -> Vec<(Peer, NodeRecord)> {
 pub(in crate::cluster) async fn search(cluster: Arc<Cluster>) {
     loop {
         sleep(SEARCH_INTERVAL).await;
-        let peers = peers(&cluster).into_iter();
-        let unlinked = peers.filter(|(peer, _)| !peer.is_linked());
-        join_all(unlinked.map(|(peer, _)| search_for(&cluster, peer))).await;
+        let mut searches = Vec::new();
+        for (peer, _) in peers(&cluster) {
+            if !peer.is_linked() {
+                searches.push(search_for(&cluster, peer));
+            }
+        }
+        join_all(searches).await;
     }
 }
 
-async fn search_for(cluster: &Cluster, peer: Peer) -> Option<()> {
+/// Asks a node that has a link to `peer` for its address, and suggests that to the transport.
+async fn search_for(cluster: &Cluster, peer: Peer) {
     let node = peer.id().get();
-    let (witness, _) =
-        cluster
-            .peers()
-            .links_to(node)
-            .into_iter()
-            .find(|&(witness, is_linked)| {
-                is_linked && !is_before(cluster.transport(), witness, WHEREABOUTS_SINCE)
-            })?;
-    let response =
-        cluster.ask::<Option<String>>(witness, method::WHEREABOUTS, &node, cluster.ask_deadline());
-    peer.suggest_address(response.await.ok()??.parse().ok()?);
-    Some(())
+    let witness = cluster
+        .peers()
+        .links_to(node)
+        .into_iter()
+        .find(|&(witness, is_linked)| {
+            is_linked && !is_before(cluster.transport(), witness, WHEREABOUTS_SINCE)
+        });
+    let Some((witness, _)) = witness else {
+        return;
+    };
+
+    let deadline = cluster.ask_deadline();
+    let response = cluster
+        .ask::<Option<String>>(witness, method::WHEREABOUTS, &node, deadline)
+        .await;
+    if let Ok(Some(address)) = response
+        && let Ok(address) = address.parse()
+    {
+        peer.suggest_address(address);
+    }
 }
 
 /// The checks of one member's recorded addresses, for as long as it runs as one process.
@@ -108,7 +128,7 @@ impl Check {
         Some(Self {
             boot,
             addresses,
-            failed_since: failed_since.filter(|_| !is_there),
+            failed_since: if is_there { None } else { failed_since },
         })
     }
 
@@ -120,8 +140,9 @@ impl Check {
         } else {
             NAME_PATIENCE
         };
-        self.failed_since
-            .filter(|since| since.elapsed() >= patience)?;
+        if self.failed_since?.elapsed() < patience {
+            return None;
+        }
         let recorded: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
         Some(format!(
             "node {peer} is connected from {}, but does not respond at its recorded address {}",
@@ -137,17 +158,23 @@ pub(in crate::cluster) async fn verify(cluster: Arc<Cluster>, roster: Arc<Roster
     let mut checks = BTreeMap::<u64, Check>::new();
     loop {
         sleep(CHECK_INTERVAL).await;
-        let running = peers(&cluster).into_iter().map(|(peer, record)| {
+        let mut running = Vec::new();
+        for (peer, record) in peers(&cluster) {
             let addresses = roster.former.dialable(&cluster, &record, true);
             let previous = checks.remove(&record.node);
-            async move { Some((record.node, Check::run(&peer, addresses, previous).await?)) }
-        });
+            running.push(async move {
+                let check = Check::run(&peer, addresses, previous).await?;
+                Some((record.node, check))
+            });
+        }
         checks = join_all(running).await.into_iter().flatten().collect();
-        let problem = |(&node, check): (&u64, &Check)| {
-            Some((node, check.problem(cluster.transport(), node)?))
-        };
-        cluster
-            .monitor
-            .set_wrong_addresses(checks.iter().filter_map(problem).collect());
+
+        let mut problems = BTreeMap::new();
+        for (&node, check) in &checks {
+            if let Some(problem) = check.problem(cluster.transport(), node) {
+                problems.insert(node, problem);
+            }
+        }
+        cluster.monitor.set_wrong_addresses(problems);
     }
 }

@@ -24,9 +24,11 @@ pub(in crate::cluster) fn ban(cluster: Arc<Cluster>) -> impl Future<Output = ()>
     async move {
         let mut changes = cluster.meta.changes();
         loop {
-            let has_more = changes.wait_for(|it| removed_in(it).any(|it| !stored.contains(&it)));
-            let Ok(state) = has_more.await.map(|it| Arc::clone(&it)) else {
-                return;
+            let has_more =
+                |state: &Arc<MetaState>| removed_in(state).any(|node| !stored.contains(&node));
+            let state = match changes.wait_for(has_more).await {
+                Ok(state) => Arc::clone(&state),
+                Err(_) => return,
             };
             let removed = removed_in(&state).chain(stored.iter().copied()).collect();
             ban_all(&cluster, &removed - &stored);
@@ -34,7 +36,8 @@ pub(in crate::cluster) fn ban(cluster: Arc<Cluster>) -> impl Future<Output = ()>
             if let Err(error) = keep(cluster.transport(), REMOVED, text).await {
                 tracing::warn!(
                     target: "quicraft::cluster",
-                    node = cluster.me(), error, "cannot store which nodes were removed"
+                    node = cluster.me(), error = error.to_string(),
+                    "cannot store which nodes were removed"
                 );
             }
             stored = removed;
@@ -43,8 +46,11 @@ pub(in crate::cluster) fn ban(cluster: Arc<Cluster>) -> impl Future<Output = ()>
 }
 
 fn removed_in(state: &MetaState) -> impl Iterator<Item = u64> {
-    let nodes = state.nodes.iter();
-    nodes.filter_map(|(&node, it)| (it.standing == NodeStanding::Removed).then_some(node))
+    state
+        .nodes
+        .iter()
+        .filter(|(_, entry)| entry.standing == NodeStanding::Removed)
+        .map(|(&node, _)| node)
 }
 
 fn ban_all(cluster: &Cluster, nodes: impl IntoIterator<Item = u64>) {
@@ -55,16 +61,20 @@ fn ban_all(cluster: &Cluster, nodes: impl IntoIterator<Item = u64>) {
 }
 
 fn text_of(uid: u128, nodes: &BTreeSet<u64>) -> String {
-    let lines = nodes.iter().map(|node| format!("{node}\n"));
-    format!("{uid:032x}\n{}", String::from_iter(lines))
+    let mut text = format!("{uid:032x}\n");
+    for node in nodes {
+        text.push_str(&format!("{node}\n"));
+    }
+    text
 }
 
 /// Returns the nodes in `text`, unless a restore or a recovery has since replaced their cluster.
 fn parse(text: &str, uid: u128) -> BTreeSet<u64> {
     let mut lines = text.lines();
-    let is_current = lines.next() == Some(&format!("{uid:032x}"));
-    let nodes = lines.filter_map(|line| line.parse().ok());
-    nodes.filter(|_| is_current).collect()
+    if lines.next() != Some(&format!("{uid:032x}")) {
+        return BTreeSet::new();
+    }
+    lines.filter_map(|line| line.parse().ok()).collect()
 }
 
 #[cfg(test)]

@@ -49,16 +49,21 @@ impl Applied {
     /// replayed while the node is catching up are ignored, because they happened before this node
     /// started.
     fn moved(&mut self, state: &MetaState, current: bool) -> BTreeSet<u64> {
-        let nodes = state.nodes.iter();
-        let now: BTreeMap<_, _> = nodes
+        let now: BTreeMap<_, _> = state
+            .nodes
+            .iter()
             .map(|(&node, entry)| (node, entry.record.addresses.clone()))
             .collect();
         let before = self.addresses.take().unwrap_or_default();
-        let moved = now
-            .iter()
-            .filter(|(node, now)| before.get(node).is_some_and(|before| before != *now));
-        let moved = moved.map(|(&node, _)| node).collect();
-        self.addresses = current.then_some(now);
+        let mut moved = BTreeSet::new();
+        for (&node, addresses) in &now {
+            if before.get(&node).is_some_and(|former| former != addresses) {
+                moved.insert(node);
+            }
+        }
+        if current {
+            self.addresses = Some(now);
+        }
         moved
     }
 }
@@ -131,7 +136,8 @@ impl RosterSync {
         let mut read_failed = false;
         loop {
             ticks.tick().await;
-            let is_cut_off = read_failed || !group.leader().is_some_and(|it| self.reaches(it));
+            let is_cut_off =
+                read_failed || !group.leader().is_some_and(|leader| self.reaches(leader));
             if is_cut_off {
                 let state = self.cluster.meta.state();
                 self.seed_if(|node| !state.nodes.contains_key(&node));
@@ -159,6 +165,7 @@ impl RosterSync {
         if unlisted.is_empty() && self.confirmed.load(Ordering::Acquire) {
             return true;
         }
+
         let deadline = cluster.ask_deadline();
         let bootstrapped = cluster.wait_until(deadline, |state| state.uid != 0);
         if bootstrapped.await.is_none() || group.read(deadline).await.is_err() {
@@ -184,8 +191,9 @@ impl RosterSync {
             return None;
         }
         let state = self.cluster.meta.state();
-        let nodes = state.admitted().map(|entry| entry.record.node);
-        let nodes = nodes.filter_map(|node| NodeId::new(node).ok());
+        let nodes = state
+            .admitted()
+            .filter_map(|entry| NodeId::new(entry.record.node).ok());
         self.cluster.transport().lowest_release_of(nodes)
     }
 
@@ -195,9 +203,8 @@ impl RosterSync {
         let group = self.cluster.group()?;
         // Read the state before the index, so that the index covers everything in the state.
         let state = self.cluster.meta.state();
-        let nodes = state.admitted().map(|entry| entry.record.clone());
         Some(Neighbours {
-            nodes: nodes.collect(),
+            nodes: state.admitted().map(|entry| entry.record.clone()).collect(),
             floor: applied_index(&**group),
         })
     }
@@ -208,17 +215,27 @@ impl RosterSync {
     /// index that this node must apply to catch up.
     async fn ask_neighbours(&self, group: &dyn MetaGroup) -> Option<u64> {
         let cluster = &self.cluster;
-        let peers = cluster.transport().roster().members().into_iter();
-        let asked = peers.map(NodeId::get);
-        let responses =
-            cluster.ask_all::<Neighbours>(asked, method::NEIGHBOURS, &(), cluster.ask_deadline());
-        let responses = responses.await.into_values().flatten();
-        let newest = responses.max_by_key(|response| response.floor)?;
+        let peers = cluster
+            .transport()
+            .roster()
+            .members()
+            .into_iter()
+            .map(NodeId::get);
+        let responses = cluster
+            .ask_all::<Neighbours>(peers, method::NEIGHBOURS, &(), cluster.ask_deadline())
+            .await;
+        let newest = responses
+            .into_values()
+            .filter_map(Result::ok)
+            .max_by_key(|response| response.floor)?;
         if newest.floor <= applied_index(group) {
             return None;
         }
-        for record in newest.nodes.iter().filter(|it| it.node != cluster.me()) {
-            self.insert(record, Source::Stored);
+
+        for record in &newest.nodes {
+            if record.node != cluster.me() {
+                self.insert(record, Source::Stored);
+            }
         }
         Some(newest.floor)
     }
@@ -241,9 +258,13 @@ impl RosterSync {
     /// Adds the configured members whose IDs satisfy `wanted`, unless the roster has them.
     fn seed_if(&self, wanted: impl Fn(u64) -> bool) {
         let cluster = &self.cluster;
-        for member in cluster.spec.members.iter().filter(|it| wanted(it.node)) {
-            let known = NodeId::new(member.node).map(|id| cluster.transport().roster().get(id));
-            if member.node == cluster.me() || known.is_ok_and(|known| known.is_some()) {
+        for member in &cluster.spec.members {
+            if !wanted(member.node) {
+                continue;
+            }
+            let is_known = NodeId::new(member.node)
+                .is_ok_and(|id| cluster.transport().roster().get(id).is_some());
+            if member.node == cluster.me() || is_known {
                 continue;
             }
             self.insert(member, Source::Current);
@@ -252,10 +273,14 @@ impl RosterSync {
 
     fn adopt_uid(&self, uid: u128) {
         let cluster = &self.cluster;
-        if cluster.transport().cluster_uid() != uid
-            && let Err(error) = cluster.transport().set_cluster_uid(uid)
-            && !cluster.set_problem("uid", Some(error.to_string()))
-        {
+        if cluster.transport().cluster_uid() == uid {
+            return;
+        }
+        let Err(error) = cluster.transport().set_cluster_uid(uid) else {
+            return;
+        };
+        let was_reported = cluster.set_problem("uid", Some(error.to_string()));
+        if !was_reported {
             tracing::warn!(
                 target: "quicraft::cluster",
                 node = cluster.me(), %error, "cannot store the cluster ID"
@@ -265,12 +290,17 @@ impl RosterSync {
 
     fn admit(&self, state: &MetaState, replayed: bool, applied: &mut Applied) {
         let moved = applied.moved(state, replayed);
-        let records = state.admitted().map(|entry| &entry.record);
-        for record in records.filter(|it| it.node != self.cluster.me()) {
-            match moved.contains(&record.node) {
-                true => self.insert(record, Source::Current),
-                false => self.insert(record, Source::Stored),
+        for entry in state.admitted() {
+            let record = &entry.record;
+            if record.node == self.cluster.me() {
+                continue;
             }
+            let source = if moved.contains(&record.node) {
+                Source::Current
+            } else {
+                Source::Stored
+            };
+            self.insert(record, source);
         }
     }
 
@@ -293,13 +323,15 @@ impl RosterSync {
             (_, Source::Current) => roster.learn(node, addresses),
             (_, Source::Stored) => roster.remember(node, addresses),
         };
-        // An outdated state or member list may still name a node that has been banned.
-        let error = inserted.err();
-        let error = error.filter(|it| !matches!(it, RosterError::Removed(_)));
-        let problem = error.map(|error| error.to_string());
-        if !cluster.set_problem(format_args!("roster, node {node}"), problem.clone())
-            && let Some(error) = problem
-        {
+
+        let problem = match inserted {
+            // An outdated state or member list may still name a node that has been banned.
+            Ok(_) | Err(RosterError::Removed(_)) => None,
+            Err(error) => Some(error.to_string()),
+        };
+        let was_reported =
+            cluster.set_problem(format_args!("roster, node {node}"), problem.clone());
+        if !was_reported && let Some(error) = problem {
             tracing::warn!(
                 target: "quicraft::cluster",
                 node = cluster.me(), peer = node.get(), error, "cannot add a node to the roster"

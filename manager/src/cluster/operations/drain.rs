@@ -26,9 +26,10 @@ pub(crate) fn record(
         let cluster = &membership.cluster;
         // Leave time for the transfers, even if the meta group has no majority.
         let options = ChangeOptions::until(halfway_to(deadline));
-        let state = match is_forced {
-            true => cluster.meta.state(),
-            false => cluster.current_state(options.deadline).await?,
+        let state = if is_forced {
+            cluster.meta.state()
+        } else {
+            cluster.current_state(options.deadline).await?
         };
         let standing = state
             .standing(node)
@@ -36,12 +37,14 @@ pub(crate) fn record(
         if !state.stays(node) {
             return Err(MetaRefusal::Standing { node, standing }.into());
         }
+
         // The drain names the process, which only a link reveals.
-        let probed = cluster
+        cluster
             .monitor
-            .refresh([node], halfway_to(options.deadline));
-        probed.await;
-        let (boot, mut change) = (boot_of(cluster, node), membership.change(node, &options));
+            .refresh([node], halfway_to(options.deadline))
+            .await;
+        let boot = boot_of(cluster, node);
+        let mut change = membership.change(node, &options);
         let intent = Intent::Drain { node, boot };
         if !is_forced {
             change.begin_if(&intent, check).await?;
@@ -66,11 +69,14 @@ async fn check_again(
     before: &MetaState,
     intent: &Intent,
 ) -> Result<(), ClusterError> {
-    let is_overtaken =
-        |&id: &u64| id > before.operations.last_id + 1 && !before.checks_operations();
-    let Some(id) = change.operation.filter(is_overtaken) else {
+    let Some(id) = change.operation else {
         return Ok(());
     };
+    let is_overtaken = id > before.operations.last_id + 1 && !before.checks_operations();
+    if !is_overtaken {
+        return Ok(());
+    }
+
     let checked = check(change, &change.cluster.meta.state(), intent).await;
     if checked.is_err() {
         operations::cancel(change.cluster, id, change.options.deadline).await?;
@@ -85,40 +91,49 @@ pub(super) fn check<'a>(
     intent: &'a Intent,
 ) -> BoxFuture<'a, Result<(), ClusterError>> {
     Box::pin(async move {
-        let (cluster, node) = (change.cluster, change.node);
-        let (is_drain, drained) = (
-            matches!(intent, Intent::Drain { .. }),
-            drained(cluster, state),
-        );
+        let cluster = change.cluster;
+        let is_drain = matches!(intent, Intent::Drain { .. });
+        let drained = drained(cluster, state);
         if !is_drain && drained.is_empty() {
             return Ok(());
         }
+
         let status = cluster.status(halfway_to(change.options.deadline)).await;
-        let (stops, groups) = (Stops::new(state, drained.clone()), status.groups.iter());
-        let mut endangered = groups.filter(|it| stops.endangers(intent, &it.name, &it.verdict));
-        let Some(group) = endangered.next().map(|it| it.name.clone()) else {
+        let stops = Stops::new(state, drained.clone());
+        let mut endangered = status
+            .groups
+            .iter()
+            .filter(|group| stops.endangers(intent, &group.name, &group.verdict));
+        let Some(first) = endangered.next() else {
             return Ok(());
         };
-        let count = endangered.count() + 1;
-        Err(match is_drain {
-            true => ClusterError::Indispensable { node, count, group },
-            false => ClusterError::Refused(MetaRefusal::Invalid(format!(
-                "cannot {intent}, because group {group} would then need one of the drained nodes \
-                 {drained:?}; restart them first, or end their drains with `quicraft cancel`"
-            ))),
-        })
+        let group = first.name.clone();
+        if is_drain {
+            return Err(ClusterError::Indispensable {
+                node: change.node,
+                count: endangered.count() + 1,
+                group,
+            });
+        }
+        Err(ClusterError::Refused(MetaRefusal::Invalid(format!(
+            "cannot {intent}, because group {group} would then need one of the drained nodes \
+             {drained:?}; restart them first, or end their drains with `quicraft cancel`"
+        ))))
     })
 }
 
 /// Returns the nodes that are drained. The end of a drain is recorded a moment after the restart,
 /// but the next drain may come sooner.
 fn drained(cluster: &Cluster, state: &MetaState) -> BTreeSet<u64> {
-    let intents = state.operations.running.iter().map(|it| &it.intent);
-    let drained = intents.filter_map(|it| match *it {
-        Intent::Drain { node, boot } if boot == boot_of(cluster, node) => Some(node),
-        _ => None,
-    });
-    drained.collect()
+    state
+        .operations
+        .running
+        .iter()
+        .filter_map(|operation| match operation.intent {
+            Intent::Drain { node, boot } if boot == boot_of(cluster, node) => Some(node),
+            _ => None,
+        })
+        .collect()
 }
 
 #[expect(
@@ -131,16 +146,17 @@ fn boot_of(cluster: &Cluster, node: u64) -> u64 {
 
 /// Waits until the node runs as another process than `boot`, or until its drain has ended.
 pub(super) async fn await_restart(change: &Change<'_>, boot: u64) -> Result<(), ClusterError> {
-    let (cluster, node) = (change.cluster, change.node);
-    let is_other = || cluster.peers().table().is_up(node) && boot_of(cluster, node) != boot;
+    let cluster = change.cluster;
+    let node = change.node;
+    let has_restarted = || cluster.peers().table().is_up(node) && boot_of(cluster, node) != boot;
     while change.stage().is_some() {
         // The link may belong to a process that had died before the drain began.
-        if is_other() {
+        if has_restarted() {
             cluster
                 .monitor
                 .refresh([node], cluster.ask_deadline())
                 .await;
-            if is_other() {
+            if has_restarted() {
                 break;
             }
         }

@@ -22,7 +22,8 @@ pub(crate) fn create(
 ) -> BoxFuture<'_, Result<(), ClusterError>> {
     Box::pin(async move {
         check_group_id(&group)?;
-        let (name, started) = (group.name.clone(), Instant::now());
+        let name = group.name.clone();
+        let started = Instant::now();
         group.founder = bootstrap_node(cluster, &group, deadline).await;
         cluster
             .record(MetaCommand::CreateGroup(group), deadline)
@@ -34,18 +35,16 @@ pub(crate) fn create(
 /// Returns the voter that should bootstrap `group`. This is the requested node, unless that is
 /// down and another voter is up. Once the choice is recorded, no other node may take over.
 async fn bootstrap_node(cluster: &Cluster, group: &NewGroup, deadline: Instant) -> u64 {
-    let (voters, requested) = (&group.voters, group.founder);
+    let voters = &group.voters;
+    let requested = group.founder;
     // The meta group refuses a request for a node that is not a voter.
-    if voters.len() > 1 && voters.contains(&requested) {
-        for &node in voters.range(requested..).chain(voters.range(..requested)) {
-            if cluster
-                .monitor
-                .refresh([node], halfway_to(deadline))
-                .await
-                .is_up(node)
-            {
-                return node;
-            }
+    if voters.len() <= 1 || !voters.contains(&requested) {
+        return requested;
+    }
+    for &node in voters.range(requested..).chain(voters.range(..requested)) {
+        let table = cluster.monitor.refresh([node], halfway_to(deadline)).await;
+        if table.is_up(node) {
+            return node;
         }
     }
     requested
@@ -58,9 +57,11 @@ async fn await_bootstrap(
     deadline: Instant,
 ) -> Result<(), ClusterError> {
     for name in names {
-        let is_ready = |state: &MetaState| state.groups.get(name).is_some_and(|it| it.founded);
-        let ready = cluster.wait_until(deadline, is_ready).await;
-        ready.ok_or_else(|| cluster.progress.not_formed(started))?;
+        let is_ready =
+            |state: &MetaState| state.groups.get(name).is_some_and(|group| group.founded);
+        if cluster.wait_until(deadline, is_ready).await.is_none() {
+            return Err(cluster.progress.not_formed(started));
+        }
     }
     Ok(())
 }
@@ -73,30 +74,40 @@ pub(crate) fn create_family<'a>(
     deadline: Instant,
 ) -> BoxFuture<'a, Result<(), ClusterError>> {
     Box::pin(async move {
-        let (names, started) = (Vec::from_iter(family.groups()), Instant::now());
+        let names: Vec<_> = family.groups().collect();
+        let started = Instant::now();
         // The meta group's leader may not have this family in its settings.
         if cluster.spec.replication.contains_key(family.name()) {
             factors::declare(cluster).await?;
         }
-        let is_formed = cluster.wait_until(deadline, |state| state.uid != 0).await;
-        is_formed.ok_or_else(|| cluster.progress.not_formed(started))?;
+        let formed = cluster.wait_until(deadline, |state| state.uid != 0).await;
+        if formed.is_none() {
+            return Err(cluster.progress.not_formed(started));
+        }
+
         let state = cluster.current_state(deadline).await?;
-        let missing = names.iter().filter(|it| !state.groups.contains_key(it));
-        let missing = Vec::from_iter(missing.cloned());
+        let missing: Vec<_> = names
+            .iter()
+            .filter(|name| !state.groups.contains_key(name))
+            .cloned()
+            .collect();
         if !missing.is_empty() {
-            let nodes = Vec::from_iter(state.admitted().map(|it| it.record.node));
+            let nodes: Vec<_> = state.admitted().map(|entry| entry.record.node).collect();
             let table = cluster.monitor.refresh(nodes, halfway_to(deadline)).await;
-            let groups = place(Inputs::new(&state, &table), &missing);
-            let mut groups = groups.map_err(|nodes| ClusterError::NoMajority { nodes })?;
+            let groups = place(Inputs::new(&state, &table), &missing)
+                .map_err(|nodes| ClusterError::NoMajority { nodes })?;
+
             let create = OperationCommand::Create(groups.clone());
-            if !state.records_operations() || !record_if_fits(cluster, create, deadline).await? {
+            let is_recorded =
+                state.records_operations() && record_if_fits(cluster, create, deadline).await?;
+            if !is_recorded {
+                let mut commands: Vec<_> =
+                    groups.into_iter().map(MetaCommand::CreateGroup).collect();
                 // The last group comes first, because its number tells other nodes how many there
                 // are.
-                let last = Vec::from_iter(groups.pop());
-                for groups in [last, groups] {
-                    let commands = groups.into_iter().map(MetaCommand::CreateGroup);
-                    record_all(cluster, commands.collect(), deadline).await?;
-                }
+                let last = commands.pop().into_iter().collect();
+                record_all(cluster, last, deadline).await?;
+                record_all(cluster, commands, deadline).await?;
             }
         }
         await_bootstrap(cluster, &names, started, deadline).await
@@ -109,12 +120,11 @@ async fn record_if_fits(
     command: OperationCommand,
     deadline: Instant,
 ) -> Result<bool, ClusterError> {
-    match cluster
-        .record(MetaCommand::Operation(command), deadline)
-        .await
-    {
+    let command = MetaCommand::Operation(command);
+    match cluster.record(command, deadline).await {
+        Ok(_) => Ok(true),
         Err(ClusterError::Meta(RequestError::TooLarge { .. })) => Ok(false),
-        recorded => recorded.map(|_| true),
+        Err(error) => Err(error),
     }
 }
 
@@ -129,21 +139,29 @@ pub(crate) fn delete<'a>(
         let state = cluster.current_state(deadline).await?;
         // Include the IDs: after a lost response, a command may be applied again once the name
         // belongs to another group.
-        let chosen = state.groups.iter().filter(|it| is_chosen(it.0));
-        let mut groups = Vec::from_iter(chosen.map(|(name, record)| (name.clone(), record.id)));
+        let groups: Vec<_> = state
+            .groups
+            .iter()
+            .filter(|(name, _)| is_chosen(name))
+            .map(|(name, record)| (name.clone(), record.id))
+            .collect();
         let count = groups.len();
+
         let retire = OperationCommand::Retire(groups.clone());
-        let is_set = state.records_operations() && count > 1;
-        if !is_set || !record_if_fits(cluster, retire, deadline).await? {
+        let is_recorded = state.records_operations()
+            && count > 1
+            && record_if_fits(cluster, retire, deadline).await?;
+        if !is_recorded {
+            let mut commands: Vec<_> = groups
+                .into_iter()
+                .map(|(group, id)| MetaCommand::RemoveGroup { group, id })
+                .collect();
             // The last group goes last, because its number tells other nodes how many there are.
-            let last = Vec::from_iter(groups.pop());
-            for groups in [groups, last] {
-                let commands = groups
-                    .into_iter()
-                    .map(|(group, id)| MetaCommand::RemoveGroup { group, id });
-                record_all(cluster, commands.collect(), deadline).await?;
-            }
+            let last = commands.pop().into_iter().collect();
+            record_all(cluster, commands, deadline).await?;
+            record_all(cluster, last, deadline).await?;
         }
+
         // The caller's next operation may check the local state.
         cluster.current_state(deadline).await?;
         Ok(count)
@@ -156,8 +174,8 @@ async fn record_all(
     deadline: Instant,
 ) -> Result<(), ClusterError> {
     let record = async |command| cluster.record(command, deadline).await.map(drop);
-    let commands = stream::iter(commands).map(Ok);
-    commands
+    stream::iter(commands)
+        .map(Ok)
         .try_for_each_concurrent(cluster.config().parallelism, record)
         .await
 }

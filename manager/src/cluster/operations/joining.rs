@@ -12,10 +12,12 @@ use crate::data::error::ClusterError;
 pub(in crate::cluster) fn refusal(cluster: &Cluster, node: u64) -> Option<ClusterError> {
     let code = cluster.refusal_of(node)?;
     let status = cluster.transport().peer(NodeId::new(node).ok()?).status();
-    let is_by_peer = status.last_refusal.is_some_and(|it| it.by_peer);
+    let is_by_peer = status.last_refusal.is_some_and(|refusal| refusal.by_peer);
     // This node may have refused it only because it dialled before it was added.
-    let is_resolved = code == CloseCode::NotMember.label() && !is_by_peer;
-    (!is_resolved).then_some(ClusterError::CannotJoin { node, code })
+    if code == CloseCode::NotMember.label() && !is_by_peer {
+        return None;
+    }
+    Some(ClusterError::CannotJoin { node, code })
 }
 
 /// Returns the most likely reason why `node` has not registered, with the remedy.
@@ -23,16 +25,18 @@ pub(super) fn obstacle(cluster: &Cluster, node: u64) -> String {
     if let Some(error) = refusal(cluster, node) {
         return error.to_string();
     }
-    let (state, own) = (cluster.meta.state(), cluster.transport().local_addr());
-    let entry = state.nodes.get(&node);
-    let addresses = entry.map_or(&[][..], |it| &it.record.addresses);
-    let remedy = match own.filter(|&own| is_out_of_reach(own, addresses)) {
-        Some(own) => format!(
+    let state = cluster.meta.state();
+    let addresses: &[String] = match state.nodes.get(&node) {
+        Some(entry) => &entry.record.addresses,
+        None => &[],
+    };
+    let remedy = match cluster.transport().local_addr() {
+        Some(own) if is_out_of_reach(own, addresses) => format!(
             "node {} listens only on {own}, so if node {node} is on another machine, restart the \
              members with addresses that it can reach",
             cluster.me()
         ),
-        None => "start it".to_owned(),
+        _ => "start it".to_owned(),
     };
     format!("node {node} has not registered yet; {remedy}")
 }

@@ -64,6 +64,7 @@ impl Membership {
             return Ok(());
         };
         drop(state);
+
         let change = |node| {
             let mut change = self.change(node, options);
             change.operation = Some(id);
@@ -73,10 +74,10 @@ impl Membership {
             match intent {
                 Intent::Add { ref record, .. } => change(record.node).add_to_groups().await,
                 Intent::Remove { node } => self.carry_out_removal(&mut change(node), &intent).await,
-                Intent::Replace { old, ref new } => {
-                    let replaced = self.carry_out_replacement(change(new.node), old, &intent);
-                    replaced.await.map(drop)
-                }
+                Intent::Replace { old, ref new } => self
+                    .carry_out_replacement(change(new.node), old, &intent)
+                    .await
+                    .map(drop),
                 Intent::Rebuild { node, .. } => rebuild::carry_out(change(node), &intent).await,
                 Intent::Repair { .. } => {
                     repair::carry_out(self, change(self.cluster.me()), &intent).await
@@ -99,13 +100,12 @@ impl Membership {
     ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
         Box::pin(async move {
             let mut change = self.change(record.node, options);
-            change
-                .begin(&Intent::Add {
-                    record,
-                    groups,
-                    role,
-                })
-                .await?;
+            let intent = Intent::Add {
+                record,
+                groups,
+                role,
+            };
+            change.begin(&intent).await?;
             supervise(&self.cluster, change.operation, change.add_to_groups()).await?;
             Ok(change.into_report())
         })
@@ -142,16 +142,13 @@ impl Membership {
         options: &'a ChangeOptions,
     ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
         Box::pin(async move {
-            let (mut change, intent) = (self.change(node, options), Intent::Remove { node });
+            let mut change = self.change(node, options);
+            let intent = Intent::Remove { node };
             change.check_removal().await?;
             change.begin_if(&intent, drain::check).await?;
             let id = change.operation;
-            supervise(
-                &self.cluster,
-                id,
-                self.carry_out_removal(&mut change, &intent),
-            )
-            .await?;
+            let removal = self.carry_out_removal(&mut change, &intent);
+            supervise(&self.cluster, id, removal).await?;
             Ok(change.into_report())
         })
     }
@@ -161,7 +158,8 @@ impl Membership {
         change: &mut Change<'_>,
         intent: &Intent,
     ) -> Result<(), ClusterError> {
-        let (node, options) = (change.node, change.options);
+        let node = change.node;
+        let options = change.options;
         let removed = async {
             change.evacuate(&self.planner).await?;
             change.add_substitutes(&self.planner).await?;
@@ -183,8 +181,13 @@ impl Membership {
     async fn learns_of_removal(&self, options: &ChangeOptions) -> bool {
         let deadline = options.deadline.min(self.cluster.ask_deadline());
         let reason = timeout_at(deadline, self.cluster.excluded()).await;
-        let removed = NodeStanding::Removed;
-        matches!(reason, Ok(ClusterError::Gone { standing, .. }) if standing == removed)
+        matches!(
+            reason,
+            Ok(ClusterError::Gone {
+                standing: NodeStanding::Removed,
+                ..
+            })
+        )
     }
 
     /// Gives the node `new` the roles of the node `old`, and then removes `old`.
@@ -195,16 +198,12 @@ impl Membership {
         options: &'a ChangeOptions,
     ) -> BoxFuture<'a, Result<(ChangeReport, ChangeReport), ClusterError>> {
         Box::pin(async move {
-            let (mut change, intent) =
-                (self.change(new.node, options), Intent::Replace { old, new });
+            let mut change = self.change(new.node, options);
+            let intent = Intent::Replace { old, new };
             change.begin(&intent).await?;
             let id = change.operation;
-            supervise(
-                &self.cluster,
-                id,
-                self.carry_out_replacement(change, old, &intent),
-            )
-            .await
+            let replacement = self.carry_out_replacement(change, old, &intent);
+            supervise(&self.cluster, id, replacement).await
         })
     }
 
@@ -216,10 +215,11 @@ impl Membership {
     ) -> Result<(ChangeReport, ChangeReport), ClusterError> {
         adding.add_to_groups().await?;
         // Copying the data takes time, during which the old node may be assigned another group.
-        while has_more(&*adding.current_state().await?, old, adding.node) {
+        while has_roles_to_inherit(&*adding.current_state().await?, old, adding.node) {
             adding.advance(intent, Stage::Copying).await?;
             adding.add_to_groups().await?;
         }
+
         let mut removing = self.change(old, adding.options);
         removing.operation = adding.operation;
         let added = adding.into_report();
@@ -244,10 +244,10 @@ impl Membership {
     }
 }
 
-/// Returns whether `other` has yet to inherit a role from `node`.
-fn has_more(state: &MetaState, node: u64, other: u64) -> bool {
-    let mut groups = state
-        .inherited_from(node)
-        .filter_map(|it| state.groups.get(it.0));
-    groups.any(|group| group.role(other).is_none())
+/// Returns whether the node `new` has yet to inherit a role from the node `old`.
+fn has_roles_to_inherit(state: &MetaState, old: u64, new: u64) -> bool {
+    state
+        .inherited_from(old)
+        .filter_map(|(name, _)| state.groups.get(name))
+        .any(|group| group.role(new).is_none())
 }

@@ -20,45 +20,48 @@ use crate::observation::peers::Table;
 
 /// Returns the operations in the locally applied state, ordered by ID.
 pub(crate) fn list(cluster: &Cluster) -> Vec<OperationStatus> {
-    let (state, table) = (cluster.meta.state(), cluster.peers().table());
-    let running = state.operations.running.iter().map(|it| OperationStatus {
-        id: it.id,
-        intent: it.intent.clone(),
-        outcome: None,
-        progress: progress(cluster, &state, &table, it),
-        can_cancel: state.can_cancel(it),
-    });
-    let ended = state
-        .operations
-        .ended
-        .iter()
-        .map(|(it, outcome)| OperationStatus {
-            id: it.id,
-            intent: it.intent.clone(),
+    let state = cluster.meta.state();
+    let table = cluster.peers().table();
+    let mut all = Vec::new();
+    for operation in &state.operations.running {
+        all.push(OperationStatus {
+            id: operation.id,
+            intent: operation.intent.clone(),
+            outcome: None,
+            progress: progress(cluster, &state, &table, operation),
+            can_cancel: state.can_cancel(operation),
+        });
+    }
+    for (operation, outcome) in &state.operations.ended {
+        all.push(OperationStatus {
+            id: operation.id,
+            intent: operation.intent.clone(),
             outcome: Some(outcome.clone()),
             progress: String::new(),
             can_cancel: false,
         });
-    let mut all = Vec::from_iter(running.chain(ended));
-    all.sort_by_key(|it| it.id);
+    }
+    all.sort_by_key(|status| status.id);
     all
 }
 
+/// Describes how far a running operation has come, or what it waits for.
 fn progress(cluster: &Cluster, state: &MetaState, table: &Table, operation: &Operation) -> String {
-    let is_awaited = |node: &u64| state.nodes.get(node).is_some_and(|it| !it.seated);
+    let is_awaited = |node: &u64| state.nodes.get(node).is_some_and(|entry| !entry.seated);
     match (&operation.intent, table.progress_of(operation.id)) {
         (Intent::Drain { node, .. }, _) => format!("it lasts until node {node} has restarted"),
         (Intent::Create { family }, _) => {
-            let groups = state.groups.iter();
-            let waiting =
-                Vec::from_iter(groups.filter(|it| it.0.family() == family && !it.1.founded));
-            let (count, first) = (waiting.len(), waiting.first());
-            let first =
-                first.map(|(name, it)| format!(", including {name} by node {}", it.founder));
-            format!(
-                "{count} groups have yet to be bootstrapped{}",
-                first.unwrap_or_default()
-            )
+            let waiting: Vec<_> = state
+                .groups
+                .iter()
+                .filter(|(name, group)| name.family() == family && !group.founded)
+                .collect();
+            let example = match waiting.first() {
+                Some((name, group)) => format!(", including {name} by node {}", group.founder),
+                None => String::new(),
+            };
+            let count = waiting.len();
+            format!("{count} groups have yet to be bootstrapped{example}")
         }
         (_, Some("")) => "it is starting".to_owned(),
         (_, Some(progress)) => progress.to_owned(),
@@ -81,8 +84,10 @@ pub(crate) fn cancel(
         if let Some(operation) = state.operations.get(id) {
             // Before protocol version 8, the log would accept the cancellation of a repair.
             state.check_cancellation(operation)?;
-            let outcome = Outcome::Cancelled;
-            let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
+            let end = MetaCommand::Operation(OperationCommand::End {
+                id,
+                outcome: Outcome::Cancelled,
+            });
             cluster.record_and_apply(end, deadline).await?;
         }
         match cluster.meta.state().operations.outcome(id) {

@@ -53,33 +53,44 @@ impl Planner {
         departing: Option<u64>,
     ) -> Vec<Planned> {
         let limit = table.rows.len() * self.cluster.config().moves_per_node_max;
-        let plan = |sizes: &_| self.plan_with(sizes, state, table, departing, limit);
         if self.are_sizes_outdated() {
-            let planned = plan(&BTreeMap::new());
-            let copies = |it: &Planned| it.to.is_some() && it.group != self.cluster.meta_name;
-            if !planned.iter().any(copies) {
+            let planned = self.plan_with(&BTreeMap::new(), state, table, departing, limit);
+            let copies_data = planned
+                .iter()
+                .any(|change| change.to.is_some() && change.group != self.cluster.meta_name);
+            if !copies_data {
                 return planned;
             }
             self.fetch_sizes(table).await;
         }
-        plan(&self.sizes())
+        self.plan_with(&self.sizes(), state, table, departing, limit)
     }
 
     /// Returns the progress of rebalancing according to the locally applied state.
     pub(crate) fn progress(self: &Arc<Self>) -> Rebalancing {
-        let (state, table) = (self.cluster.meta.state(), self.cluster.peers().table());
+        let state = self.cluster.meta.state();
+        let table = self.cluster.peers().table();
         let Some(replication) = &state.replication else {
             return Rebalancing::default();
         };
         let sizes = self.sizes();
         let mut planned = self.plan_with(&sizes, &state, &table, None, usize::MAX);
-        planned.retain(|it| state.replication_factor(&it.group).is_some());
-        let held = state.groups.iter().filter(|&(name, record)| {
-            let rank =
-                |&node: &u64| Rank::of(&state, &table, (name, GroupId::new(record.id)), node);
-            state.replication_factor(name).is_some() && is_held(record.voters.iter().map(rank))
-        });
-        let held = held.map(|(name, _)| name.clone()).collect();
+        planned.retain(|change| state.replication_factor(&change.group).is_some());
+
+        let held = state
+            .groups
+            .iter()
+            .filter(|&(name, record)| {
+                let group = (name, GroupId::new(record.id));
+                let ranks = record
+                    .voters
+                    .iter()
+                    .map(|&node| Rank::of(&state, &table, group, node));
+                state.replication_factor(name).is_some() && is_held(ranks)
+            })
+            .map(|(name, _)| name.clone())
+            .collect();
+
         // A later call then leaves out the moves for which no disk has room.
         if !planned.is_empty() && self.are_sizes_outdated() {
             lock(&self.sizes).fetched = Some(Instant::now());
@@ -106,8 +117,10 @@ impl Planner {
     ) -> Vec<Planned> {
         // A group that the application no longer runs has no leader that could change it.
         let size = |name: &GroupName, id| {
-            let is_used = !self.cluster.progress.is_unused(state, name);
-            is_used.then(|| sizes.get(&id).copied().unwrap_or(0))
+            if self.cluster.progress.is_unused(state, name) {
+                return None;
+            }
+            Some(sizes.get(&id).copied().unwrap_or(0))
         };
         let inputs = Inputs {
             state,
@@ -129,20 +142,27 @@ impl Planner {
 
     /// Protocol rule M14: asks the nodes for the sizes of their replicas.
     async fn fetch_sizes(&self, table: &Table) {
-        let (cluster, deadline) = (&self.cluster, self.cluster.ask_deadline());
-        let nodes = table.rows.keys().copied();
-        let nodes = nodes.filter(|&it| table.is_up(it) && !is_outdated(cluster.transport(), it));
-        let theirs = cluster.ask_all(Vec::from_iter(nodes), method::SIZES, &(), deadline);
-        let (own, theirs) = join(timeout_at(deadline, self.replicas.sizes()), theirs).await;
+        let cluster = &self.cluster;
+        let deadline = cluster.ask_deadline();
+        let nodes: Vec<_> = table
+            .rows
+            .keys()
+            .copied()
+            .filter(|&node| table.is_up(node) && !is_outdated(cluster.transport(), node))
+            .collect();
+        let asked = cluster.ask_all::<BTreeMap<u64, u64>>(nodes, method::SIZES, &(), deadline);
+        let (own, responses) = join(timeout_at(deadline, self.replicas.sizes()), asked).await;
+
         let mut bytes = own.unwrap_or_default();
-        for (id, size) in theirs
-            .into_values()
-            .flat_map(Result::<BTreeMap<_, _>, _>::unwrap_or_default)
-        {
-            let largest = bytes.entry(id).or_default();
-            *largest = u64::max(*largest, size);
+        for sizes in responses.into_values().filter_map(Result::ok) {
+            for (id, size) in sizes {
+                let largest = bytes.entry(id).or_default();
+                *largest = size.max(*largest);
+            }
         }
-        let (bytes, fetched) = (Arc::new(bytes), Some(Instant::now()));
-        *lock(&self.sizes) = Sizes { bytes, fetched };
+        *lock(&self.sizes) = Sizes {
+            bytes: Arc::new(bytes),
+            fetched: Some(Instant::now()),
+        };
     }
 }

@@ -4,6 +4,8 @@
 //! alone in the meantime, but an election may still replace the source. The copy is therefore
 //! compared with the source before it votes, and is made again if another leader may have sent it.
 //! The replicas are also compared first, so that nothing is deleted in favour of a damaged source.
+//!
+//! A node sends its vitals as text, in which this module looks for the label of a full disk.
 
 use quicraft_transport::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
@@ -28,19 +30,46 @@ use crate::{Comparison, GroupAction, GroupName, GroupProgress, OperationError};
 /// its source. One may be spoilt by an election or a restart.
 const COMPARISONS_MAX: usize = 5;
 
+/// The form of [`Reason::NoRoomForCopy`](crate::health::Reason::NoRoomForCopy) on the wire.
+const NO_ROOM_FOR_COPY: &str = "no_room_for_copy";
+
+/// The reason why a replica cannot be copied at the moment.
+#[derive(Debug, thiserror::Error)]
+enum NoCopy {
+    #[error("the node does not respond; start it")]
+    NodeDown,
+    #[error("the group would have no majority in the meantime; start or repair the nodes {down:?}")]
+    NoMajority { down: Vec<u64> },
+    #[error("a replica whose digest fails cannot be the source ({0})")]
+    DigestFails(Box<Comparison>),
+    #[error("node {named} is not one of the other working voters {working:?}")]
+    NotWorking { named: u64, working: Vec<u64> },
+    #[error("there is no other voter")]
+    NoOtherVoter,
+    #[error("the best of the other replicas {0}; if one of them is right, name it as the source")]
+    Doubtful(Doubt),
+    #[error(
+        "the disk of node {node} needs up to {missing} more for the copy; see \
+         docs/runbook/full-disk.md"
+    )]
+    NoRoom { node: u64, missing: String },
+}
+
 /// Replaces the replica of `group` on `node` with a copy of the replica on `source`, or of the
 /// leader's if there is no source. If `source` is `node` itself, the replica is accepted as it is.
 pub(crate) async fn rebuild(
     membership: &Membership,
-    (group, node): (&GroupName, u64),
+    group: &GroupName,
+    node: u64,
     source: Option<u64>,
     options: &ChangeOptions,
 ) -> Result<(), ClusterError> {
+    let cluster = &membership.cluster;
     if source == Some(node) {
-        return Box::pin(keep(&membership.cluster, (group, node), options.deadline)).await;
+        return Box::pin(keep(cluster, group, node, options.deadline)).await;
     }
-    let (cluster, mut change) = (&membership.cluster, membership.change(node, options));
-    let intent = Box::pin(accept(cluster, (group, node), source, options.deadline)).await?;
+    let mut change = membership.change(node, options);
+    let intent = Box::pin(accept(cluster, group, node, source, options.deadline)).await?;
     change.begin_if(&intent, drain::check).await?;
     supervise(cluster, change.operation, carry_out(change, &intent)).await
 }
@@ -48,27 +77,35 @@ pub(crate) async fn rebuild(
 /// Withdraws the verdict on a group's only voter, which no comparison could do.
 async fn keep(
     cluster: &Cluster,
-    (group, node): (&GroupName, u64),
+    group: &GroupName,
+    node: u64,
     deadline: Instant,
 ) -> Result<(), ClusterError> {
-    let refused = |reason: &dyn ToString| not_rebuilt((group, node), reason.to_string());
     cluster.current_state(deadline).await?;
     // Unlike `placed`, this also reaches an outvoted replica on this node.
-    let client = cluster.directory.find(group).map_err(|it| refused(&it))?;
-    let soon = at_most(deadline, cluster.config().step_timeout);
+    let client = cluster
+        .directory
+        .find(group)
+        .map_err(|error| not_rebuilt(group, node, error))?;
+
+    let step_deadline = at_most(deadline, cluster.config().step_timeout);
     let voters = client
-        .progress(soon)
+        .progress(step_deadline)
         .await
-        .map_err(|it| refused(&it))?
+        .map_err(|error| not_rebuilt(group, node, error))?
         .voters;
     if !voters.iter().eq([&node]) {
-        return Err(refused(&format!(
+        let reason = format!(
             "it can be its own source only if it is the only voter, but the voters are {voters:?}; \
              if it is right, rebuild the other replicas from it"
-        )));
+        );
+        return Err(not_rebuilt(group, node, reason));
     }
-    let trusted = client.request::<()>(method::TRUST, &node, soon, |_| false);
-    trusted.await.map_err(|it| refused(&it))?;
+
+    client
+        .request::<()>(method::TRUST, &node, step_deadline, |_| false)
+        .await
+        .map_err(|error| not_rebuilt(group, node, error))?;
     // This only ends the health report sooner than the next comparison in the background would.
     drop(compare::request(&client, deadline).await);
     Ok(())
@@ -78,67 +115,61 @@ fn only(group: &GroupName) -> GroupSelection {
     GroupSelection::Some([group.clone()].into())
 }
 
-fn not_rebuilt((group, node): (&GroupName, u64), reason: impl ToString) -> ClusterError {
-    let (group, reason) = (group.clone(), reason.to_string());
+fn not_rebuilt(group: &GroupName, node: u64, reason: impl ToString) -> ClusterError {
     ClusterError::NotRebuilt {
         node,
-        group,
-        reason,
+        group: group.clone(),
+        reason: reason.to_string(),
     }
 }
 
 /// Returns the operation for a request, or the reason why it cannot succeed.
 async fn accept(
     cluster: &Cluster,
-    (group, node): (&GroupName, u64),
+    group: &GroupName,
+    node: u64,
     named: Option<u64>,
     deadline: Instant,
 ) -> Result<Intent, ClusterError> {
-    let refused = |reason: String| not_rebuilt((group, node), reason);
+    let refused = |reason: &str| not_rebuilt(group, node, reason);
     cluster.current_state(deadline).await?;
     if *group == cluster.meta_name {
-        return Err(refused(format!(
+        return Err(refused(&format!(
             "a node cannot leave that group; stop node {node}, and replace it with `quicraft replace`"
         )));
     }
-    let is_still = |state: &MetaState| state.replica_move(group).is_none();
+
+    let has_no_move = |state: &MetaState| state.replica_move(group).is_none();
     let state = cluster
-        .wait_until(at_most(deadline, cluster.config().step_timeout), is_still)
-        .await;
-    let state = state.ok_or_else(|| refused("a replica is being moved; try again later".into()))?;
-    if let Some(
-        running @ &Intent::Rebuild {
-            node: it, source, ..
-        },
-    ) = state.operations.rebuild_in(group)
-        && it == node
-        && named.is_none_or(|it| it == source)
+        .wait_until(
+            at_most(deadline, cluster.config().step_timeout),
+            has_no_move,
+        )
+        .await
+        .ok_or_else(|| refused("a replica is being moved; try again later"))?;
+    if let Some(running) = state.operations.rebuild_in(group)
+        && let Intent::Rebuild {
+            node: rebuilt,
+            source,
+            ..
+        } = *running
+        && rebuilt == node
+        && named.is_none_or(|named| named == source)
     {
         return Ok(running.clone());
     }
-    let voters = state.groups.get(group).map(|it| &it.voters);
-    if voters.is_some_and(|it| it.iter().eq([&node])) {
-        let reason = "it is the only voter, so there is nothing to copy; to accept an outvoted \
-                      replica as it is, name it as its own source";
-        return Err(refused(reason.into()));
-    }
-    let (groups, role) = (only(group), None);
-    state.check(&MetaCommand::Place { node, groups, role })?;
-    // Without a record, this call is also how an interrupted rebuild gets its node back.
-    let role = state.role_in(group, node);
-    let role = role.or_else(|| (!state.records_operations()).then_some(GroupRole::Voter));
-    let role = role.ok_or_else(|| refused("the node has no replica of that group".into()))?;
+
+    let role = role_after_rebuild(&state, group, node)?;
     let client = cluster
         .directory
         .placed(group)
-        .map_err(|it| refused(it.to_string()))?;
+        .map_err(|error| not_rebuilt(group, node, error))?;
     // If this fails or takes too long, the comparison after the copy is still required.
     let compared = compare::request(&client, halfway_to(deadline)).await.ok();
     if named.is_none() && is_contradicted(cluster, group, client.id(), node).await {
         return Err(refused(
             "the replica has committed entries that its leader lacks, and may hold the only copy of \
-             some writes; save them as docs/restore-node.md describes, and then name the source"
-                .into(),
+             some writes; save them as docs/restore-node.md describes, and then name the source",
         ));
     }
     if let Some(meta) = state.groups.get(&cluster.meta_name)
@@ -146,15 +177,15 @@ async fn accept(
     {
         return Err(refused(
             "the node's replica of the meta group has stopped too; save its writes as \
-             docs/restore-node.md describes, and then replace the node"
-                .into(),
+             docs/restore-node.md describes, and then replace the node",
         ));
     }
+
     let progress = client
         .progress(at_most(deadline, cluster.config().step_timeout))
-        .await;
-    let progress = progress.map_err(|error| refused(error.to_string()))?;
-    let members = Vec::from_iter(progress.voters.iter().copied().chain([node]));
+        .await
+        .map_err(|error| not_rebuilt(group, node, error))?;
+    let members: Vec<_> = progress.voters.iter().copied().chain([node]).collect();
     // A node that has just been started needs a moment to connect.
     let patience = deadline.min(cluster.ask_deadline());
     let source = loop {
@@ -163,15 +194,24 @@ async fn accept(
         if let Some(compared) = &compared {
             table.add_comparison(client.id().get(), compared);
         }
-        let seen = (&table, compared.as_ref());
-        match choose_source(&state, seen, (&client, &progress), node, named) {
+        match choose_source(
+            &state,
+            &table,
+            compared.as_ref(),
+            &client,
+            &progress,
+            node,
+            named,
+        ) {
+            Ok(source) => break source,
             Err(_) if Instant::now() < patience => cluster.pause().await,
-            chosen => break chosen.map_err(refused)?,
+            Err(reason) => return Err(not_rebuilt(group, node, reason)),
         }
     };
     check_room(cluster, group, [source, node])
         .await
-        .map_err(refused)?;
+        .map_err(|reason| not_rebuilt(group, node, reason))?;
+
     Ok(Intent::Rebuild {
         group: group.clone(),
         node,
@@ -181,12 +221,41 @@ async fn accept(
     })
 }
 
+/// Checks that `node` can leave `group` for a rebuild, and returns the role that it gets back.
+fn role_after_rebuild(
+    state: &MetaState,
+    group: &GroupName,
+    node: u64,
+) -> Result<GroupRole, ClusterError> {
+    let refused = |reason: &str| not_rebuilt(group, node, reason);
+    let is_only_voter = state
+        .groups
+        .get(group)
+        .is_some_and(|record| record.voters.iter().eq([&node]));
+    if is_only_voter {
+        return Err(refused(
+            "it is the only voter, so there is nothing to copy; to accept an outvoted replica as \
+             it is, name it as its own source",
+        ));
+    }
+    state.check(&MetaCommand::Place {
+        node,
+        groups: only(group),
+        role: None,
+    })?;
+    match state.role_in(group, node) {
+        Some(role) => Ok(role),
+        // Without a record, this call is also how an interrupted rebuild gets its node back.
+        None if !state.records_operations() => Ok(GroupRole::Voter),
+        None => Err(refused("the node has no replica of that group")),
+    }
+}
+
 /// Returns whether the replica on `node` holds a [history](crate::plan::history) that its group has left.
 async fn is_contradicted(cluster: &Cluster, group: &GroupName, id: GroupId, node: u64) -> bool {
     match NodeId::new(node) {
         Ok(peer) if node != cluster.me() => {
-            let holding = cluster.holding_of(peer, group, id.get());
-            holding.await == Ok(Holding::Contradicted)
+            cluster.holding_of(peer, group, id.get()).await == Ok(Holding::Contradicted)
         }
         _ => cluster.local.contradictions.contains(id),
     }
@@ -194,21 +263,22 @@ async fn is_contradicted(cluster: &Cluster, group: &GroupName, id: GroupId, node
 
 /// Fails if one of `nodes` reports that its disk has no room for a copy of `group`. The replica would
 /// otherwise be deleted, and stay empty.
-async fn check_room(cluster: &Cluster, group: &GroupName, nodes: [u64; 2]) -> Result<(), String> {
+async fn check_room(cluster: &Cluster, group: &GroupName, nodes: [u64; 2]) -> Result<(), NoCopy> {
     for node in nodes {
-        let vitals = cluster
+        let Some(vitals) = cluster
             .monitor
             .vitals_of(node, cluster.ask_deadline())
-            .await;
-        let mut symptoms = vitals.into_iter().flat_map(|it| it.symptoms);
-        if let Some(symptom) =
-            symptoms.find(|it| it.reason == "no_room_for_copy" && it.groups.contains(group))
-        {
-            return Err(format!(
-                "the disk of node {node} needs up to {} more for the copy; see \
-                 docs/runbook/full-disk.md",
-                symptom.detail
-            ));
+            .await
+        else {
+            continue;
+        };
+        for symptom in vitals.symptoms {
+            if symptom.reason == NO_ROOM_FOR_COPY && symptom.groups.contains(group) {
+                return Err(NoCopy::NoRoom {
+                    node,
+                    missing: symptom.detail,
+                });
+            }
         }
     }
     Ok(())
@@ -217,41 +287,49 @@ async fn check_room(cluster: &Cluster, group: &GroupName, nodes: [u64; 2]) -> Re
 /// Returns the node to copy the replica of `node` from, or the reason why there can be no copy.
 fn choose_source(
     state: &MetaState,
-    (table, compared): (&Table, Option<&Comparison>),
-    (group, progress): (&GroupClient, &GroupProgress),
+    table: &Table,
+    compared: Option<&Comparison>,
+    group: &GroupClient,
+    progress: &GroupProgress,
     node: u64,
     named: Option<u64>,
-) -> Result<u64, String> {
+) -> Result<u64, NoCopy> {
     // A node that is down would keep its data, and could not be added again.
     if !table.is_up(node) {
-        return Err("the node does not respond; start it".to_owned());
+        return Err(NoCopy::NodeDown);
     }
-    let (id, others) = (
-        group.id(),
-        progress.voters.iter().copied().filter(|&it| it != node),
-    );
+
+    let id = group.id();
+    let others = progress
+        .voters
+        .iter()
+        .copied()
+        .filter(|&voter| voter != node);
     let (working, down): (Vec<_>, Vec<_>) = others
         .clone()
-        .partition(|&it| table.can_store(it, id.get()));
+        .partition(|&voter| table.can_store(voter, id.get()));
     if !table.judge(id.get(), others).can_commit() {
-        return Err(format!(
-            "the group would have no majority in the meantime; start or repair the nodes {down:?}"
-        ));
+        return Err(NoCopy::NoMajority { down });
     }
-    let failed = compared.map(Comparison::failed).unwrap_or_default();
-    let is_unreadable = match named {
-        Some(source) => failed.contains(&source),
-        None => working.iter().all(|it| failed.contains(it)),
-    };
-    if let Some(compared) = compared.filter(|_| is_unreadable) {
-        return Err(format!(
-            "a replica whose digest fails cannot be the source ({compared})"
-        ));
+
+    if let Some(compared) = compared {
+        let failed = compared.failed();
+        let is_unreadable = match named {
+            Some(source) => failed.contains(&source),
+            None => working.iter().all(|voter| failed.contains(voter)),
+        };
+        if is_unreadable {
+            return Err(NoCopy::DigestFails(Box::new(compared.clone())));
+        }
     }
-    if let Some(source) = named {
-        let reason = format!("node {source} is not one of the other working voters {working:?}");
-        return working.contains(&source).then_some(source).ok_or(reason);
+
+    if let Some(named) = named {
+        if !working.contains(&named) {
+            return Err(NoCopy::NotWorking { named, working });
+        }
+        return Ok(named);
     }
+
     let rank = |voter| Rank::of(state, table, (group.name(), id), voter);
     // Among equals, an operator may have chosen the leader.
     let best = working.into_iter().min_by_key(|&voter| {
@@ -259,12 +337,10 @@ fn choose_source(
         let is_follower = voter != progress.leader;
         (rank.doubt, rank.is_drained, is_follower, rank.as_leader())
     });
-    let source = best.ok_or("there is no other voter")?;
+    let source = best.ok_or(NoCopy::NoOtherVoter)?;
     let doubt = rank(source).doubt;
     if doubt > Doubt::Disputed || rank(node).outranks([rank(source)]).is_some() {
-        return Err(format!(
-            "the best of the other replicas {doubt}; if one of them is right, name it as the source"
-        ));
+        return Err(NoCopy::Doubtful(doubt));
     }
     rank(source).warn_if_doubtful(group.name(), source, "a rebuilt replica");
     Ok(source)
@@ -281,27 +357,40 @@ pub(super) async fn carry_out(change: Change<'_>, intent: &Intent) -> Result<(),
     else {
         return Ok(());
     };
-    let (cluster, id) = (change.cluster, change.operation);
-    let client = cluster.directory.placed(group);
+    let cluster = change.cluster;
+    let id = change.operation;
+    let client = cluster
+        .directory
+        .placed(group)
+        .map_err(|error| not_rebuilt(group, change.node, error))?;
     let mut rebuild = Rebuild {
-        group: client.map_err(|error| not_rebuilt((group, change.node), error))?,
+        group: client,
         change,
         source,
         is_trusted,
         term: None,
     };
-    let (mut changes, mut stage) = (cluster.meta.changes(), Stage::Begun);
+
+    let mut changes = cluster.meta.changes();
+    let mut stage = Stage::Begun;
     loop {
-        match (id, rebuild.change.stage()) {
-            (None, _) => {}
-            (Some(_), Some(recorded)) => stage = recorded,
-            (Some(_), None) => return Ok(()),
+        if id.is_some() {
+            let Some(recorded) = rebuild.change.stage() else {
+                return Ok(());
+            };
+            stage = recorded;
         }
+
         // The steps of an earlier stage must not undo what another node has done since.
         let has_moved_on = |state: &MetaState| {
-            id.is_some_and(|id| state.operations.get(id).is_none_or(|it| it.stage != stage))
+            id.is_some_and(|id| {
+                state
+                    .operations
+                    .get(id)
+                    .is_none_or(|operation| operation.stage != stage)
+            })
         };
-        let moved_on = async { drop(changes.wait_for(|it| has_moved_on(it)).await) };
+        let moved_on = async { drop(changes.wait_for(|state| has_moved_on(state)).await) };
         let next = tokio::select! {
             biased;
             () = moved_on => continue,
@@ -315,6 +404,7 @@ pub(super) async fn carry_out(change: Change<'_>, intent: &Intent) -> Result<(),
     }
 }
 
+/// A rebuild that this node is carrying out.
 struct Rebuild<'a> {
     change: Change<'a>,
     group: GroupClient,
@@ -327,17 +417,21 @@ struct Rebuild<'a> {
 impl Rebuild<'_> {
     /// Does the work of `stage`, and returns the next stage if there is one.
     async fn complete(&mut self, stage: Stage) -> Result<Option<Stage>, ClusterError> {
-        let (node, name) = (self.change.node, self.group.name().clone());
+        let node = self.change.node;
+        let name = self.group.name().clone();
         match stage {
             Stage::Begun | Stage::Leaving => {
                 self.lead_from_source().await?;
-                let (groups, role) = (only(&name), None);
-                let leaving = MetaCommand::Place { node, groups, role };
+                let leaving = MetaCommand::Place {
+                    node,
+                    groups: only(&name),
+                    role: None,
+                };
                 self.change.demote(&only(&name), &leaving).await?;
                 Ok(Some(Stage::Deleting))
             }
             Stage::Deleting => {
-                self.change.settle_now(|it, _| *it == name).await?;
+                self.change.settle_now(|group, _| *group == name).await?;
                 self.delete().await?;
                 self.term = Some(self.lead_from_source().await?);
                 self.purge_source().await;
@@ -348,23 +442,23 @@ impl Rebuild<'_> {
     }
 
     fn failed(&self, reason: impl ToString) -> ClusterError {
-        not_rebuilt((self.group.name(), self.change.node), reason)
+        not_rebuilt(self.group.name(), self.change.node, reason)
     }
 
     /// Reports what the rebuild waits for, and pauses. Fails if the deadline has passed.
     async fn wait_for(&self, last: String) -> Result<(), ClusterError> {
-        let (cluster, node, group) = (self.change.cluster, self.change.node, self.group.name());
         self.change.report(format_args!("{last}"));
         if Instant::now() < self.change.options.deadline {
-            sleep(cluster.config().retry_max).await;
+            sleep(self.change.cluster.config().retry_max).await;
             return Ok(());
         }
+
+        let group = self.group.name();
         let unfinished = self.change.unfinished(group, self.change.started, last);
-        let (total, failed) = (1, [(group.clone(), unfinished)].into());
         Err(ClusterError::Groups {
-            node,
-            total,
-            failed,
+            node: self.change.node,
+            total: 1,
+            failed: [(group.clone(), unfinished)].into(),
         })
     }
 
@@ -384,7 +478,7 @@ impl Rebuild<'_> {
             .monitor
             .refresh(nodes, self.step_deadline())
             .await;
-        match nodes.into_iter().find(|&it| table.is_lost(it)) {
+        match nodes.into_iter().find(|&node| table.is_lost(node)) {
             Some(node) => Err(self.failed(format!("node {node} has been down for too long"))),
             None => Ok(table),
         }
@@ -392,7 +486,8 @@ impl Rebuild<'_> {
 
     /// Makes the source the group's leader, and returns its term.
     async fn lead_from_source(&self) -> Result<String, ClusterError> {
-        let (source, id) = (self.source, self.group.id().get());
+        let source = self.source;
+        let id = self.group.id().get();
         loop {
             let table = self.observe().await?;
             if table.doubt(source, id) == Doubt::Damaged {
@@ -404,26 +499,27 @@ impl Rebuild<'_> {
                     "the replica on node {source} is outvoted; if it is right, name it as the source"
                 )));
             }
-            match self.try_to_lead(trouble).await {
+
+            let reason = match self.try_to_lead(trouble).await {
                 Ok(Some(term)) => return Ok(term),
-                Err(error) if !error.is_retryable() => return Err(self.failed(error)),
-                Err(error) => {
-                    self.wait_for(format!("node {source} cannot lead yet: {error}"))
-                        .await?
+                Ok(None) => format!("node {source} is not the leader yet"),
+                Err(error) if error.is_retryable() => {
+                    format!("node {source} cannot lead yet: {error}")
                 }
-                Ok(None) => {
-                    self.wait_for(format!("node {source} is not the leader yet"))
-                        .await?
-                }
-            }
+                Err(error) => return Err(self.failed(error)),
+            };
+            self.wait_for(reason).await?;
         }
     }
 
+    /// Makes one attempt to transfer leadership to the source. Returns its term if it leads.
     async fn try_to_lead(
         &self,
         trouble: Option<Trouble>,
     ) -> Result<Option<String>, OperationError> {
-        let (group, source, deadline) = (&self.group, self.source, self.step_deadline());
+        let group = &self.group;
+        let source = self.source;
+        let deadline = self.step_deadline();
         if trouble == Some(Trouble::Outvoted) {
             // Protocol rule M8.
             group
@@ -431,6 +527,7 @@ impl Rebuild<'_> {
                 .await?;
             return Ok(None);
         }
+
         let mut progress = group.progress(deadline).await?;
         // A source that has trouble would only resign again.
         if progress.leader != source && trouble.is_none() {
@@ -442,8 +539,9 @@ impl Rebuild<'_> {
 
     /// Waits until the node has confirmed that its replica is deleted.
     async fn delete(&self) -> Result<(), ClusterError> {
-        let (node, name, id) = (self.change.node, self.group.name(), self.group.id().get());
-        while let Err(why) = self.change.close(name, id).await {
+        let node = self.change.node;
+        let id = self.group.id().get();
+        while let Err(why) = self.change.close(self.group.name(), id).await {
             self.observe().await?;
             self.wait_for(format!("node {node} has not deleted its replica: {why}"))
                 .await?;
@@ -454,17 +552,20 @@ impl Rebuild<'_> {
     /// Makes the source send a snapshot, because replaying the log may be what made the replica
     /// differ. If this fails, the comparison after the copy shows whether that mattered.
     async fn purge_source(&self) {
-        let (cluster, deadline) = (self.change.cluster, self.change.options.deadline);
+        let cluster = self.change.cluster;
+        let deadline = self.change.options.deadline;
         self.change
             .report(format_args!("node {} is taking a snapshot", self.source));
         for action in [GroupAction::Snapshot, GroupAction::Purge { upto: 1 }] {
-            let (source, group) = (Some([self.source].into()), only(self.group.name()));
-            broadcast::act(cluster, source, group, action, deadline).await;
+            let nodes = Some([self.source].into());
+            broadcast::act(cluster, nodes, only(self.group.name()), action, deadline).await;
         }
     }
 
+    /// Copies the replica, compares the copy with its source, and gives the node its role back.
     async fn copy(&mut self) -> Result<Option<Stage>, ClusterError> {
-        let (name, deadline) = (self.group.name().clone(), self.change.options.deadline);
+        let name = self.group.name().clone();
+        let deadline = self.change.options.deadline;
         let mut attempts = 1;
         let (term, compared, likeness) = loop {
             let term = self.await_copy().await?;
@@ -483,13 +584,18 @@ impl Rebuild<'_> {
         if matches!(likeness, Likeness::Different(_)) && self.term != Some(term) {
             return Ok(Some(Stage::Begun));
         }
-        self.change.settle_now(|it, _| *it == name).await?;
+
+        self.change.settle_now(|group, _| *group == name).await?;
         // The new vote may decide which of the other replicas are outvoted.
-        if compared.as_ref().is_some_and(|it| !it.is_match()) {
+        if compared
+            .as_ref()
+            .is_some_and(|compared| !compared.is_match())
+        {
             drop(compare::request(&self.group, deadline).await);
         }
+
         let source = self.source;
-        let is_outvoted = compared.is_some_and(|it| it.outvoted().contains(&source));
+        let is_outvoted = compared.is_some_and(|compared| compared.outvoted().contains(&source));
         let reason = match likeness {
             Likeness::Equal if is_outvoted && !self.is_trusted => {
                 format!("its source, node {source}, has been outvoted since; rebuild both")
@@ -519,22 +625,19 @@ impl Rebuild<'_> {
 
     /// Adds the node as a learner, and waits until it has caught up. Returns the source's term.
     async fn await_copy(&mut self) -> Result<String, ClusterError> {
-        let (cluster, node, name) = (
-            self.change.cluster,
-            self.change.node,
-            self.group.name().clone(),
-        );
+        let cluster = self.change.cluster;
+        let node = self.change.node;
+        let name = self.group.name().clone();
         let record = cluster
             .meta
             .state()
             .nodes
             .get(&node)
-            .map(|it| it.record.clone());
-        let record = record.ok_or_else(|| self.failed("the node is not in the cluster"))?;
-        let (promotion, mut working_at) = (
-            GroupGoal::new(record, Some(GroupRole::Voter)).dry(),
-            Instant::now(),
-        );
+            .map(|entry| entry.record.clone())
+            .ok_or_else(|| self.failed("the node is not in the cluster"))?;
+        let promotion = GroupGoal::new(record, Some(GroupRole::Voter)).dry();
+
+        let mut working_at = Instant::now();
         loop {
             let term = self.lead_from_source().await?;
             let trouble = cluster.peers().table().trouble(node, self.group.id().get());
@@ -543,11 +646,12 @@ impl Rebuild<'_> {
             } else if working_at.elapsed() > cluster.config().step_timeout {
                 return Err(self.failed("the new replica has failed too; see the node's log"));
             }
+
             let next = self
                 .group
                 .change(promotion.clone(), self.step_deadline())
                 .await;
-            match next.map(|it| it.step) {
+            match next.map(|changed| changed.step) {
                 Ok(GroupStep::Promote | GroupStep::Done) => return Ok(term),
                 Ok(GroupStep::AwaitLag { .. }) => {
                     self.wait_for(format!("node {node} is receiving the copy"))

@@ -2,6 +2,7 @@
 
 use quicraft_transport::task::spawn_blocking_on;
 use quicraft_transport::{IncarnationError, TransportHandle};
+use tokio::task::JoinError;
 
 /// The groups that this node stores, and the groups that it has left.
 pub(super) const GROUPS: &str = "groups";
@@ -43,17 +44,23 @@ impl From<IncarnationError> for FileError {
     }
 }
 
+/// A failure to write one of these files on a running node.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cluster) enum KeepError {
+    #[error(transparent)]
+    Write(#[from] IncarnationError),
+    /// The blocking task has panicked, or the runtime is shutting down.
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
+
 /// Stores `text` in the incarnation directory without blocking the runtime.
 pub(in crate::cluster) async fn keep(
     handle: &TransportHandle,
     file: &'static str,
     text: String,
-) -> Result<(), String> {
-    let keeping = {
-        let handle = handle.clone();
-        move || handle.keep(file, &text)
-    };
-    let kept = spawn_blocking_on(handle.runtime(), keeping).await;
-    let kept = kept.map_err(|error| error.to_string())?;
-    kept.map_err(|error| error.to_string())
+) -> Result<(), KeepError> {
+    let transport = handle.clone();
+    let written = spawn_blocking_on(handle.runtime(), move || transport.keep(file, &text)).await?;
+    Ok(written?)
 }

@@ -8,12 +8,11 @@
 //! show that a log is incomplete, so such a node keeps the data of the groups that it leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter;
 use std::sync::{Mutex, MutexGuard};
 
-use quicraft_transport::{RestoreState, StoppedIncarnation, TransportHandle};
+use quicraft_transport::{IncarnationError, RestoreState, StoppedIncarnation, TransportHandle};
 
-use super::files::{self, FileError, GROUPS, keep};
+use super::files::{self, FileError, GROUPS, KeepError, keep};
 use super::unfinished_restore;
 use crate::GroupName;
 use crate::cluster::Cluster;
@@ -40,6 +39,16 @@ pub(in crate::cluster) struct Inventory {
     retained: Mutex<BTreeMap<u64, GroupName>>,
 }
 
+/// The reason why the record could not be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cluster) enum LoadError {
+    #[error(transparent)]
+    File(#[from] IncarnationError),
+    #[error("the file {GROUPS} is damaged; use replace_node")]
+    Damaged,
+}
+
+/// The contents of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct Record {
     /// The epoch (run number) of the process that wrote the record, or 0 if an earlier run may have
@@ -58,12 +67,14 @@ pub(in crate::cluster) struct Record {
 impl Record {
     /// Serializes the record: one line for the epoch, then one for each group.
     fn text(&self) -> String {
-        let stored = self.stored.iter();
-        let stored = stored.map(|(group, name)| format!("stored {group} {name}"));
-        let left = self.left.iter();
-        let left = left.map(|(group, floor)| format!("left {group} {floor}"));
-        let lines = iter::once(self.epoch.to_string()).chain(stored).chain(left);
-        lines.collect::<Vec<_>>().join("\n")
+        let mut lines = vec![self.epoch.to_string()];
+        for (group, name) in &self.stored {
+            lines.push(format!("stored {group} {name}"));
+        }
+        for (group, floor) in &self.left {
+            lines.push(format!("left {group} {floor}"));
+        }
+        lines.join("\n")
     }
 
     /// Parses the record, returning `None` if `text` is malformed.
@@ -75,11 +86,15 @@ impl Record {
         };
         for line in lines {
             let (kind, rest) = line.split_once(' ')?;
-            let (group, what) = rest.split_once(' ')?;
+            let (group, value) = rest.split_once(' ')?;
             let group = group.parse().ok()?;
             match kind {
-                "stored" => drop(record.stored.insert(group, GroupName::parse(what).ok()?)),
-                "left" => drop(record.left.insert(group, what.to_owned())),
+                "stored" => {
+                    record.stored.insert(group, GroupName::parse(value).ok()?);
+                }
+                "left" => {
+                    record.left.insert(group, value.to_owned());
+                }
                 _ => return None,
             }
         }
@@ -97,17 +112,21 @@ impl Record {
 impl Inventory {
     /// Loads the record from disk. Pass `true` for `first` if the node has no data yet, and
     /// therefore cannot have left any group.
-    pub(in crate::cluster) fn open(handle: &TransportHandle, first: bool) -> Result<Self, String> {
-        let text = handle.kept(GROUPS).map_err(|error| error.to_string())?;
+    pub(in crate::cluster) fn open(
+        handle: &TransportHandle,
+        first: bool,
+    ) -> Result<Self, LoadError> {
+        let text = handle.kept(GROUPS)?;
         let was_lost = text.is_none() && !first;
-        let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
-        let damaged = || format!("the file {GROUPS} is damaged; use replace_node");
-        let mut record = record.ok_or_else(damaged)?;
+        let mut record = match text {
+            Some(text) => Record::parse(&text).ok_or(LoadError::Damaged)?,
+            None => Record::default(),
+        };
+
         let complete = first || record.is_complete(handle.epoch());
         record.epoch = if complete { handle.epoch() } else { 0 };
         let text = record.text();
-        let kept = handle.keep(GROUPS, &text);
-        kept.map_err(|error| error.to_string())?;
+        handle.keep(GROUPS, &text)?;
         Ok(Self {
             handle: handle.clone(),
             record: Mutex::new(record),
@@ -133,11 +152,12 @@ impl Inventory {
     /// group is returned only once.
     pub(in crate::cluster) fn release(&self, deleted: &BTreeSet<u64>) -> BTreeMap<u64, GroupName> {
         let mut retained = lock(&self.retained);
-        let all = std::mem::take(&mut *retained).into_iter();
-        let (released, others): (BTreeMap<_, _>, _) = all.partition(|(id, _)| deleted.contains(id));
+        let (released, others): (BTreeMap<_, _>, _) = std::mem::take(&mut *retained)
+            .into_iter()
+            .partition(|(id, _)| deleted.contains(id));
         *retained = others;
-        if let Some(mut swept) = self.swept.as_ref().map(lock) {
-            swept.extend(released.keys());
+        if let Some(swept) = &self.swept {
+            lock(swept).extend(released.keys());
         }
         released
     }
@@ -159,13 +179,18 @@ impl Inventory {
     /// Returns those of the `deleted` groups that this node may store without knowing it, because it
     /// has lost its record. Each group is returned only once.
     pub(in crate::cluster) fn forgotten(&self, deleted: &BTreeSet<u64>) -> Vec<u64> {
-        let Some(mut swept) = self.swept.as_ref().map(lock) else {
+        let Some(swept) = &self.swept else {
             return Vec::new();
         };
-        let deleted = deleted.iter().copied();
-        deleted
-            .filter(|&id| swept.insert(id) && !self.stores(id))
-            .collect()
+        let mut swept = lock(swept);
+        let mut forgotten = Vec::new();
+        for &id in deleted {
+            let is_new = swept.insert(id);
+            if is_new && !self.stores(id) {
+                forgotten.push(id);
+            }
+        }
+        forgotten
     }
 
     /// Returns whether the application may have local data for `group`.
@@ -177,7 +202,7 @@ impl Inventory {
     pub(in crate::cluster) async fn update(
         &self,
         change: impl FnOnce(&mut Record),
-    ) -> Result<(), String> {
+    ) -> Result<(), KeepError> {
         let mut written = self.written.lock().await;
         let text = {
             let mut record = self.record();
@@ -203,8 +228,10 @@ impl Inventory {
         group: &GroupName,
         floor: &str,
     ) {
-        let left = |record: &mut Record| drop(record.left.insert(id, floor.to_owned()));
-        self.update_until_stored(cluster, group, left).await;
+        self.update_until_stored(cluster, group, |record| {
+            record.left.insert(id, floor.to_owned());
+        })
+        .await;
     }
 
     /// Applies `change`, and retries until it is on disk. Failures are reported for `group`.
@@ -214,12 +241,12 @@ impl Inventory {
         group: &GroupName,
         change: impl Fn(&mut Record),
     ) {
-        while let Err(why) = self.update(&change).await {
-            let why = format!(
-                "node {} cannot record the groups that it left: {why}",
+        while let Err(error) = self.update(&change).await {
+            let problem = format!(
+                "node {} cannot record the groups that it left: {error}",
                 cluster.me()
             );
-            cluster.set_problem(group, Some(why));
+            cluster.set_problem(group, Some(problem));
             cluster.pause().await;
         }
     }
@@ -237,10 +264,10 @@ impl Inventory {
 pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
     let text = handle.kept(GROUPS).ok().flatten();
     let record = text.and_then(|text| Record::parse(&text));
-    let behind = *handle.restore_state().borrow() == RestoreState::Behind
+    let is_behind = *handle.restore_state().borrow() == RestoreState::Behind
         || unfinished_restore::load(handle).is_some_and(|caught_up| !caught_up.contains(&group));
-    record.is_some_and(|it| {
-        it.left.contains_key(&group) || (behind && it.stored.contains_key(&group))
+    record.is_some_and(|record| {
+        record.left.contains_key(&group) || (is_behind && record.stored.contains_key(&group))
     })
 }
 
@@ -257,9 +284,10 @@ pub(crate) fn left_groups(directory: &StoppedIncarnation) -> Result<BTreeSet<u64
 }
 
 fn record_of(directory: &StoppedIncarnation) -> Result<Record, FileError> {
-    let text = directory.kept(GROUPS)?;
-    let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
-    record.ok_or(FileError::Damaged { file: GROUPS })
+    match directory.kept(GROUPS)? {
+        Some(text) => Record::parse(&text).ok_or(FileError::Damaged { file: GROUPS }),
+        None => Ok(Record::default()),
+    }
 }
 
 /// Discards everything that a stopped node has recorded about its former cluster, and records that

@@ -30,11 +30,17 @@ impl Journal {
 
     /// Describes an operation. `files` holds a description of each file.
     pub(crate) fn describe(is_restore: bool, files: &BTreeSet<String>) -> String {
-        let files = Vec::from_iter(files.iter().map(String::as_str)).join(" and ");
-        match (is_restore, files.is_empty()) {
-            (true, _) => format!("a restore of {files}"),
-            (false, true) => "a recovery without files".to_owned(),
-            (false, false) => format!("a recovery from {files}"),
+        let list = files
+            .iter()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(" and ");
+        if is_restore {
+            format!("a restore of {list}")
+        } else if files.is_empty() {
+            "a recovery without files".to_owned()
+        } else {
+            format!("a recovery from {list}")
         }
     }
 
@@ -46,8 +52,13 @@ impl Journal {
             return Ok(None);
         };
         let journal = Self::parse(&text).ok_or(FileError::Damaged { file: Self::FILE })?;
-        let finished = journal.finished;
-        Ok(Some(journal).filter(|_| finished.is_none_or(|epoch| epoch == directory.epoch())))
+        let has_started_since = journal
+            .finished
+            .is_some_and(|epoch| epoch != directory.epoch());
+        if has_started_since {
+            return Ok(None);
+        }
+        Ok(Some(journal))
     }
 
     pub(crate) fn write(&self, directory: &StoppedIncarnation) -> Result<(), FileError> {
@@ -55,9 +66,16 @@ impl Journal {
     }
 
     fn text(&self) -> String {
-        let (uid, former, operation) = (self.uid, self.former, &self.operation);
-        let finished = self.finished.map(|epoch| epoch.to_string());
-        let finished = finished.as_deref().unwrap_or("unfinished");
+        let Self {
+            uid,
+            former,
+            finished,
+            operation,
+        } = self;
+        let finished = match finished {
+            Some(epoch) => epoch.to_string(),
+            None => "unfinished".to_owned(),
+        };
         format!("{uid:032x}\n{former:032x}\n{finished}\n{operation}\n")
     }
 
@@ -80,11 +98,19 @@ impl Journal {
 pub(in crate::cluster) fn last_recovery(
     handle: &TransportHandle,
 ) -> Result<Option<Journal>, ClusterError> {
-    let text = handle.kept(Journal::FILE);
-    let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
-    let damaged = || ClusterError::Uid(format!("the file {} is damaged", Journal::FILE));
-    let journal = text.map(|text| Journal::parse(&text).ok_or_else(damaged));
-    journal.transpose()
+    let text = handle
+        .kept(Journal::FILE)
+        .map_err(|error| ClusterError::Uid(error.to_string()))?;
+    let Some(text) = text else {
+        return Ok(None);
+    };
+    match Journal::parse(&text) {
+        Some(journal) => Ok(Some(journal)),
+        None => Err(ClusterError::Uid(format!(
+            "the file {} is damaged",
+            Journal::FILE
+        ))),
+    }
 }
 
 #[cfg(test)]

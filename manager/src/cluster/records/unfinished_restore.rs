@@ -5,7 +5,6 @@
 //! that has caught up, one per line. An empty file means that no restore is unfinished.
 
 use std::collections::BTreeSet;
-use std::iter;
 
 use quicraft_transport::{StoppedIncarnation, TransportHandle};
 
@@ -20,10 +19,15 @@ fn parse(text: Option<String>) -> Option<BTreeSet<u64>> {
 
 /// Returns the groups that have caught up, or `None` if no restore is unfinished.
 pub(in crate::cluster) fn load(transport: &TransportHandle) -> Option<BTreeSet<u64>> {
-    parse(transport.kept(RESTORE).unwrap_or_else(|error| {
-        tracing::warn!(target: "quicraft::cluster", %error, "cannot read the record of a restore");
-        None
-    }))
+    match transport.kept(RESTORE) {
+        Ok(text) => parse(text),
+        Err(error) => {
+            tracing::warn!(
+                target: "quicraft::cluster", %error, "cannot read the record of a restore"
+            );
+            None
+        }
+    }
 }
 
 /// Works like [`load`] for a stopped node.
@@ -39,15 +43,17 @@ pub(in crate::cluster) async fn store(
     transport: &TransportHandle,
     caught_up: Option<&BTreeSet<u64>>,
 ) -> bool {
-    let text = caught_up.map_or_else(String::new, |ids| {
-        let lines: Vec<_> = iter::once(HEADING.to_owned())
-            .chain(ids.iter().map(u64::to_string))
-            .collect();
-        lines.join("\n")
-    });
-    let result = keep(transport, RESTORE, text).await;
+    let mut lines = Vec::new();
+    if let Some(ids) = caught_up {
+        lines.push(HEADING.to_owned());
+        lines.extend(ids.iter().map(u64::to_string));
+    }
+    let result = keep(transport, RESTORE, lines.join("\n")).await;
     if let Err(error) = &result {
-        tracing::warn!(target: "quicraft::cluster", error, "cannot store the record of a restore");
+        tracing::warn!(
+            target: "quicraft::cluster",
+            error = error.to_string(), "cannot store the record of a restore"
+        );
     }
     result.is_ok()
 }

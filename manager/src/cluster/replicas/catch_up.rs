@@ -36,8 +36,10 @@ pub(in crate::cluster) fn in_cluster(
 /// Returns whether this node was previously a member of a group that it is opening.
 fn left_earlier(cluster: &Cluster, inventory: &Inventory, name: &GroupName, id: GroupId) -> Left {
     let state = cluster.meta.state();
-    let known = state.groups.get(name);
-    let known = known.filter(|group| group.id == id.get() && *name != cluster.meta_name);
+    let known = state
+        .groups
+        .get(name)
+        .filter(|group| group.id == id.get() && *name != cluster.meta_name);
     match (inventory.has_left(id.get()), known) {
         // The group is older than the record, so only its log shows whether data was lost.
         (Left::Never | Left::Perhaps, _) if cluster.spec.takes_over(name, id.get()) => {
@@ -93,7 +95,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     }
 
     async fn rejoin(&self, returned: &Returned<C>) {
-        let (name, id) = (self.group.name(), self.group.id().get());
+        let name = self.group.name();
+        let id = self.group.id().get();
         if !self.learn_floor(returned).await {
             return;
         }
@@ -106,7 +109,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             && !floor.is_empty()
         {
             // Keep the record if the node has left the group again in the meantime.
-            let forget = |it: &mut Record| it.left.retain(|&key, at| key != id || *at != floor);
+            let forget = |record: &mut Record| {
+                if record.left.get(&id) == Some(&floor) {
+                    record.left.remove(&id);
+                }
+            };
             self.inventory
                 .update_until_stored(&self.cluster, name, forget)
                 .await;
@@ -172,7 +179,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     /// ordinary member of the group again. Returns `false` if the group stops first.
     async fn learn_floor(&self, returned: &Returned<C>) -> bool {
         let cluster = &self.cluster;
-        let (name, id) = (self.group.name(), self.group.id().get());
+        let name = self.group.name();
+        let id = self.group.id().get();
         while returned.is_unknown() {
             if self.group.inner.client.origin.is_closed() {
                 return false;
@@ -208,15 +216,17 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     /// reach to act as an ordinary member again.
     pub(super) async fn ask_floor(&self) -> Result<ReadLogId<C>, FloorError> {
         let cluster = &self.cluster;
-        let (name, id) = (self.group.name(), self.group.id());
+        let name = self.group.name();
+        let id = self.group.id();
         // The applied state may not list the current voters, so any node may be the leader.
         let handle = cluster.transport().clone();
         let everyone = move || {
-            let mut nodes = BTreeSet::from_iter(handle.roster().members());
+            let mut nodes: BTreeSet<_> = handle.roster().members().into_iter().collect();
             nodes.insert(handle.node_id());
             nodes.into_iter().map(NodeId::get).collect()
         };
         let remote = RemoteGroup::<C>::new(cluster.directory.client(name.clone(), id, everyone));
+
         self.give_up_leadership().await?;
         let point = remote.read_point(cluster.ask_deadline()).await;
         // An election may have been in flight.
@@ -244,7 +254,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         let mut log = self.group.raft().watch_log_progress();
         while !returned.campaigns() {
             let reached = log.wait_until(|flushed| {
-                let last = flushed.as_ref().and_then(|it| it.last_log_id.as_ref());
+                let last = flushed
+                    .as_ref()
+                    .and_then(|flushed| flushed.last_log_id.as_ref());
                 returned.has(last)
             });
             match timeout(self.cluster.config().change_timeout, reached).await {
@@ -266,7 +278,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
              the group's other voters, and let them reach this node",
             cluster.me()
         );
-        if !cluster.set_problem(group, Some(why.clone())) {
+        let was_reported = cluster.set_problem(group, Some(why.clone()));
+        if !was_reported {
             tracing::warn!(target: "quicraft::cluster", node = cluster.me(), %group, "{why}");
         }
     }

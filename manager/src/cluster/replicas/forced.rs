@@ -61,15 +61,21 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     ) {
         let cluster = &self.cluster;
         let raft = &self.group.inner.raft;
-        let asked = cluster.other_members().into_iter().map(|node| async move {
-            let holding = cluster.holding_of(node, self.group.name(), self.group.id().get());
-            (node, holding.await)
-        });
+        let mut asked = Vec::new();
+        for node in cluster.other_members() {
+            asked.push(async move {
+                let holding = cluster
+                    .holding_of(node, self.group.name(), self.group.id().get())
+                    .await;
+                (node, holding)
+            });
+        }
         let holdings = join_all(asked).await;
         let own = self.group.inner.repairable.inspect().await;
         let Some(own) = own.ok().and_then(|state| replica::<C>(&state)) else {
             return;
         };
+
         let absent = holdings
             .iter()
             .filter(|(_, holding)| *holding == Err(Unanswered::Absent))
@@ -79,11 +85,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             .into_iter()
             .map(|(node, holding)| (node.get(), finding::<C>(node.get(), holding)))
             .collect();
-        if cluster
-            .progress
-            .restore
-            .take_given_up(self.group.id().get())
-        {
+        let restore = &cluster.progress.restore;
+        if restore.take_given_up(self.group.id().get()) {
             election.seen = None;
         }
         let (outcome, permission) = decide(cluster.me(), &own, &findings, &mut election.seen);
@@ -108,19 +111,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         let cluster = &self.cluster;
         let group = self.group.name();
         let id = self.group.id().get();
-        let is_new = cluster
-            .progress
-            .restore
-            .outcomes
-            .send_if_modified(|outcomes| {
-                // The operator must still learn which writes the election has given up.
-                let has_continued =
-                    matches!(outcomes.get(&id), Some(RestoreOutcome::Continues { .. }));
-                if has_continued && outcome == RestoreOutcome::Led {
-                    return false;
-                }
-                outcomes.insert(id, outcome.clone()).as_ref() != Some(&outcome)
-            });
+        let outcomes = &cluster.progress.restore.outcomes;
+        let is_new = outcomes.send_if_modified(|outcomes| {
+            // The operator must still learn which writes the election has given up.
+            let has_continued = matches!(outcomes.get(&id), Some(RestoreOutcome::Continues { .. }));
+            if has_continued && outcome == RestoreOutcome::Led {
+                return false;
+            }
+            let previous = outcomes.insert(id, outcome.clone());
+            previous.as_ref() != Some(&outcome)
+        });
         if is_new && outcome != RestoreOutcome::Led {
             let node = cluster.me();
             cluster.set_problem(group, Some(format!("node {node} was restored; {outcome}")));

@@ -2,24 +2,38 @@
 //! node.
 
 use std::collections::{BTreeSet, HashMap};
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use tokio::time::{Instant, timeout};
 
-use crate::OperationError;
 use crate::cluster::Cluster;
 use crate::data::change::{GroupGoal, GroupStep};
 use crate::data::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeRecord};
 use crate::group::GroupOperations;
+use crate::{ClusterError, OperationError};
+
+/// The reason why a group has not been bootstrapped.
+#[derive(Debug, thiserror::Error)]
+enum BootstrapError {
+    #[error("not all its voters have registered yet")]
+    AwaitingVoters,
+    /// The group could not be initialized, or the meta group could not record that.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+}
 
 /// Returns the records of the given nodes that have registered with the cluster. Unregistered nodes
 /// are left out, and are added to the group later like any new node.
 fn registered(state: &MetaState, nodes: &BTreeSet<u64>) -> Vec<NodeRecord> {
-    let entries = nodes.iter().filter_map(|node| state.nodes.get(node));
-    let registered = entries.filter(|entry| entry.seated);
-    registered.map(|entry| entry.record.clone()).collect()
+    nodes
+        .iter()
+        .filter_map(|node| state.nodes.get(node))
+        .filter(|entry| entry.seated)
+        .map(|entry| entry.record.clone())
+        .collect()
 }
 
 /// Returns the node that should bootstrap `group`. This is the designated bootstrap node, or
@@ -28,9 +42,9 @@ fn registered(state: &MetaState, nodes: &BTreeSet<u64>) -> Vec<NodeRecord> {
 /// A designated node that has registered is never replaced, because it may already have initialized
 /// the group on its own disk.
 fn bootstrap_node(state: &MetaState, group: &GroupRecord) -> Option<u64> {
-    let registered = |node: &&u64| state.nodes.get(node).is_some_and(|entry| entry.seated);
-    let mut voters = [&group.founder].into_iter().chain(&group.voters);
-    voters.find(registered).copied()
+    iter::once(group.founder)
+        .chain(group.voters.iter().copied())
+        .find(|node| state.nodes.get(node).is_some_and(|entry| entry.seated))
 }
 
 /// Returns whether every item of `results` is `true`. Always drains the stream, so that an early
@@ -45,12 +59,12 @@ async fn all_done(results: impl Stream<Item = bool>) -> bool {
 ///
 /// Such a group is never bootstrapped again, because a replica bootstrapped on an empty disk would
 /// accept writes that the other members do not have.
-fn has_members(group: &Arc<dyn GroupOperations>) -> Result<(), String> {
+fn check_members(cluster: &Cluster, group: &Arc<dyn GroupOperations>) -> Result<(), ClusterError> {
     if !group.status().voters.is_empty() {
         return Ok(());
     }
-    let why = "it is being taken over but has no members here: open it with its existing log";
-    Err(why.to_owned())
+    let reason = "it is being taken over but has no members here: open it with its existing log";
+    Err(cluster.factory_error(group.name(), reason))
 }
 
 /// Bootstraps the groups that have opened on this node.
@@ -62,8 +76,10 @@ pub(super) struct GroupBootstrap<'a> {
 
 impl<'a> GroupBootstrap<'a> {
     pub(in crate::cluster) fn new(cluster: &'a Cluster) -> Self {
-        let since = HashMap::new();
-        Self { cluster, since }
+        Self {
+            cluster,
+            since: HashMap::new(),
+        }
     }
 
     /// Returns the groups that are running on this node and are waiting for this node to bootstrap
@@ -72,15 +88,20 @@ impl<'a> GroupBootstrap<'a> {
         &self,
         state: &'s MetaState,
     ) -> Vec<(Arc<dyn GroupOperations>, &'s GroupRecord)> {
-        let (me, own) = (self.cluster.me(), state.groups.iter());
-        let own = own.filter(|(_, it)| !it.founded && bootstrap_node(state, it) == Some(me));
-        // Skip groups that are not open, so that their recorded problem is not overwritten. Compare
-        // IDs, because an earlier group with the same name may still be open.
-        let open = own.filter_map(|(name, record)| {
-            let group = self.cluster.local.operations(name).ok()?;
-            (group.id().get() == record.id).then_some((group, record))
-        });
-        open.collect()
+        let mut waiting = Vec::new();
+        for (name, record) in &state.groups {
+            if record.founded || bootstrap_node(state, record) != Some(self.cluster.me()) {
+                continue;
+            }
+            // Skip groups that are not open, so that their recorded problem is not overwritten.
+            // Compare IDs, because an earlier group with the same name may still be open.
+            if let Ok(group) = self.cluster.local.operations(name)
+                && group.id().get() == record.id
+            {
+                waiting.push((group, record));
+            }
+        }
+        waiting
     }
 
     /// Bootstraps the locally running groups that this node is responsible for. Returns `true` if
@@ -101,62 +122,71 @@ impl<'a> GroupBootstrap<'a> {
         let Ok(state) = cluster.current_state(cluster.ask_deadline()).await else {
             return false;
         };
-        let own = self.waiting(&state);
+
+        let waiting = self.waiting(&state);
         let now = Instant::now();
         self.since
-            .retain(|id, _| own.iter().any(|(_, record)| record.id == *id));
-        let attempts = own.into_iter().map(|(group, record)| {
+            .retain(|id, _| waiting.iter().any(|(_, record)| record.id == *id));
+        let mut attempts = Vec::new();
+        for (group, record) in waiting {
             let waited = now - *self.since.entry(record.id).or_insert(now);
             let state = &state;
-            async move {
+            attempts.push(async move {
                 let result = bootstrap(cluster, state, &group, record, waited).await;
-                let done = result.is_ok();
+                let is_done = result.is_ok();
                 // A fallback node records no problem, because the bootstrap node reports its own if
                 // it arrives.
-                if done || record.founder == cluster.me() {
-                    cluster.set_problem(group.name(), result.err());
+                if is_done || record.founder == cluster.me() {
+                    let problem = result.err().map(|error| error.to_string());
+                    cluster.set_problem(group.name(), problem);
                 }
-                done
-            }
-        });
-        let attempts: Vec<_> = attempts.collect();
+                is_done
+            });
+        }
         all_done(stream::iter(attempts).buffer_unordered(cluster.config().parallelism)).await
     }
 }
 
-/// Bootstraps `group` and records the bootstrap in the meta group. Returns an error message if
-/// that fails, or if the group is still waiting for its voters to register.
+/// Bootstraps `group` and records the bootstrap in the meta group.
 async fn bootstrap(
     cluster: &Cluster,
     state: &MetaState,
     group: &Arc<dyn GroupOperations>,
     record: &GroupRecord,
     waited: Duration,
-) -> Result<(), String> {
-    let (name, id) = (group.name().clone(), record.id);
+) -> Result<(), BootstrapError> {
+    let name = group.name();
+    let id = record.id;
     let voters = registered(state, &record.voters);
-    let complete = voters.len() == record.voters.len();
-    if !complete && waited < cluster.config().founding_patience {
-        return Err("not all its voters have registered yet".to_owned());
+    let is_complete = voters.len() == record.voters.len();
+    if !is_complete && waited < cluster.config().founding_patience {
+        return Err(BootstrapError::AwaitingVoters);
     }
-    let propose = async |command| {
-        let recorded = cluster.record(command, cluster.ask_deadline()).await;
-        recorded.map(drop).map_err(|error| error.to_string())
-    };
-    let founder = cluster.me();
-    if record.founder != founder {
-        let group = name.clone();
-        propose(MetaCommand::NewFounder { group, id, founder }).await?;
+
+    if record.founder != cluster.me() {
+        let command = MetaCommand::NewFounder {
+            group: name.clone(),
+            id,
+            founder: cluster.me(),
+        };
+        cluster.record(command, cluster.ask_deadline()).await?;
     }
-    let initialized = if cluster.spec.takes_over(&name, id) {
-        has_members(group)
+
+    if cluster.spec.takes_over(name, id) {
+        check_members(cluster, group)?;
     } else {
         let learners = registered(state, &record.learners);
-        let initialized = initialize(cluster, group, voters, learners).await;
-        initialized.map_err(|error| error.to_string())
+        initialize(cluster, group, voters, learners)
+            .await
+            .map_err(|error| cluster.factory_error(name, error))?;
+    }
+
+    let command = MetaCommand::GroupFounded {
+        group: name.clone(),
+        id,
     };
-    initialized.map_err(|why| cluster.factory_error(&name, why))?;
-    propose(MetaCommand::GroupFounded { group: name, id }).await
+    cluster.record(command, cluster.ask_deadline()).await?;
+    Ok(())
 }
 
 async fn initialize(
@@ -168,19 +198,28 @@ async fn initialize(
     // A stalled log must not block this node's other groups. The initialization continues, and
     // the next attempt sees its result.
     let limit = cluster.config().ask_timeout;
-    let initialized = timeout(limit, group.bootstrap(voters)).await;
-    initialized.unwrap_or_else(|_| {
-        let group = group.name().clone();
-        Err(OperationError::Timeout { group, limit })
-    })?;
+    match timeout(limit, group.bootstrap(voters)).await {
+        Ok(initialized) => initialized?,
+        Err(_) => {
+            return Err(OperationError::Timeout {
+                group: group.name().clone(),
+                limit,
+            });
+        }
+    }
     let electing = Arc::clone(group);
     cluster.spawn(async move { electing.elect_first().await });
+
     // Add the learners before the group is recorded as bootstrapped, because nothing adds them
     // later.
     for learner in learners {
         let goal = GroupGoal::new(learner, Some(GroupRole::Learner));
-        let change = || group.change(goal.clone(), cluster.ask_deadline());
-        while change().await?.step != GroupStep::Done {}
+        loop {
+            let changed = group.change(goal.clone(), cluster.ask_deadline()).await?;
+            if changed.step == GroupStep::Done {
+                break;
+            }
+        }
     }
     Ok(())
 }

@@ -60,7 +60,7 @@ impl Replicas {
         }
         let never_opens = matches!(*cluster.progress.phase.borrow(), Phase::Failed(_))
             || cluster.peers().own_condition().troubles.get(&id) == Some(&Trouble::Failed)
-            || *name != cluster.meta_name && !self.factory.runs(name);
+            || (*name != cluster.meta_name && !self.factory.runs(name));
         if self.stores(name, id) && !never_opens {
             Holding::Pending
         } else {
@@ -102,7 +102,11 @@ impl Cluster {
 
     /// Returns the other nodes that this node admits.
     pub(in crate::cluster) fn other_members(&self) -> BTreeSet<NodeId> {
-        let members = self.transport().roster().members().into_iter();
-        members.filter(|node| node.get() != self.me()).collect()
+        self.transport()
+            .roster()
+            .members()
+            .into_iter()
+            .filter(|node| node.get() != self.me())
+            .collect()
     }
 }

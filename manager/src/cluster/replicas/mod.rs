@@ -38,7 +38,7 @@ use crate::group::Left;
 use crate::node::directory::Declared;
 use crate::observation::peers::Trouble;
 use crate::requests::control::Close;
-use crate::{FactoryError, GroupName, OperationError};
+use crate::{ClusterError, FactoryError, GroupName, OperationError};
 
 /// Opens and deletes replicas for the cluster. The methods are those of the application's
 /// [`GroupFactory`](crate::GroupFactory), without the manager that the application needs.
@@ -47,6 +47,15 @@ pub(crate) trait ReplicaFactory: Declared {
     fn destroy(&self, name: GroupName, id: GroupId)
     -> BoxFuture<'static, Result<(), FactoryError>>;
     fn size(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, u64>;
+}
+
+/// The reason why the application's factory has not opened a group on this `node`.
+#[derive(Debug, thiserror::Error)]
+enum OpenError {
+    #[error("node {node} cannot open it: {error}")]
+    Failed { node: u64, error: FactoryError },
+    #[error("the factory on node {node} returned without starting it")]
+    NotStarted { node: u64 },
 }
 
 /// Opens and deletes this node's replicas, and keeps the two from overlapping for one group name.
@@ -94,7 +103,9 @@ impl Replicas {
         let mut sizes = BTreeMap::new();
         for group in self.cluster.local.running() {
             let size = self.factory.size(group.name().clone(), group.id()).await;
-            sizes.extend((size > 0).then_some((group.id().get(), size)));
+            if size > 0 {
+                sizes.insert(group.id().get(), size);
+            }
         }
         sizes
     }
@@ -105,13 +116,19 @@ impl Replicas {
     /// open them much later.
     pub(super) async fn open(self: &Arc<Self>, mut closed: Vec<(u64, GroupName)>) {
         let stored = closed.clone();
-        if let Err(error) = self.inventory.update(|it| it.stored.extend(stored)).await {
+        let recorded = self
+            .inventory
+            .update(|record| record.stored.extend(stored))
+            .await;
+        if let Err(error) = recorded {
             // The change is in effect in memory, and the next write stores it.
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.cluster.me(), error, "cannot record the groups opened on this node"
+                node = self.cluster.me(), error = error.to_string(),
+                "cannot record the groups opened on this node"
             );
         }
+
         closed.retain(|(_, name)| self.mark_opening(name));
         if closed.is_empty() {
             return;
@@ -134,7 +151,7 @@ impl Replicas {
     fn mark_opening(&self, name: &GroupName) -> bool {
         // Check and insert atomically, so that any later deletion waits for the group to open.
         self.opening.send_if_modified(|opening| {
-            let is_deleting = self.deleting.borrow().values().any(|it| it == name);
+            let is_deleting = self.deleting.borrow().values().any(|group| group == name);
             !is_deleting && opening.insert(name.clone())
         })
     }
@@ -146,42 +163,40 @@ impl Replicas {
         self.cluster.spawn(async move {
             let opened = this.open_with_factory(&name, id, permit).await;
             this.cluster.peers().record_opening(id, opened.is_err());
-            if let Err(why) = opened {
-                this.cluster.set_problem(&name, Some(why));
+            if let Err(error) = opened {
+                this.cluster.set_problem(&name, Some(error.to_string()));
                 this.cluster.pause().await;
             }
-            let ended = |opening: &mut BTreeSet<GroupName>| opening.remove(&name);
-            this.opening.send_if_modified(ended);
+            this.opening
+                .send_if_modified(|opening| opening.remove(&name));
         });
     }
 
-    /// Asks the application's factory to open a group. Returns an error message on failure.
+    /// Asks the application's factory to open a group.
     async fn open_with_factory(
         &self,
         name: &GroupName,
         id: u64,
         permit: OwnedSemaphorePermit,
-    ) -> Result<(), String> {
+    ) -> Result<(), OpenError> {
         let cluster = &self.cluster;
-        let mut opened = self.factory.open(name.clone(), GroupId::new(id));
+        let node = cluster.me();
+        let mut opening = self.factory.open(name.clone(), GroupId::new(id));
         let limit = cluster.config().change_timeout;
-        let opened = match timeout(limit, &mut opened).await {
+        let opened = match timeout(limit, &mut opening).await {
             Ok(opened) => opened,
             Err(_) => {
-                let late = format!("node {} is still opening it after {limit:?}", cluster.me());
+                let late = format!("node {node} is still opening it after {limit:?}");
                 cluster.set_problem(name, Some(late));
                 // Release the permit, so that a group that may never open does not block the
                 // others.
                 drop(permit);
-                opened.await
+                opening.await
             }
         };
-        opened.map_err(|error| format!("node {} cannot open it: {error}", cluster.me()))?;
+        opened.map_err(|error| OpenError::Failed { node, error })?;
         if cluster.local.operations(name).is_err() {
-            return Err(format!(
-                "the factory on node {} returned without starting it",
-                cluster.me()
-            ));
+            return Err(OpenError::NotStarted { node });
         }
         cluster.set_problem(name, None);
         Ok(())
@@ -194,15 +209,15 @@ impl Replicas {
     pub(super) async fn is_removed_from(&self, group: &GroupName) -> bool {
         let cluster = &self.cluster;
         let state = cluster.meta.state();
-        let (Some(own), Ok(group)) = (
-            state.nodes.get(&cluster.me()),
-            // The local replica may have an outdated membership.
-            cluster.directory.placed(group),
-        ) else {
+        let Some(own) = state.nodes.get(&cluster.me()) else {
             return false;
         };
-        let out = GroupGoal::new(own.record.clone(), None).dry();
-        let next = group.change(out, cluster.ask_deadline()).await;
+        // The local replica may have an outdated membership.
+        let Ok(client) = cluster.directory.placed(group) else {
+            return false;
+        };
+        let removal = GroupGoal::new(own.record.clone(), None).dry();
+        let next = client.change(removal, cluster.ask_deadline()).await;
         next.is_ok_and(|next| next.step == GroupStep::Done)
     }
 
@@ -212,36 +227,37 @@ impl Replicas {
         self: &Arc<Self>,
         close: &Close,
         deadline: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<(), ClusterError> {
         let cluster = &self.cluster;
-        let current = cluster.current_state(cluster.reply_deadline(deadline));
-        current.await.map_err(|error| error.to_string())?;
+        cluster
+            .current_state(cluster.reply_deadline(deadline))
+            .await?;
         if cluster.has_role(&close.group, close.id) {
             return Ok(());
         }
+
         self.delete(close.group.clone(), close.id);
         let mut deleting = self.deleting.subscribe();
         let ended = deleting.wait_for(|deleting| !deleting.contains_key(&close.id));
-        match timeout_at(cluster.reply_deadline(deadline), ended).await {
-            Ok(_) if !self.inventory.stored().contains_key(&close.id) => Ok(()),
-            Ok(_) if cluster.has_role(&close.group, close.id) => Ok(()),
-            Ok(_) => {
-                Err(cluster
-                    .factory_error(&close.group, "the group may still rely on this node's data"))
-            }
-            Err(_) => {
-                Err(cluster.factory_error(&close.group, "deleting its data has not finished yet"))
-            }
-        }
+        let reason = match timeout_at(cluster.reply_deadline(deadline), ended).await {
+            Ok(_) if !self.inventory.stores(close.id) => return Ok(()),
+            Ok(_) if cluster.has_role(&close.group, close.id) => return Ok(()),
+            Ok(_) => "the group may still rely on this node's data",
+            Err(_) => "deleting its data has not finished yet",
+        };
+        Err(cluster.factory_error(&close.group, reason))
     }
 
     /// Spawns a task that shuts down the local replica of a group and asks the application to
     /// delete the group's data. The task retries until the deletion succeeds.
     pub(super) fn delete(self: &Arc<Self>, name: GroupName, id: u64) {
-        let begun = |deleting: &mut BTreeMap<_, _>| deleting.insert(id, name.clone()).is_none();
-        if !self.deleting.send_if_modified(begun) {
+        let is_new = self
+            .deleting
+            .send_if_modified(|deleting| deleting.insert(id, name.clone()).is_none());
+        if !is_new {
             return;
         }
+
         let this = Arc::clone(self);
         self.cluster.spawn(async move {
             // If the group is still opening, wait for that to finish.
@@ -260,8 +276,9 @@ impl Replicas {
                     this.destroy_or_retain(&name, id).await;
                 }
             }
-            this.deleting
-                .send_modify(|deleting| drop(deleting.remove(&id)));
+            this.deleting.send_modify(|deleting| {
+                deleting.remove(&id);
+            });
         });
     }
 
@@ -269,12 +286,13 @@ impl Replicas {
     /// group has no leader that could confirm the deletion, so a recorded rebuild of the replica counts
     /// as the operator's consent.
     pub(super) fn is_given_up(&self, name: &GroupName, id: u64) -> bool {
-        let (cluster, state) = (&self.cluster, self.cluster.meta.state());
+        let cluster = &self.cluster;
+        let state = cluster.meta.state();
         let operations = &state.operations;
         let is_lost = operations
             .repaired
             .get(&id)
-            .is_some_and(|it| operations.get(it.operation).is_some());
+            .is_some_and(|repaired| operations.get(repaired.operation).is_some());
         is_lost
             && operations.awaits_deletion(name) == Some(cluster.me())
             && cluster.peers().own_condition().troubles.get(&id) == Some(&Trouble::Failed)
@@ -299,25 +317,22 @@ impl Replicas {
                 self.inventory.record_left(cluster, id, name, "").await;
                 return true;
             }
-            match cluster.current_state(cluster.ask_deadline()).await {
-                Ok(_) if cluster.has_role(name, id) => return false,
-                // A node that has not learned its floor since it last left has acknowledged
-                // nothing.
-                Ok(_)
-                    if self.inventory.has_left(id) != Left::Noted(String::new())
-                        && !self.is_removed_from(name).await =>
-                {
-                    return false;
-                }
-                Ok(_) => {
-                    self.inventory.record_left(cluster, id, name, "").await;
-                    return true;
-                }
-                Err(error) => {
-                    cluster.set_problem(name, Some(error.to_string()));
-                    cluster.pause().await;
-                }
+
+            if let Err(error) = cluster.current_state(cluster.ask_deadline()).await {
+                cluster.set_problem(name, Some(error.to_string()));
+                cluster.pause().await;
+                continue;
             }
+            if cluster.has_role(name, id) {
+                return false;
+            }
+            // A node that has not learned its floor since it last left has acknowledged nothing.
+            let lacks_floor = self.inventory.has_left(id) == Left::Noted(String::new());
+            if !lacks_floor && !self.is_removed_from(name).await {
+                return false;
+            }
+            self.inventory.record_left(cluster, id, name, "").await;
+            return true;
         }
     }
 
@@ -325,15 +340,16 @@ impl Replicas {
     pub(super) async fn stop(&self, name: &GroupName, id: u64) {
         let cluster = &self.cluster;
         // If the name was reused, the running group is a different one.
-        let open = cluster.local.operations(name).ok();
-        let Some(group) = open.filter(|group| group.id().get() == id) else {
-            return;
+        let group = match cluster.local.operations(name) {
+            Ok(group) if group.id().get() == id => group,
+            _ => return,
         };
+
         let mut ended = cluster.local.stop_group(name).await;
         while matches!(ended, Err(OperationError::Timeout { .. })) {
             // The group may still write, which must not happen after the deletion.
             let busy = cluster.factory_error(name, "its state machine is still applying entries");
-            cluster.set_problem(name, Some(busy));
+            cluster.set_problem(name, Some(busy.to_string()));
             ended = group.shutdown().await;
         }
         if let Err(error) = ended
@@ -384,8 +400,10 @@ impl Replicas {
     /// of a replica that is opened after a retry has succeeded.
     async fn destroy(&self, name: &GroupName, id: u64) {
         let cluster = &self.cluster;
-        let report =
-            |why: String| cluster.set_problem(name, Some(cluster.factory_error(name, why)));
+        let report = |reason: String| {
+            let problem = cluster.factory_error(name, reason).to_string();
+            cluster.set_problem(name, Some(problem));
+        };
         let limit = cluster.config().change_timeout;
         loop {
             let mut destroying = self.factory.destroy(name.clone(), GroupId::new(id));
@@ -400,6 +418,7 @@ impl Replicas {
             report(error.to_string());
             cluster.pause().await;
         }
+
         cluster.peers().record_opening(id, false);
         cluster
             .local
@@ -408,7 +427,9 @@ impl Replicas {
             .await;
         cluster.local.findings.forget(GroupId::new(id)).await;
         // If this fails, the next incarnation deletes the group again.
-        let forgotten = self.inventory.update(|it| drop(it.stored.remove(&id)));
+        let forgotten = self.inventory.update(|record| {
+            record.stored.remove(&id);
+        });
         drop(forgotten.await);
         cluster.set_problem(name, None);
     }

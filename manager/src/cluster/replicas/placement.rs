@@ -80,31 +80,47 @@ impl Placement {
         let cluster = &self.cluster;
         let stored = self.inventory.stored();
         let deleting = self.replicas.watch_deleting().borrow().clone();
-        let closed = state.groups.iter().filter(|(name, group)| {
-            let here = group.role(cluster.me()).is_some() || stored.contains_key(&group.id);
-            let closed = !cluster.local.table.is_running(name) && !deleting.contains_key(&group.id);
-            here && closed && **name != cluster.meta_name
-        });
-        let closed = closed.filter(|(name, _)| !cluster.progress.is_unused(state, name));
-        let closed = closed.map(|(name, group)| (group.id, name.clone()));
-        self.replicas.open(closed.collect()).await;
+        let mut closed = Vec::new();
+        for (name, group) in &state.groups {
+            let is_here = group.role(cluster.me()).is_some() || stored.contains_key(&group.id);
+            let is_closed =
+                !cluster.local.table.is_running(name) && !deleting.contains_key(&group.id);
+            if is_here
+                && is_closed
+                && *name != cluster.meta_name
+                && !cluster.progress.is_unused(state, name)
+            {
+                closed.push((group.id, name.clone()));
+            }
+        }
+        self.replicas.open(closed).await;
     }
 
     /// Returns the IDs and names of this node's groups that existed before the cluster and are not
     /// running yet.
     fn taken_over(&self) -> Vec<(u64, GroupName)> {
-        let (cluster, me) = (&self.cluster, self.cluster.me());
-        let (spec, stored) = (&cluster.spec, self.inventory.stored());
+        let cluster = &self.cluster;
+        let me = cluster.me();
+        let stored = self.inventory.stored();
         let in_cluster = cluster.transport().cluster_uid() != 0;
-        let closed = spec.groups.iter().filter_map(|group| {
-            let id = group.id.filter(|&id| spec.takes_over(&group.name, id))?;
-            let member = group.voters.contains(&me) || group.learners.contains(&me);
+
+        let mut closed = Vec::new();
+        for group in &cluster.spec.groups {
+            let Some(id) = group
+                .id
+                .filter(|&id| cluster.spec.takes_over(&group.name, id))
+            else {
+                continue;
+            };
+            let is_member = group.voters.contains(&me) || group.learners.contains(&me);
             // A cluster node that does not store the group has left it.
-            let here = member && (!in_cluster || stored.contains_key(&id));
-            let closed = cluster.local.operations(&group.name).is_err();
-            (here && closed).then(|| (id, group.name.clone()))
-        });
-        closed.collect()
+            let is_here = is_member && (!in_cluster || stored.contains_key(&id));
+            let is_closed = cluster.local.operations(&group.name).is_err();
+            if is_here && is_closed {
+                closed.push((id, group.name.clone()));
+            }
+        }
+        closed
     }
 
     /// Starts deleting local group data that is no longer needed. This covers groups that the

@@ -26,11 +26,16 @@ pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>, replicas: Arc<Repli
     let mut reporters = BTreeSet::new();
     while !is_confirmed(&cluster.meta.state(), cluster.me(), &reporters) {
         match events.recv().await {
-            Ok(event) => reporters.extend(reporter(&cluster, &event)),
+            Ok(event) => {
+                if let Some(peer) = reporter(&cluster, &event) {
+                    reporters.insert(peer);
+                }
+            }
             Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => return,
         }
     }
+
     let gone = ClusterError::Gone {
         node: cluster.me(),
         standing: NodeStanding::Removed,
@@ -62,25 +67,36 @@ pub(in crate::cluster) async fn fail_requests(local: &LocalGroups, replicas: &Re
 fn is_confirmed(state: &MetaState, me: u64, reporters: &BTreeSet<u64>) -> bool {
     let is_member = state.standing(me) == Some(NodeStanding::Member);
     let has_two_peers = state.admitted().count() > 2;
+    let needed = if is_member && has_two_peers { 2 } else { 1 };
     // The word of a peer that has since been removed would count as that of the only one left.
-    let is_removed = |&&peer: &&u64| state.standing(peer) == Some(NodeStanding::Removed);
-    reporters.iter().filter(|it| !is_removed(it)).count() > usize::from(is_member && has_two_peers)
+    let reports = reporters
+        .iter()
+        .filter(|&&peer| state.standing(peer) != Some(NodeStanding::Removed))
+        .count();
+    reports >= needed
 }
 
 /// Returns the peer that reports in `event` that this node was removed. Peers are authenticated by
 /// their certificates.
 fn reporter(cluster: &Cluster, event: &Event) -> Option<u64> {
-    let (peer, is_report) = match event {
-        Event::RefusedByPeer { peer, code, .. } | Event::Parked { peer, code, .. } => {
-            (peer, *code == CloseCode::Removed)
+    match event {
+        Event::RefusedByPeer {
+            peer,
+            code: CloseCode::Removed,
+            ..
         }
+        | Event::Parked {
+            peer,
+            code: CloseCode::Removed,
+            ..
+        } => Some(peer.get()),
         // The node that removes a peer also sees the link go down with this code. After a crash, its
         // roster may know of the removal before its cluster state does.
-        Event::LinkDown { peer, code, .. } => {
-            let ours = cluster.transport().roster().standing(*peer) == Standing::Removed;
-            (peer, *code == Some(CloseCode::Removed) && !ours)
-        }
-        _ => return None,
-    };
-    is_report.then_some(peer.get())
+        Event::LinkDown {
+            peer,
+            code: Some(CloseCode::Removed),
+            ..
+        } if cluster.transport().roster().standing(*peer) != Standing::Removed => Some(peer.get()),
+        _ => None,
+    }
 }

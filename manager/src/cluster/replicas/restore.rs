@@ -61,13 +61,15 @@ async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
             && has_caught_up(cluster, inventory, &state)
         {
             // The node may have joined and left any other group after the copy was taken.
-            let left = |record: &mut Record| {
-                let groups = other_groups(cluster, &state);
-                let groups = groups.filter(|id| !record.stored.contains_key(id));
-                record.left.extend(groups.map(|id| (id, String::new())));
+            let mark_as_left = |record: &mut Record| {
+                for id in other_groups(cluster, &state) {
+                    if !record.stored.contains_key(&id) {
+                        record.left.insert(id, String::new());
+                    }
+                }
             };
             inventory
-                .update_until_stored(cluster, &cluster.meta_name, left)
+                .update_until_stored(cluster, &cluster.meta_name, mark_as_left)
                 .await;
             cluster.set_problem(&cluster.meta_name, None);
             stored = None;
@@ -103,8 +105,11 @@ pub(crate) async fn force(
     restore.record_request();
     cluster.transport().finish_restore();
     tracing::warn!(target: "quicraft::cluster", node, "an operator has finished the restore");
-    let running = cluster.local.running().into_iter();
-    let groups: BTreeMap<_, _> = running
+
+    let groups: BTreeMap<_, _> = cluster
+        .local
+        .running()
+        .into_iter()
         .filter(|group| group.status().failure.is_none())
         .map(|group| (group.name().clone(), group.id().get()))
         .collect();
@@ -115,26 +120,30 @@ pub(crate) async fn force(
     };
     let mut changes = restore.outcomes.subscribe();
     let decided = changes.wait_for(|outcomes| {
-        let mut ids = groups.values();
-        ids.all(|&id| outcome_of(id, outcomes) != RestoreOutcome::Undecided)
+        groups
+            .values()
+            .all(|&id| outcome_of(id, outcomes) != RestoreOutcome::Undecided)
     });
     drop(timeout_at(deadline, decided).await);
+
     let outcomes = restore.outcomes.borrow();
-    let groups = groups
-        .into_iter()
-        .map(|(name, id)| {
-            let outcome = outcome_of(id, &outcomes);
-            restore.record_reported(id, &outcome);
-            (name, outcome)
-        })
-        .collect();
-    Ok(RestoreReport { groups })
+    let mut reported = BTreeMap::new();
+    for (name, id) in groups {
+        let outcome = outcome_of(id, &outcomes);
+        restore.record_reported(id, &outcome);
+        reported.insert(name, outcome);
+    }
+    Ok(RestoreReport { groups: reported })
 }
 
 /// Returns the peers whose latest response was to refuse this node as restored.
 fn refusing_peers(cluster: &Cluster) -> impl Iterator<Item = NodeId> {
-    let members = cluster.transport().roster().members().into_iter();
-    members.filter(|peer| cluster.refusal_of(peer.get()) == Some(THIS_NODE_IS_STALE))
+    cluster
+        .transport()
+        .roster()
+        .members()
+        .into_iter()
+        .filter(|peer| cluster.refusal_of(peer.get()) == Some(THIS_NODE_IS_STALE))
 }
 
 /// Dials the peers that have refused this node again.
@@ -167,17 +176,21 @@ impl Cluster {
 /// Returns whether this restored node has caught up in all its groups. These are the
 /// bootstrapped groups that are assigned to the node or for which it stores data.
 fn has_caught_up(cluster: &Cluster, inventory: &Inventory, state: &MetaState) -> bool {
-    let mut groups = state.groups.iter().filter(|(_, group)| group.founded);
-    groups.all(|(name, group)| {
-        let here = belongs_here(cluster, name, group) || inventory.stores(group.id);
-        !here || cluster.progress.restore.has_caught_up(group.id)
-    })
+    state
+        .groups
+        .iter()
+        .filter(|(_, group)| group.founded)
+        .all(|(name, group)| {
+            let is_here = belongs_here(cluster, name, group) || inventory.stores(group.id);
+            !is_here || cluster.progress.restore.has_caught_up(group.id)
+        })
 }
 
 /// Returns the IDs of the bootstrapped groups that are not assigned to this node.
 fn other_groups(cluster: &Cluster, state: &MetaState) -> impl Iterator<Item = u64> {
-    let groups = state.groups.iter();
-    groups
+    state
+        .groups
+        .iter()
         .filter(|(name, group)| group.founded && !belongs_here(cluster, name, group))
         .map(|(_, group)| group.id)
 }

@@ -35,8 +35,11 @@ pub(in crate::cluster) async fn declare(cluster: &Cluster) -> Result<(), Cluster
         let deadline = Instant::now() + cluster.config().step_timeout;
         // An outdated state may lack a factor that an operator has set.
         let state = cluster.current_state(deadline).await?;
-        let factors = state.replication.as_ref().map(|it| &it.factors);
-        if factors.is_some_and(|it| it.contains_key(family)) {
+        let has_factor = state
+            .replication
+            .as_ref()
+            .is_some_and(|replication| replication.factors.contains_key(family));
+        if has_factor {
             continue;
         }
         let existing = most_replicas(&state, family);
@@ -49,8 +52,10 @@ pub(in crate::cluster) async fn declare(cluster: &Cluster) -> Result<(), Cluster
             );
             continue;
         }
-        let family = family.clone();
-        let command = ReplicationCommand::Factor { family, replicas };
+        let command = ReplicationCommand::Factor {
+            family: family.clone(),
+            replicas,
+        };
         record(cluster, command, deadline).await?;
     }
     Ok(())
@@ -58,16 +63,21 @@ pub(in crate::cluster) async fn declare(cluster: &Cluster) -> Result<(), Cluster
 
 /// Returns the highest number of replicas that any group of `family` has.
 fn most_replicas(state: &MetaState, family: &str) -> usize {
-    let groups = state.groups.iter().filter(|it| it.0.family() == family);
-    let replicas = groups.map(|(_, group)| group.voters.len() + group.learners.len());
-    replicas.max().unwrap_or(0)
+    state
+        .groups
+        .iter()
+        .filter(|(name, _)| name.family() == family)
+        .map(|(_, group)| group.voters.len() + group.learners.len())
+        .max()
+        .unwrap_or(0)
 }
 
+/// Works like [`declare`], and retries until that has succeeded.
 pub(in crate::cluster) async fn declare_until_recorded(cluster: &Cluster) {
-    let mut last = String::new();
+    let mut last_logged = String::new();
     while let Err(error) = declare(cluster).await {
-        if error.to_string() != last {
-            last = error.to_string();
+        if error.to_string() != last_logged {
+            last_logged = error.to_string();
             tracing::warn!(
                 target: "quicraft::cluster",
                 node = cluster.me(), %error, "the replication factor is not recorded yet"

@@ -8,7 +8,6 @@
 //! A node with an older protocol version would apply the meta group's log by older rules. Versions up
 //! to 0.1.5 do not notice that themselves, so the other nodes refuse them during the handshake.
 
-use std::collections::BTreeSet;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +25,7 @@ use crate::cluster::replicas::Replicas;
 use crate::cluster::replicas::removal::fail_requests;
 use crate::data::error::ClusterError;
 use crate::data::meta::{
-    MetaCommand, MetaState, NodeEntry, NodeStanding, PROTOCOL_SWITCHES_SINCE, RELEASES_SINCE,
-    ReleaseCommand,
+    MetaCommand, MetaState, NodeStanding, PROTOCOL_SWITCHES_SINCE, RELEASES_SINCE, ReleaseCommand,
 };
 use crate::node::directory::Phase;
 use crate::requests::control::{Identity, method};
@@ -35,7 +33,7 @@ use crate::requests::forward::link_problem;
 
 /// Returns the active release in `state`.
 pub(crate) fn active_in(state: &MetaState) -> u64 {
-    state.release.map_or(0, |it| it.active)
+    state.release.map_or(0, |release| release.active)
 }
 
 /// The switches that this node has seen, including those before its last restart. Clones share the
@@ -73,36 +71,49 @@ impl Switches {
 
 fn stored<T: FromStr>(transport: &TransportHandle, file: &str) -> Option<T> {
     // The meta group's log repairs a file that is missing or damaged.
-    transport.kept(file).ok()??.trim().parse().ok()
+    let Ok(Some(text)) = transport.kept(file) else {
+        return None;
+    };
+    text.trim().parse().ok()
 }
 
 const fn check_not_older(node: u64, release: u64, active: u64) -> Result<(), ClusterError> {
-    match release < active {
-        true => Err(ClusterError::ReleaseTooOld {
+    if release < active {
+        return Err(ClusterError::ReleaseTooOld {
             node,
             release,
             active,
-        }),
-        false => Ok(()),
+        });
     }
+    Ok(())
+}
+
+/// The versions that a connected node has announced.
+#[derive(Clone, Copy, Debug)]
+struct Versions {
+    protocol: u16,
+    release: u64,
 }
 
 /// Returns the protocol version and the release of `node`, if it is connected.
-fn connected(cluster: &Cluster, node: u64) -> Option<(u16, u64)> {
+fn connected(cluster: &Cluster, node: u64) -> Option<Versions> {
     let peer = cluster.transport().peer(NodeId::new(node).ok()?);
-    let known = peer.version().zip(peer.status().release);
-    known.filter(|_| peer.is_linked())
+    let versions = Versions {
+        protocol: peer.version()?,
+        release: peer.status().release?,
+    };
+    peer.is_linked().then_some(versions)
 }
 
 /// Protocol rule M9: checks that `node` is new enough to join the cluster, as far as this node can
 /// tell.
 pub(in crate::cluster) fn check_joiner(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
     let state = cluster.meta.state();
-    let Some((switched, (version, release))) = state.release.zip(connected(cluster, node)) else {
+    let (Some(switched), Some(theirs)) = (state.release, connected(cluster, node)) else {
         return Ok(());
     };
-    check_not_older(node, release, switched.active)?;
-    check_protocol(&state, node, version)
+    check_not_older(node, theirs.release, switched.active)?;
+    check_protocol(&state, node, theirs.protocol)
 }
 
 /// Waits until `node` turns out to be too old to join the cluster, and returns the reason.
@@ -119,16 +130,20 @@ pub(in crate::cluster) async fn refusal_of(cluster: &Cluster, node: u64) -> Clus
 /// Checks that this node has not refused `node` for being below the active protocol version. A refusal
 /// before the time `since` does not count, because the node may have been upgraded after it.
 fn check_handshakes(cluster: &Cluster, node: u64, since: Instant) -> Result<(), ClusterError> {
-    let peer = NodeId::new(node).map(|id| cluster.transport().peer(id));
-    let Some(refusal) = peer.ok().and_then(|peer| peer.status().last_refusal) else {
+    let Ok(id) = NodeId::new(node) else {
+        return Ok(());
+    };
+    let Some(refusal) = cluster.transport().peer(id).status().last_refusal else {
         return Ok(());
     };
     let is_too_old = !refusal.by_peer
         && refusal.reason == CloseCode::VersionMismatch.label()
         && cluster.meta.state().protocol.is_some();
     if is_too_old && refusal.at >= since && connected(cluster, node).is_none() {
-        let reason = refusal.detail;
-        return Err(ClusterError::NotUpgraded { node, reason });
+        return Err(ClusterError::NotUpgraded {
+            node,
+            reason: refusal.detail,
+        });
     }
     Ok(())
 }
@@ -155,35 +170,48 @@ async fn check_all(
     release: u64,
     until: Instant,
 ) -> Result<u16, ClusterError> {
-    // A node that is leaving has already lost its votes, and may have been switched off for good.
-    let stays = |it: &&NodeEntry| it.standing != NodeStanding::Leaving;
-    let nodes: BTreeSet<_> = match state.uid {
-        0 => cluster.spec.configured(),
-        _ => state
+    let nodes = if state.uid == 0 {
+        cluster.spec.configured()
+    } else {
+        // A node that is leaving has already lost its votes, and may have been switched off for good.
+        state
             .admitted()
-            .filter(stays)
-            .map(|it| it.record.node)
-            .collect(),
+            .filter(|entry| entry.standing != NodeStanding::Leaving)
+            .map(|entry| entry.record.node)
+            .collect()
     };
     loop {
-        let (nodes, mut absent, mut lowest) = (nodes.iter().copied(), None, PROTOCOL_VERSION);
-        let responses =
-            cluster.ask_all::<Identity>(nodes, method::IDENTITY, &(), cluster.ask_deadline());
-        for (node, response) in responses.await {
-            match response.ok().and_then(|_| connected(cluster, node)) {
-                Some((_, theirs)) if theirs < release => {
-                    let reason = format!("it runs release {theirs}; upgrade it to {release}");
+        let deadline = cluster.ask_deadline();
+        let responses = cluster
+            .ask_all::<Identity>(nodes.iter().copied(), method::IDENTITY, &(), deadline)
+            .await;
+
+        let mut absent = None;
+        let mut lowest = PROTOCOL_VERSION;
+        for (node, response) in responses {
+            let versions = match response {
+                Ok(_) => connected(cluster, node),
+                Err(_) => None,
+            };
+            let is_unregistered = state.nodes.get(&node).is_some_and(|entry| !entry.seated);
+            match versions {
+                Some(theirs) if theirs.release < release => {
+                    let reason = format!(
+                        "it runs release {}; upgrade it to {release}",
+                        theirs.release
+                    );
                     return Err(ClusterError::NotUpgraded { node, reason });
                 }
-                Some((version, _)) => {
-                    check_protocol(state, node, version)?;
-                    lowest = lowest.min(version);
+                Some(theirs) => {
+                    check_protocol(state, node, theirs.protocol)?;
+                    lowest = lowest.min(theirs.protocol);
                 }
                 // The node is checked when it registers.
-                None if state.uid == 0 || state.nodes.get(&node).is_some_and(|it| !it.seated) => {}
+                None if state.uid == 0 || is_unregistered => {}
                 None => absent = Some(node),
             }
         }
+
         let Some(node) = absent else {
             return Ok(lowest);
         };
@@ -215,16 +243,19 @@ pub(crate) fn record(
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
         let patience = half.min(cluster.config().step_timeout);
         let is_offer = matches!(command, ReleaseCommand::Offer(_));
-        if is_offer && state.release.is_some_and(|it| it.is_held) {
+        if is_offer && state.release.is_some_and(|release| release.is_held) {
             return Ok(());
         }
+
         let (release, patience) = match command {
             ReleaseCommand::Hold => (0, patience),
             ReleaseCommand::Offer(release) => (release, Duration::ZERO),
             ReleaseCommand::Activate(release) => (release, patience),
         };
-        let is_new_release = state.release.is_none_or(|it| it.active < release);
-        if is_new_release || may_switch_protocol && lacks_protocol(&state, PROTOCOL_VERSION) {
+        let is_new_release = state
+            .release
+            .is_none_or(|recorded| recorded.active < release);
+        if is_new_release || (may_switch_protocol && lacks_protocol(&state, PROTOCOL_VERSION)) {
             match check_all(cluster, &state, release, Instant::now() + patience).await {
                 Ok(version) if may_switch_protocol && lacks_protocol(&state, version) => {
                     let switch = MetaCommand::Protocol(version);
@@ -239,6 +270,7 @@ pub(crate) fn record(
                 ),
             }
         }
+
         if is_new_release || !is_offer {
             let command = MetaCommand::Release(command);
             cluster.record(command, deadline).await?;
@@ -251,7 +283,8 @@ pub(crate) fn record(
 /// version. An application without a release number has no way to plan a switch, so it keeps the
 /// option of a rollback until an operator gives that up.
 fn is_pending(cluster: &Cluster) -> bool {
-    let (state, own) = (cluster.meta.state(), cluster.transport().release());
+    let state = cluster.meta.state();
+    let own = cluster.transport().release();
     let is_behind = active_in(&state) < own || lacks_protocol(&state, PROTOCOL_VERSION);
     cluster.config().activates_releases && own > 0 && is_behind
 }
@@ -261,14 +294,14 @@ fn is_pending(cluster: &Cluster) -> bool {
 ///
 /// A new cluster switches even to release 0, which records the protocol version of its nodes.
 pub(in crate::cluster) async fn offer(cluster: &Cluster) -> bool {
-    let (uid, release) = {
-        let state = cluster.meta.state();
-        (state.uid, state.release)
-    };
-    let is_new = cluster.config().activates_releases && uid == 0 && release.is_none();
-    if !(is_new || is_pending(cluster)) || release.is_some_and(|it| it.is_held) {
+    let state = cluster.meta.state();
+    let is_new = cluster.config().activates_releases && state.uid == 0 && state.release.is_none();
+    let is_held = state.release.is_some_and(|release| release.is_held);
+    drop(state);
+    if is_held || !(is_new || is_pending(cluster)) {
         return true;
     }
+
     let offer = ReleaseCommand::Offer(cluster.transport().release());
     let deadline = Instant::now() + cluster.config().step_timeout;
     let Err(error) = record(cluster, offer, true, deadline).await else {
@@ -285,7 +318,7 @@ pub(in crate::cluster) async fn offer(cluster: &Cluster) -> bool {
 pub(in crate::cluster) async fn offer_until_active(cluster: Arc<Cluster>) {
     while is_pending(&cluster) {
         sleep(cluster.config().watch_interval).await;
-        if cluster.group().and_then(|it| it.leader()) == Some(cluster.me()) {
+        if cluster.group().and_then(|group| group.leader()) == Some(cluster.me()) {
             offer(&cluster).await;
         }
     }
@@ -297,26 +330,31 @@ pub(in crate::cluster) async fn follow(
     replicas: Arc<Replicas>,
     known: Switches,
 ) {
-    let (node, own) = (cluster.me(), cluster.transport().release());
-    let (mut changes, gauge) = (
-        cluster.meta.changes(),
-        metrics::gauge!("quicraft_active_release"),
-    );
+    let node = cluster.me();
+    let own = cluster.transport().release();
+    let mut changes = cluster.meta.changes();
+    let gauge = metrics::gauge!("quicraft_active_release");
     let error = loop {
-        let before = (*known.protocol.borrow(), *known.release.borrow());
-        gauge.set(before.1 as f64);
-        let risen = changes.wait_for(|it| it.protocol > before.0 || active_in(it) > before.1);
-        let Ok((protocol, active)) = risen.await.map(|it| (it.protocol, active_in(&it))) else {
-            return;
+        let known_protocol = *known.protocol.borrow();
+        let known_release = *known.release.borrow();
+        gauge.set(known_release as f64);
+
+        let risen = changes
+            .wait_for(|state| state.protocol > known_protocol || active_in(state) > known_release);
+        let (protocol, active) = match risen.await {
+            Ok(state) => (state.protocol, active_in(&state)),
+            Err(_) => return,
         };
-        if let Some(version) = protocol.filter(|_| protocol > before.0) {
+        if protocol > known_protocol
+            && let Some(version) = protocol
+        {
             let switched = known.switch_protocol(cluster.transport(), version);
             announce(&cluster, PROTOCOL, version.into()).await;
             if let Err(error) = switched {
                 break error;
             }
         }
-        if active > before.1 {
+        if active > known_release {
             known.release.send_replace(active);
             announce(&cluster, RELEASE, active).await;
         }
@@ -334,6 +372,9 @@ async fn announce(cluster: &Cluster, file: &'static str, number: u64) {
     let node = cluster.me();
     tracing::info!(target: "quicraft::cluster", node, "{file} {number} is now active");
     if let Err(error) = keep(cluster.transport(), file, number.to_string()).await {
-        tracing::warn!(target: "quicraft::cluster", node, error, "cannot store the active {file}");
+        tracing::warn!(
+            target: "quicraft::cluster",
+            node, error = error.to_string(), "cannot store the active {file}"
+        );
     }
 }

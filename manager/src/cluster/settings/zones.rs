@@ -38,11 +38,18 @@ pub(crate) fn record_zones(
 /// Checks that every node can read zones. A node that has neither registered nor connected is
 /// checked when it registers.
 fn check_upgraded(cluster: &Cluster, state: &MetaState) -> Result<(), ClusterError> {
-    for entry in state.admitted().filter(|it| it.record.node != cluster.me()) {
+    for entry in state.admitted() {
         let node = entry.record.node;
+        if node == cluster.me() {
+            continue;
+        }
         let id = NodeId::new(node).ok();
         let version = id.and_then(|id| cluster.transport().peer(id).version());
-        if version.map_or(entry.seated, |version| version < ZONES_SINCE) {
+        let may_be_too_old = match version {
+            Some(version) => version < ZONES_SINCE,
+            None => entry.seated,
+        };
+        if may_be_too_old {
             return Err(ClusterError::UpgradeNeeded { node, version });
         }
     }
@@ -53,16 +60,20 @@ fn check_upgraded(cluster: &Cluster, state: &MetaState) -> Result<(), ClusterErr
 /// recorded the same zone. A zone set with `RaftManager::set_zone` therefore stays in effect
 /// until the configuration changes.
 pub(in crate::cluster) async fn announce_zone(cluster: Arc<Cluster>) {
-    let (node, Some(zone)) = (cluster.me(), &cluster.spec.zone) else {
+    let Some(zone) = &cluster.spec.zone else {
         return;
     };
     let before = cluster.transport().kept(ZONE).ok().flatten();
     if before.as_deref() == Some(zone.as_str()) {
         return;
     }
+
+    let node = cluster.me();
     let mut changes = cluster.meta.changes();
-    drop(changes.wait_for(|it| it.standing(node).is_some()).await);
-    let mut last = String::new();
+    let listed = changes.wait_for(|state| state.standing(node).is_some());
+    drop(listed.await);
+
+    let mut last_logged = String::new();
     loop {
         let label = ZoneCommand::Label {
             node,
@@ -71,8 +82,8 @@ pub(in crate::cluster) async fn announce_zone(cluster: Arc<Cluster>) {
         let Err(error) = record_zones(&cluster, label, cluster.ask_deadline()).await else {
             break;
         };
-        if error.to_string() != last {
-            last = error.to_string();
+        if error.to_string() != last_logged {
+            last_logged = error.to_string();
             tracing::warn!(
                 target: "quicraft::cluster",
                 node, %zone, %error, "this node's zone is not recorded yet"
@@ -81,11 +92,12 @@ pub(in crate::cluster) async fn announce_zone(cluster: Arc<Cluster>) {
         // A rolling upgrade may take hours, so do not retry quickly.
         sleep(cluster.config().ask_timeout).await;
     }
+
     if let Err(error) = keep(cluster.transport(), ZONE, zone.to_string()).await {
         // The next start reports the same zone again.
         tracing::warn!(
             target: "quicraft::cluster",
-            node, error, "cannot store this node's zone"
+            node, error = error.to_string(), "cannot store this node's zone"
         );
     }
 }

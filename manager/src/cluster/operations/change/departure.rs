@@ -14,10 +14,11 @@ use crate::GroupName;
 use crate::cluster::operations::planner::Planner;
 use crate::data::error::ClusterError;
 use crate::data::meta::{
-    GroupRecord, GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NodeStanding,
+    GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NodeStanding,
 };
 use crate::data::replication::MoveStage;
 use crate::node::many::{Scan, pause_after_scan};
+use crate::observation::peers::Table;
 use crate::plan::voters::{assignments, is_eligible};
 use crate::requests::control::at_most;
 
@@ -29,14 +30,13 @@ impl Change<'_> {
     /// Checks that the meta group would accept the command `leaving`. In a new cluster, this first
     /// waits for the leaving node to bootstrap its groups.
     async fn check(&self, leaving: &MetaCommand) -> Result<(), ClusterError> {
-        let (cluster, deadline) = (self.cluster, self.options.deadline);
-        cluster.current_state(deadline).await?;
-        let has_bootstrapped = |state: &MetaState| {
-            let refused = state.check(leaving).err();
-            !matches!(refused, Some(MetaRefusal::Unfounded { .. }))
-        };
+        let cluster = self.cluster;
+        cluster.current_state(self.options.deadline).await?;
+
+        let has_bootstrapped =
+            |state: &MetaState| !matches!(state.check(leaving), Err(MetaRefusal::Unfounded { .. }));
         // On timeout, the refusal below explains what is missing.
-        let deadline = at_most(deadline, BOOTSTRAP_WAIT);
+        let deadline = at_most(self.options.deadline, BOOTSTRAP_WAIT);
         drop(cluster.wait_until(deadline, has_bootstrapped).await);
         Ok(cluster.meta.state().check(leaving)?)
     }
@@ -62,7 +62,9 @@ impl Change<'_> {
     /// lack one without this node, as far as the remaining nodes allow. A node that is down waits
     /// only for the moves that are possible, because its vote is worth nothing.
     pub(in crate::cluster) async fn evacuate(&self, planner: &Planner) -> Result<(), ClusterError> {
-        let (cluster, node, deadline) = (self.cluster, self.node, self.options.deadline);
+        let cluster = self.cluster;
+        let node = self.node;
+        let deadline = self.options.deadline;
         let mut changes = cluster.meta.changes();
         loop {
             let state = Arc::clone(&changes.borrow_and_update());
@@ -70,43 +72,47 @@ impl Change<'_> {
             if state.replication.is_none() || state.standing(node) != Some(NodeStanding::Member) {
                 return Ok(());
             }
-            let (table, mut remaining) = (cluster.peers().table(), awaited(&state, node));
-            let is_lost = |name: &GroupName| {
-                let voters = state
-                    .holders(name)
-                    .filter(|&it| state.role_in(name, it) == Some(GroupRole::Voter));
-                let id = state.groups.get(name).map_or(0, |it| it.id);
-                !table.judge(id, voters).can_commit()
-            };
+
+            let table = cluster.peers().table();
+            let mut remaining = awaited(&state, node);
             if !table.is_up(node) && !remaining.is_empty() {
-                let planned = planner.plan(&state, &table, None).await.into_iter();
-                let planned =
-                    BTreeSet::from_iter(planned.filter_map(|it| it.to.and(Some(it.group))));
-                remaining.retain(|it| is_adding(&state, it) || planned.contains(it) || is_lost(it));
+                let planned = planner.plan(&state, &table, None).await;
+                let receiving: BTreeSet<_> = planned
+                    .into_iter()
+                    .filter(|change| change.to.is_some())
+                    .map(|change| change.group)
+                    .collect();
+                remaining.retain(|name| {
+                    is_adding(&state, name)
+                        || receiving.contains(name)
+                        || lacks_majority(&state, &table, name)
+                });
             }
             let Some(&first) = remaining.first() else {
                 return Ok(());
             };
-            let advice = if is_lost(first) {
+
+            let advice = if lacks_majority(&state, &table, first) {
                 "; it has no majority, so start its nodes or run `quicraft repair`"
-            } else if remaining.iter().any(|it| is_adding(&state, it)) {
+            } else if remaining.iter().any(|name| is_adding(&state, name)) {
                 ""
             } else {
                 "; if this lasts, start or remove the nodes that are down or have not finished \
                  joining, and check that the others have room"
             };
-            let (remaining, group) = (remaining.len(), first.clone());
+            let remaining = remaining.len();
+            let group = first.clone();
             self.report(format_args!(
                 "{remaining} replicas have yet to move, including {group}{advice}"
             ));
             if Instant::now() >= deadline {
-                let group = Some(group);
                 return Err(ClusterError::NotEvacuated {
                     node,
                     remaining,
-                    group,
+                    group: Some(group),
                 });
             }
+
             let groups = state.groups.len();
             drop(state);
             pause_after_scan(Scan::Status, groups).await;
@@ -132,47 +138,62 @@ impl Change<'_> {
     }
 
     async fn try_substitutes(&self, planner: &Planner) -> Result<(), ClusterError> {
-        let (cluster, node, state) = (self.cluster, self.node, self.cluster.meta.state());
-        let is_own = |name: &GroupName| {
+        let cluster = self.cluster;
+        let node = self.node;
+        let state = cluster.meta.state();
+        let needs_substitute = |name: &GroupName| {
             let is_placed = state.spread_settings(name).is_some() || *name == cluster.meta_name;
-            let votes = state
+            let has_vote = state
                 .groups
                 .get(name)
-                .is_some_and(|it| it.voters.contains(&node));
-            votes && is_placed && state.replication_factor(name).is_none()
+                .is_some_and(|group| group.voters.contains(&node));
+            has_vote && is_placed && state.replication_factor(name).is_none()
         };
+
         let mut table = cluster.peers().table();
         // A node that has only just died must not be chosen, so probe the choices first.
         let planned = loop {
             let mut planned = planner.plan(&state, &table, Some(node)).await;
-            planned.retain(|it| it.to.is_some() && is_own(&it.group));
-            let chosen = Vec::from_iter(planned.iter().filter_map(|it| it.to));
+            planned.retain(|change| change.to.is_some() && needs_substitute(&change.group));
+            let chosen: Vec<_> = planned.iter().filter_map(|change| change.to).collect();
             table = cluster
                 .monitor
                 .refresh(chosen.clone(), self.options.deadline)
                 .await;
-            if chosen.iter().all(|&it| table.may_receive(it)) {
+            if chosen
+                .iter()
+                .all(|&substitute| table.may_receive(substitute))
+            {
                 break planned;
             }
         };
+
         let mut commands = assignments(&state, &planned);
         let mut options = self.options.clone();
         options.deadline = at_most(options.deadline, cluster.config().step_timeout);
-        let (table, options) = (&table, &options);
-        let groups = state.groups.iter().filter(|it| is_own(it.0));
-        let work = groups.map(|(name, record)| {
-            let (commands, id) = (commands.remove(name).unwrap_or_default(), record.id);
-            async move {
+        let table = &table;
+        let options = &options;
+        let mut work = Vec::new();
+        for (name, record) in &state.groups {
+            if !needs_substitute(name) {
+                continue;
+            }
+            let commands = commands.remove(name).unwrap_or_default();
+            let id = record.id;
+            work.push(async move {
                 self.record_each(commands).await?;
                 // An earlier call may have recorded a substitute that is still catching up.
                 let is_chosen =
-                    |it, role| role == Some(GroupRole::Voter) && table.can_store(it, id);
+                    |member, role| role == Some(GroupRole::Voter) && table.can_store(member, id);
                 match_record(cluster, self.replicas, name, options, is_chosen).await
-            }
-        });
-        let work = stream::iter(Vec::from_iter(work));
-        let results = work.buffer_unordered(options.concurrency(cluster.config()));
-        results.collect::<Vec<_>>().await.into_iter().collect()
+            });
+        }
+
+        let results: Vec<_> = stream::iter(work)
+            .buffer_unordered(options.concurrency(cluster.config()))
+            .collect()
+            .await;
+        results.into_iter().collect()
     }
 
     /// Demotes the node to learner in `groups`. Call this before proposing `leaving`, the command
@@ -192,35 +213,56 @@ impl Change<'_> {
         // Do not remove any vote for a change that would be refused.
         self.check(leaving).await?;
         let node = self.node;
-        let own = |name: &_, group: &GroupRecord| groups.has(name) && group.role(node).is_some();
-        self.drive(Target::NoVote, own).await
+        self.drive(Target::NoVote, |name, group| {
+            groups.has(name) && group.role(node).is_some()
+        })
+        .await
     }
 }
 
 /// Returns the nodes that could take over replicas from `node`.
 fn substitutes(state: &MetaState, node: u64) -> Vec<u64> {
-    let others = state.nodes.keys().copied().filter(|&it| it != node);
-    others.filter(|&it| is_eligible(state, it)).collect()
+    state
+        .nodes
+        .keys()
+        .copied()
+        .filter(|&other| other != node && is_eligible(state, other))
+        .collect()
 }
 
 /// Returns the groups that still need the vote of `node`, until a substitute has a replica.
 fn awaited(state: &MetaState, node: u64) -> Vec<&GroupName> {
     let substitutes = substitutes(state, node);
-    let groups = state.groups.iter().filter(|&(name, group)| {
+    let mut awaited = Vec::new();
+    for (name, group) in &state.groups {
+        if !group.voters.contains(&node) {
+            continue;
+        }
         let is_meta = state.meta.as_ref() == Some(name);
-        let is_free = |&it: &u64| match group.role(it) {
+        let is_free = |&substitute: &u64| match group.role(substitute) {
             Some(role) => is_meta && role == GroupRole::Learner,
             None => true,
         };
-        group.voters.contains(&node)
-            && (is_adding(state, name)
-                || state.lacks_replicas(name) && substitutes.iter().any(is_free))
-    });
-    groups.map(|(name, _)| name).collect()
+        if is_adding(state, name) || (state.lacks_replicas(name) && substitutes.iter().any(is_free))
+        {
+            awaited.push(name);
+        }
+    }
+    awaited
+}
+
+/// Returns whether too few of the voters that hold a replica of `group` are working to commit.
+fn lacks_majority(state: &MetaState, table: &Table, group: &GroupName) -> bool {
+    let voters = state
+        .holders(group)
+        .filter(|&node| state.role_in(group, node) == Some(GroupRole::Voter));
+    let id = state.groups.get(group).map_or(0, |record| record.id);
+    !table.judge(id, voters).can_commit()
 }
 
 /// Returns whether a move is adding a voter to `group`.
 fn is_adding(state: &MetaState, group: &GroupName) -> bool {
-    let moving = state.replica_move(group);
-    moving.is_some_and(|it| it.stage == MoveStage::Adding)
+    state
+        .replica_move(group)
+        .is_some_and(|moving| moving.stage == MoveStage::Adding)
 }

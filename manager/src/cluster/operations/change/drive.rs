@@ -15,10 +15,10 @@ use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep};
 
 use super::{ChangeOptions, ChangeReport, GroupChange};
-use crate::cluster::Cluster;
 use crate::cluster::operations::joining;
 use crate::cluster::replicas::Replicas;
 use crate::cluster::settings::releases;
+use crate::cluster::{AskError, Cluster};
 use crate::data::change::{ChangePoint, ChangeStep, Changed, GroupGoal, GroupStep, JointChange};
 use crate::data::error::{ClusterError, cause};
 use crate::data::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
@@ -65,6 +65,18 @@ enum Next {
     Deferred,
 }
 
+/// The request that makes a group's leader take the next step.
+enum StepRequest {
+    /// The leader chooses the step and takes it.
+    Change,
+    /// Like `Change`, but the leader must leave the votes as they are.
+    Prepare,
+    /// The leader changes several votes together.
+    SetVoters(JointChange),
+    /// No request is needed, because the node has its role.
+    Nothing,
+}
+
 impl<'a> Change<'a> {
     pub(in crate::cluster) fn new(
         cluster: &'a Cluster,
@@ -100,17 +112,18 @@ impl<'a> Change<'a> {
     /// Notifies the observer that a step is starting or done, and emits an event for a completed
     /// step.
     pub(super) async fn at(&self, group: Option<&GroupName>, step: ChangeStep, done: bool) {
-        let (node, group) = (self.node, group.cloned());
+        let node = self.node;
         if done && step != ChangeStep::AwaitLag {
-            let group = group.clone();
-            self.cluster
-                .local
-                .raise(Event::StepTaken { node, group, step });
+            self.cluster.local.raise(Event::StepTaken {
+                node,
+                group: group.cloned(),
+                step,
+            });
         }
         if let Some(observer) = &self.options.observer {
             let point = ChangePoint {
                 node,
-                group,
+                group: group.cloned(),
                 step,
                 done,
             };
@@ -120,16 +133,19 @@ impl<'a> Change<'a> {
 
     /// Adds an admitted node to all of its groups, starting with the meta group.
     pub(in crate::cluster) async fn add_to_groups(&mut self) -> Result<(), ClusterError> {
-        let (cluster, node) = (self.cluster, self.node);
+        let cluster = self.cluster;
+        let node = self.node;
         // Read the current state first. If the local meta group has failed, its state is stale.
         cluster.current_state(self.options.deadline).await?;
         self.await_registration().await?;
+
         let is_meta = |name: &GroupName| *name == cluster.meta_name;
         self.drive(Target::Replicating, |name, _| is_meta(name))
             .await?;
         let is_own = |_: &GroupName, group: &GroupRecord| group.role(node).is_some();
         self.settle(|name, group| !is_meta(name) && is_own(name, group))
             .await?;
+
         if cluster.meta.state().standing(node) == Some(NodeStanding::Joining) {
             let joined = MetaCommand::Joined { node };
             self.record(ChangeStep::NoteMember, joined).await?;
@@ -145,10 +161,12 @@ impl<'a> Change<'a> {
 
     /// Removes a leaving node from all of its groups. The node is removed from the meta group last.
     pub(in crate::cluster) async fn remove_from_groups(&mut self) -> Result<(), ClusterError> {
-        let (cluster, node) = (self.cluster, self.node);
+        let cluster = self.cluster;
+        let node = self.node;
         self.settle(|name, _| *name != cluster.meta_name).await?;
         self.settle(|name, _| *name == cluster.meta_name).await?;
-        let again = cluster.meta.state().standing(node) == Some(NodeStanding::Removed);
+
+        let was_removed = cluster.meta.state().standing(node) == Some(NodeStanding::Removed);
         tokio::select! {
             biased;
             // This node no longer receives the log, so learning that it is excluded is its
@@ -159,7 +177,7 @@ impl<'a> Change<'a> {
             },
             recorded = self.record(ChangeStep::NoteRemoved, MetaCommand::Left { node }) => recorded?,
         }
-        if !again {
+        if !was_removed {
             let took = self.started.elapsed();
             cluster.local.raise(Event::NodeRemoved { node, took });
         }
@@ -169,9 +187,12 @@ impl<'a> Change<'a> {
     /// Waits until the joining node has registered, which means that it has stored the cluster ID.
     /// The node cannot join any group before that.
     async fn await_registration(&self) -> Result<(), ClusterError> {
-        let (node, started) = (self.node, Instant::now());
+        let node = self.node;
+        let started = Instant::now();
         self.at(None, ChangeStep::AwaitSeat, false).await;
-        let is_registered = |state: &MetaState| state.nodes.get(&node).is_some_and(|it| it.seated);
+
+        let is_registered =
+            |state: &MetaState| state.nodes.get(&node).is_some_and(|entry| entry.seated);
         let registered = tokio::select! {
             biased;
             state = self.cluster.wait_until(self.options.deadline, is_registered) => state,
@@ -184,9 +205,11 @@ impl<'a> Change<'a> {
             } => never,
         };
         let waited = started.elapsed();
-        registered.ok_or_else(|| {
-            joining::refusal(self.cluster, node).unwrap_or(ClusterError::NotSeated { node, waited })
-        })?;
+        if registered.is_none() {
+            let refusal = joining::refusal(self.cluster, node);
+            return Err(refusal.unwrap_or(ClusterError::NotSeated { node, waited }));
+        }
+
         self.at(None, ChangeStep::AwaitSeat, true).await;
         Ok(())
     }
@@ -227,8 +250,9 @@ impl<'a> Change<'a> {
         let groups = state
             .groups
             .iter()
-            .filter(|(name, group)| chosen(name, group));
-        let groups = groups.map(|(name, _)| name.clone()).collect();
+            .filter(|(name, group)| chosen(name, group))
+            .map(|(name, _)| name.clone())
+            .collect();
         drop(state);
         self.drive_groups(target, groups).await
     }
@@ -240,7 +264,8 @@ impl<'a> Change<'a> {
     ) -> Result<(), ClusterError> {
         let total = groups.len();
         let parallelism = self.options.concurrency(self.cluster.config());
-        let (change, done) = (&*self, &AtomicUsize::new(0));
+        let change = &*self;
+        let done = &AtomicUsize::new(0);
         let report = &|waiting: &str| {
             let done = done.load(Ordering::Relaxed);
             let step = if target == Target::NoVote {
@@ -254,23 +279,29 @@ impl<'a> Change<'a> {
             ));
         };
         report("");
-        let all = stream::iter(groups).map(|group| async move {
-            let waits = |last: &str| report(&format!("; in {group}, {last}"));
-            let changed = change.drive_group(target, &group, waits).await;
-            done.fetch_add(changed.is_ok().into(), Ordering::Relaxed);
+
+        let changes = stream::iter(groups).map(|group| async move {
+            let on_pause = |reason: &str| report(&format!("; in {group}, {reason}"));
+            let result = change.drive_group(target, &group, on_pause).await;
+            if result.is_ok() {
+                done.fetch_add(1, Ordering::Relaxed);
+            }
             report("");
-            (group, changed)
+            (group, result)
         });
-        let all: Vec<_> = all.buffer_unordered(parallelism).collect().await;
+        let results: Vec<_> = changes.buffer_unordered(parallelism).collect().await;
+
         let mut failed = BTreeMap::new();
-        for (group, changed) in all {
-            match changed {
+        for (group, result) in results {
+            match result {
                 Ok(change) => {
-                    let all = self.groups.entry(group).or_default();
-                    all.steps.extend(change.steps);
-                    all.took += change.took;
+                    let so_far = self.groups.entry(group).or_default();
+                    so_far.steps.extend(change.steps);
+                    so_far.took += change.took;
                 }
-                Err(error) => drop(failed.insert(group, error)),
+                Err(error) => {
+                    failed.insert(group, error);
+                }
             }
         }
         if failed.is_empty() {
@@ -283,12 +314,12 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Gives the node its role in one group. Calls `waits` with the reason for each pause.
+    /// Gives the node its role in one group. Calls `on_pause` with the reason for each pause.
     async fn drive_group(
         &self,
         target: Target,
         group: &GroupName,
-        waits: impl Fn(&str),
+        on_pause: impl Fn(&str),
     ) -> Result<GroupChange, OperationError> {
         let config = self.cluster.config();
         let started = Instant::now();
@@ -308,12 +339,20 @@ impl<'a> Change<'a> {
                 None => Ok(Next::Done),
             };
             match next {
-                Ok(next @ (Next::Done | Next::Deferred)) => {
-                    if let (Some(id), Next::Done) = (removed_from, next) {
+                Ok(Next::Done) => {
+                    if let Some(id) = removed_from {
                         self.notify_removed(group, id, &mut steps).await;
                     }
-                    let took = started.elapsed();
-                    return Ok(GroupChange { steps, took });
+                    return Ok(GroupChange {
+                        steps,
+                        took: started.elapsed(),
+                    });
+                }
+                Ok(Next::Deferred) => {
+                    return Ok(GroupChange {
+                        steps,
+                        took: started.elapsed(),
+                    });
                 }
                 Ok(Next::Took(ChangeStep::AwaitLag)) => {
                     if steps.last() != Some(&ChangeStep::AwaitLag) {
@@ -329,7 +368,7 @@ impl<'a> Change<'a> {
                 Err(error) if error.is_retryable() => last = format!("{error:#}"),
                 Err(error) => return Err(error),
             }
-            waits(cause(&last));
+            on_pause(cause(&last));
             sleep(backoff.next_wait(chance::random())).await;
         }
         Err(self.unfinished(group, started, last))
@@ -357,80 +396,87 @@ impl<'a> Change<'a> {
         target: Target,
     ) -> Result<Next, OperationError> {
         // A repair leaves the other survivors of a group following a leader that is lost.
-        let client = match self.cluster.meta.state().operations.repair().is_some() {
-            true => self.cluster.directory.placed(group)?,
-            false => self.cluster.directory.find(group)?,
+        let is_repairing = self.cluster.meta.state().operations.repair().is_some();
+        let client = if is_repairing {
+            self.cluster.directory.placed(group)?
+        } else {
+            self.cluster.directory.find(group)?
         };
         // Limit each request, so that a failed one leaves time for retries.
         let deadline = at_most(self.options.deadline, self.cluster.config().step_timeout);
-        let (mut joint, mut is_done, mut is_preparing) = (None, false, false);
+
+        let mut request = StepRequest::Change;
         if self.options.observer.is_some() || self.may_change_jointly(group) {
             let next = client.change(goal.clone().dry(), deadline).await?;
-            let changes_vote = goal.changes_vote(next.step, next.voters.contains(&self.node));
-            is_preparing = !changes_vote && self.must_keep_votes(group, &next);
-            let way = match changes_vote {
-                true => self.way(group, target, &next),
-                false => Way::Alone,
-            };
-            joint = match way {
-                Way::Alone => None,
-                Way::Jointly(to) => Some(JointChange {
-                    from: BTreeSet::from_iter(next.voters),
-                    to,
-                }),
-                Way::Later => return Ok(Next::Deferred),
-            };
+            if goal.changes_vote(next.step, next.voters.contains(&self.node)) {
+                match self.way(group, target, &next) {
+                    Way::Alone => {}
+                    Way::Jointly(to) => {
+                        let from = next.voters.iter().copied().collect();
+                        request = StepRequest::SetVoters(JointChange { from, to });
+                    }
+                    Way::Later => return Ok(Next::Deferred),
+                }
+            } else if self.must_keep_votes(group, &next) {
+                request = StepRequest::Prepare;
+            }
             match ChangeStep::of(&next.step) {
-                None => is_done = true,
+                None => request = StepRequest::Nothing,
                 // If the learner caught up now, it would be promoted without the choice above, and
                 // without notice to the observer.
                 Some(ChangeStep::AwaitLag) => return Ok(self.await_lag(group).await),
                 Some(step) => self.at(Some(group), step, false).await,
             }
         }
-        let step = match joint {
-            Some(joint) => match client.set_voters(&joint, deadline).await? {
+
+        let step = match request {
+            StepRequest::Change => client.change(goal, deadline).await?.step,
+            StepRequest::Prepare => client.prepare(&goal, deadline).await?.step,
+            StepRequest::SetVoters(joint) => match client.set_voters(&joint, deadline).await? {
                 GroupStep::Promote if !joint.to.contains(&self.node) => GroupStep::Demote,
                 step => step,
             },
-            None if is_done => GroupStep::Done,
-            None if is_preparing => client.prepare(&goal, deadline).await?.step,
-            None => client.change(goal, deadline).await?.step,
+            StepRequest::Nothing => GroupStep::Done,
         };
         if let Some(step) = ChangeStep::of(&step) {
             self.at(Some(group), step, true).await;
             return Ok(Next::Took(step));
         }
-        match target != Target::Replicating || self.has_log(group).await? {
-            true => Ok(Next::Done),
-            false => Ok(self.await_lag(group).await),
+        if target == Target::Replicating && !self.has_log(group).await? {
+            return Ok(self.await_lag(group).await);
         }
+        Ok(Next::Done)
     }
 
+    /// Notifies the observer that the node is still catching up.
     async fn await_lag(&self, group: &GroupName) -> Next {
-        for done in [false, true] {
-            self.at(Some(group), ChangeStep::AwaitLag, done).await;
-        }
+        self.at(Some(group), ChangeStep::AwaitLag, false).await;
+        self.at(Some(group), ChangeStep::AwaitLag, true).await;
         Next::Took(ChangeStep::AwaitLag)
     }
 
     /// Returns whether several votes of `group` may have to change together, and can.
     fn may_change_jointly(&self, group: &GroupName) -> bool {
-        let (state, transport) = (self.cluster.meta.state(), self.cluster.transport());
+        let state = self.cluster.meta.state();
         let members = state
             .groups
             .get(group)
             .into_iter()
-            .flat_map(|it| it.voters.union(&it.learners));
+            .flat_map(|record| record.voters.union(&record.learners));
         let has_exchange = members
             .clone()
-            .any(|&it| it != self.node && state.is_losing_vote(group, it));
-        (has_exchange
+            .any(|&member| member != self.node && state.is_losing_vote(group, member));
+        let may_be_needed = has_exchange
             || state.replica_move(group).is_some()
-            || state.spread_settings(group).is_some())
-            && !members
-                .chain([&self.node])
-                .any(|&it| is_outdated(transport, it))
+            || state.spread_settings(group).is_some();
+        if !may_be_needed {
+            return false;
+        }
+
+        let transport = self.cluster.transport();
+        members
+            .chain([&self.node])
+            .all(|&member| !is_outdated(transport, member))
     }
 
     /// Returns whether the leader must be told to keep the votes as they are. If another caller takes
@@ -438,7 +484,7 @@ impl<'a> Change<'a> {
     fn must_keep_votes(&self, group: &GroupName, next: &Changed) -> bool {
         let mut members = next.voters.iter().chain(&next.learners);
         self.may_change_jointly(group)
-            && !members.any(|&it| is_before(self.cluster.transport(), it, PREPARE_SINCE))
+            && !members.any(|&member| is_before(self.cluster.transport(), member, PREPARE_SINCE))
     }
 
     /// Chooses the way to take the step `next`, which changes the node's vote.
@@ -446,7 +492,8 @@ impl<'a> Change<'a> {
         if !self.may_change_jointly(group) {
             return Way::Alone;
         }
-        let (node, voters) = (self.node, BTreeSet::from_iter(next.voters.iter().copied()));
+        let node = self.node;
+        let voters: BTreeSet<_> = next.voters.iter().copied().collect();
         let change = VoteChange {
             group,
             node,
@@ -473,8 +520,8 @@ impl<'a> Change<'a> {
             return Ok(true);
         }
         let deadline = at_most(self.options.deadline, cluster.config().step_timeout);
-        let here = cluster.local.operations(group)?;
-        let progress = here.progress(deadline).await?;
+        let replica = cluster.local.operations(group)?;
+        let progress = replica.progress(deadline).await?;
         Ok(progress.lag.get(&self.node).is_some_and(Option::is_some))
     }
 
@@ -483,7 +530,7 @@ impl<'a> Change<'a> {
     async fn await_bootstrap(&self, group: &GroupName) -> Result<Arc<MetaState>, OperationError> {
         let started = Instant::now();
         let is_bootstrapped =
-            |state: &MetaState| state.groups.get(group).is_none_or(|it| it.founded);
+            |state: &MetaState| state.groups.get(group).is_none_or(|record| record.founded);
         let state = self
             .cluster
             .wait_until(self.options.deadline, is_bootstrapped)
@@ -497,22 +544,23 @@ impl<'a> Change<'a> {
     /// The notification is not retried. The group no longer depends on the node, and a node that
     /// was offline discovers the removal by itself.
     async fn notify_removed(&self, group: &GroupName, id: u64, steps: &mut Vec<ChangeStep>) {
-        let (cluster, node) = (self.cluster, self.node);
+        let cluster = self.cluster;
+        let node = self.node;
         // An earlier driver may have crashed between removing the node and notifying it. Only a
         // completed removal from the cluster rules that out.
-        let out = steps.contains(&ChangeStep::Remove);
-        let settled = cluster.meta.state().standing(node) == Some(NodeStanding::Removed) && !out;
-        if *group == cluster.meta_name || settled {
+        let has_just_left = steps.contains(&ChangeStep::Remove);
+        let is_removed = cluster.meta.state().standing(node) == Some(NodeStanding::Removed);
+        if *group == cluster.meta_name || (is_removed && !has_just_left) {
             return;
         }
+
         self.at(Some(group), ChangeStep::Close, false).await;
-        let result = self.close(group, id).await;
-        match result {
-            Ok(()) if out => steps.push(ChangeStep::Close),
+        match self.close(group, id).await {
+            Ok(()) if has_just_left => steps.push(ChangeStep::Close),
             Ok(()) => {}
             Err(error) => tracing::debug!(
                 target: "quicraft::cluster",
-                node = cluster.me(), peer = node, group = %group, error,
+                node = cluster.me(), peer = node, group = %group, error = error.to_string(),
                 "could not notify a node that it was removed from a group"
             ),
         }
@@ -520,19 +568,23 @@ impl<'a> Change<'a> {
     }
 
     /// Asks the node to delete its replica of a group that it has left, and waits briefly for that.
-    pub(in crate::cluster) async fn close(&self, group: &GroupName, id: u64) -> Result<(), String> {
-        let (cluster, group) = (self.cluster, group.clone());
-        let (close, deadline) = (
-            Close { group, id },
-            at_most(self.options.deadline, cluster.config().ask_timeout),
-        );
-        match self.node == cluster.me() {
-            true => self.replicas.close(&close, deadline).await,
-            false => {
-                cluster
-                    .ask(self.node, method::CLOSE, &close, deadline)
-                    .await
-            }
+    pub(in crate::cluster) async fn close(
+        &self,
+        group: &GroupName,
+        id: u64,
+    ) -> Result<(), AskError> {
+        let cluster = self.cluster;
+        let close = Close {
+            group: group.clone(),
+            id,
+        };
+        let deadline = at_most(self.options.deadline, cluster.config().ask_timeout);
+        if self.node == cluster.me() {
+            Ok(self.replicas.close(&close, deadline).await?)
+        } else {
+            cluster
+                .ask(self.node, method::CLOSE, &close, deadline)
+                .await
         }
     }
 }
@@ -544,7 +596,7 @@ fn goal(state: &MetaState, node: u64, target: Target, group: &GroupName) -> Opti
     let recorded = state.groups.get(group)?.role(node);
     let role = match target {
         Target::Recorded | Target::Requested | Target::Replicating => recorded,
-        Target::NoVote => recorded.and(Some(GroupRole::Learner)),
+        Target::NoVote => recorded.map(|_| GroupRole::Learner),
     };
     Some(GroupGoal::new(record, role))
 }

@@ -44,6 +44,7 @@ impl Change<'_> {
             self.check_own_state(&state)?;
         }
         self.check_replicas(&state, intent)?;
+
         let commands = intent.commands(Stage::Begun, &state)?;
         while self.operation.is_none() {
             check(self, &state, intent).await?;
@@ -52,16 +53,20 @@ impl Change<'_> {
             }
             let seen = state.operations.last_id;
             if state.operations.begun(seen, intent).is_none() {
-                let intent = intent.clone();
-                self.record_stage(&commands, OperationCommand::Begin { seen, intent })
-                    .await?;
+                let begin = OperationCommand::Begin {
+                    seen,
+                    intent: intent.clone(),
+                };
+                self.record_stage(&commands, begin).await?;
                 state = self.cluster.meta.state();
             }
+
             let operations = &state.operations;
-            let joined = operations
-                .counterpart(intent)
-                .filter(|_| operations.last_id == seen);
-            self.operation = operations.begun(seen, intent).or(joined).map(|it| it.id);
+            let mut operation = operations.begun(seen, intent);
+            if operation.is_none() && operations.last_id == seen {
+                operation = operations.counterpart(intent);
+            }
+            self.operation = operation.map(|operation| operation.id);
         }
         Ok(())
     }
@@ -75,8 +80,11 @@ impl Change<'_> {
         let me = self.cluster.me();
         let table = self.cluster.peers().table();
         let rank = |node| Rank::of(state, &table, (name, GroupId::new(record.id)), node);
-        let mut voters = record.voters.iter();
-        match voters.find(|&&voter| rank(voter).outranks([rank(me)]).is_some()) {
+        let better = record
+            .voters
+            .iter()
+            .find(|&&voter| rank(voter).outranks([rank(me)]).is_some());
+        match better {
             Some(better) if rank(me).doubt == Doubt::Disputed => {
                 Err(MetaRefusal::Invalid(format!(
                     "the cluster state on node {me} differs from that on other nodes; send the \
@@ -90,11 +98,17 @@ impl Change<'_> {
     /// Refuses to begin a removal that might delete the only right state of a group. Its steps would wait,
     /// but only until the node happened to restart.
     fn check_replicas(&self, state: &MetaState, intent: &Intent) -> Result<(), MetaRefusal> {
-        let (&Intent::Remove { node } | &Intent::Replace { old: node, .. }) = intent else {
-            return Ok(());
+        let node = match *intent {
+            Intent::Remove { node } => node,
+            Intent::Replace { old, .. } => old,
+            _ => return Ok(()),
         };
-        let mut running = state.operations.running.iter();
-        if running.any(|operation| operation.intent == *intent) {
+        let has_begun = state
+            .operations
+            .running
+            .iter()
+            .any(|operation| operation.intent == *intent);
+        if has_begun {
             return Ok(());
         }
         match relying_on(state, &self.cluster.peers().table(), node) {
@@ -138,7 +152,7 @@ impl Change<'_> {
         loop {
             let from = self.stage().unwrap_or(Stage::Begun);
             self.advance_from(intent, from, to).await?;
-            if self.stage().is_none_or(|it| it == to) {
+            if self.stage().is_none_or(|stage| stage == to) {
                 return Ok(());
             }
         }
@@ -157,7 +171,7 @@ impl Change<'_> {
         commands: &[MetaCommand],
         command: OperationCommand,
     ) -> Result<(), ClusterError> {
-        let steps = Vec::from_iter(commands.iter().map(step_of));
+        let steps: Vec<_> = commands.iter().map(step_of).collect();
         self.record_steps(&steps, MetaCommand::Operation(command))
             .await
     }
@@ -216,17 +230,22 @@ pub(in crate::cluster) async fn supervise<T>(
     let Some(id) = id else {
         return work.await;
     };
-    let (_reported, mut changes) = (cluster.peers().carry_out(id), cluster.meta.changes());
+    let _reported = cluster.peers().carry_out(id);
+    let mut changes = cluster.meta.changes();
     let aborted = async {
-        let is_aborted = |it: &Outcome| *it != Outcome::Done;
-        let state = changes.wait_for(|it| it.operations.outcome(id).is_some_and(is_aborted));
-        state.await.ok()?.operations.outcome(id).cloned()
+        let is_aborted = |outcome: &Outcome| *outcome != Outcome::Done;
+        let state = changes
+            .wait_for(|state| state.operations.outcome(id).is_some_and(is_aborted))
+            .await
+            .ok()?;
+        state.operations.outcome(id).cloned()
     };
     let result = tokio::select! {
         biased;
         Some(outcome) = aborted => return Err(ClusterError::Aborted { id, outcome }),
         result = work => result,
     };
+
     let outcome = match &result {
         Ok(_) => Outcome::Done,
         Err(

@@ -22,30 +22,43 @@ pub(in crate::cluster) async fn match_record(
     is_chosen: impl Fn(u64, Option<GroupRole>) -> bool,
 ) -> Result<(), ClusterError> {
     let state = cluster.meta.state();
-    let record = state.groups.get(group).filter(|record| record.founded);
-    let (Some(record), Ok(client)) = (record, cluster.directory.placed(group)) else {
+    let Some(record) = state.groups.get(group).filter(|record| record.founded) else {
+        return Ok(());
+    };
+    let Ok(client) = cluster.directory.placed(group) else {
         return Ok(());
     };
     let deadline = at_most(options.deadline, cluster.config().step_timeout);
-    let progress = client.progress(deadline).await;
-    let progress = progress.map_err(|error| ClusterError::Groups {
-        node: cluster.me(),
-        total: 1,
-        failed: [(group.clone(), error)].into(),
-    })?;
-    let actual = |node| {
-        let learner = progress.learners.contains(&node);
-        let voter = progress.voters.contains(&node).then_some(GroupRole::Voter);
-        voter.or_else(|| learner.then_some(GroupRole::Learner))
+    let progress = client
+        .progress(deadline)
+        .await
+        .map_err(|error| ClusterError::Groups {
+            node: cluster.me(),
+            total: 1,
+            failed: [(group.clone(), error)].into(),
+        })?;
+    let actual_role = |node| {
+        if progress.voters.contains(&node) {
+            Some(GroupRole::Voter)
+        } else if progress.learners.contains(&node) {
+            Some(GroupRole::Learner)
+        } else {
+            None
+        }
     };
-    // A former leader may have responded, so always have the new voter of a move confirmed.
-    let is_moving = |node| state.is_moving(group, node);
-    let others = state.nodes.keys().filter(|it| !record.voters.contains(it));
+
+    let others = state
+        .nodes
+        .keys()
+        .filter(|node| !record.voters.contains(node));
     for &node in record.voters.iter().chain(others) {
         let role = record.role(node);
         let differs = match state.standing(node) {
-            Some(NodeStanding::Member) => progress.joint || actual(node) != role || is_moving(node),
-            Some(NodeStanding::Removed) => actual(node).is_some(),
+            // A former leader may have responded, so always have the new voter of a move confirmed.
+            Some(NodeStanding::Member) => {
+                progress.joint || actual_role(node) != role || state.is_moving(group, node)
+            }
+            Some(NodeStanding::Removed) => actual_role(node).is_some(),
             // The operations that add and remove nodes take their own steps.
             _ => false,
         };

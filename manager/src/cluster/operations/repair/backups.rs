@@ -2,6 +2,9 @@
 //!
 //! Reading a backup takes as long as the file is large, so it runs in the background, and callers
 //! get its progress in the meantime. The result is kept, so that a repair and its plan share it.
+//!
+//! Another node receives an error only as the text of a refusal, so this module also parses that
+//! text to find out whether the backup is unusable.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -12,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::Cluster;
+use crate::cluster::{AskError, Cluster};
 use crate::data::backup::{BackupError, BackupFile, BackupHeader, BackupKind, BackupProgress};
 use crate::lock::lock;
 
@@ -41,19 +44,32 @@ impl Unread {
     }
 
     /// Interprets the error of a request to the `node` that has the backup.
-    pub(super) fn received(node: u64, error: String) -> Self {
-        match error.contains(UNUSABLE) {
-            true => Self::Unusable(error),
-            false => Self::Pending(format!("node {node} has not read the backup: {error}")),
+    pub(super) fn received(node: u64, error: &AskError) -> Self {
+        let text = error.to_string();
+        if text.contains(UNUSABLE) {
+            Self::Unusable(text)
+        } else {
+            Self::Pending(format!("node {node} has not read the backup: {text}"))
         }
     }
 }
 
+/// The progress or the result of a verification.
 type Reading = watch::Receiver<Result<Arc<BackupFile>, Unread>>;
 
-/// The files that are being verified or have been, oldest first.
+/// A file that is being verified, or has been.
+struct KnownFile {
+    path: String,
+    header: BackupHeader,
+    reading: Reading,
+}
+
+/// The backups that this node knows.
 #[derive(Default)]
-pub(super) struct Backups(Mutex<VecDeque<(String, BackupHeader, Reading)>>);
+pub(super) struct Backups {
+    /// The oldest file comes first.
+    files: Mutex<VecDeque<KnownFile>>,
+}
 
 impl Backups {
     /// Returns the verified backup at `path`, waiting for it until `deadline`.
@@ -64,8 +80,9 @@ impl Backups {
         deadline: Instant,
     ) -> Result<Arc<BackupFile>, Unread> {
         let unusable = |cause: String| Unread::unusable(cluster.me(), &cause);
-        let header = BackupFile::header(Path::new(path)).await;
-        let header = header.map_err(|error| unusable(describe(path, &error)))?;
+        let header = BackupFile::header(Path::new(path))
+            .await
+            .map_err(|error| unusable(describe(path, &error)))?;
         if header.uid != cluster.meta.state().uid {
             return Err(unusable(format!("{path} is a backup of another cluster")));
         }
@@ -74,45 +91,61 @@ impl Backups {
                 "{path} is the export of a node, and not a backup"
             )));
         }
+
         let mut reading = self.reading(cluster, path, header);
-        let has_ended = reading.wait_for(|it| !matches!(it, Err(Unread::Pending(_))));
+        let has_ended = reading.wait_for(|result| !matches!(result, Err(Unread::Pending(_))));
         drop(timeout_at(deadline, has_ended).await);
         let result = reading.borrow().clone();
         if matches!(result, Err(Unread::Unusable(_))) {
-            lock(&self.0).retain(|it| it.0 != path);
+            lock(&self.files).retain(|file| file.path != path);
         }
         result
     }
 
     /// Makes later calls verify their files again.
     pub(super) fn forget_all(&self) {
-        lock(&self.0).clear();
+        lock(&self.files).clear();
     }
 
     /// Returns the verification of a file, and starts it if necessary.
     fn reading(&self, cluster: &Cluster, path: &str, header: BackupHeader) -> Reading {
-        let mut files = lock(&self.0);
-        files.retain(|it| it.2.has_changed().is_ok());
-        if let Some(known) = files.iter().find(|it| it.0 == path && it.1 == header) {
-            return known.2.clone();
+        let mut files = lock(&self.files);
+        // The channel closes when the file is no longer trusted.
+        files.retain(|file| file.reading.has_changed().is_ok());
+        if let Some(known) = files
+            .iter()
+            .find(|file| file.path == path && file.header == header)
+        {
+            return known.reading.clone();
         }
-        let (node, path) = (cluster.me(), path.to_owned());
+
+        let node = cluster.me();
+        let path = path.to_owned();
         let pending = format!("node {node} is reading the backup");
         let (result, reading) = watch::channel(Err(Unread::Pending(pending.clone())));
         if files.len() == FILES_MAX {
             files.pop_front();
         }
-        files.push_back((path.clone(), header, reading.clone()));
+        files.push_back(KnownFile {
+            path: path.clone(),
+            header,
+            reading: reading.clone(),
+        });
+
         cluster.spawn(async move {
             let report = |at: BackupProgress<'_>, _: &[u8]| {
-                let (position, groups, mib) = (at.position, at.groups, at.bytes >> 20);
-                let progress = format!("{pending}, at {mib} MiB of group {position} of {groups}");
+                let mib = at.bytes >> 20;
+                let progress = format!(
+                    "{pending}, at {mib} MiB of group {} of {}",
+                    at.position, at.groups
+                );
                 drop(result.send_replace(Err(Unread::Pending(progress))));
                 Ok(())
             };
             let verify = async {
-                let file = BackupFile::open(Path::new(&path), report).await;
-                let file = file.map_err(|it| Unread::unusable(node, &describe(&path, &it)));
+                let file = BackupFile::open(Path::new(&path), report)
+                    .await
+                    .map_err(|error| Unread::unusable(node, &describe(&path, &error)));
                 drop(result.send_replace(file.map(Arc::new)));
                 sleep(TRUSTED_FOR).await;
             };

@@ -1,4 +1,6 @@
 //! The messages of a repair, in each protocol version (protocol rule M18).
+//!
+//! The reason why a replica was not inspected is sent as text, which this module parses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,14 +8,45 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::cluster::Cluster;
+use crate::cluster::{AskError, Cluster};
 use crate::data::meta::operations::FINAL_REPAIRS_SINCE;
 use crate::group::NewestLogs;
 use crate::plan::repair::ReplicaState;
 use crate::requests::control::{is_before, method};
 
-/// The reason that a node gives in place of the state of a replica that it is taking over.
-pub(super) const TAKING_OVER: &str = "it is taking the group over";
+/// The text of [`NotInspected::TakingOver`] on the wire.
+const TAKING_OVER: &str = "it is taking the group over";
+
+/// The reason that a node gives in place of the state of a replica.
+#[derive(Clone, Debug, thiserror::Error, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(crate) enum NotInspected {
+    /// The node is taking the group over for a repair.
+    #[error("{TAKING_OVER}")]
+    TakingOver,
+    /// The replica is not running, does not respond, or has failed.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for NotInspected {
+    fn from(text: String) -> Self {
+        if text == TAKING_OVER {
+            Self::TakingOver
+        } else {
+            Self::Other(text)
+        }
+    }
+}
+
+impl From<NotInspected> for String {
+    fn from(reason: NotInspected) -> Self {
+        reason.to_string()
+    }
+}
+
+/// The state of a replica, and the rank of each position that the request has listed for its group.
+pub(super) type Inspected = (ReplicaState, Vec<usize>);
 
 /// A request for the state of all of a node's replicas.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,7 +64,7 @@ pub(crate) struct Inspection {
     /// A lost node that can still reach this node. No replica is inspected in that case.
     pub(crate) connected: Option<u64>,
     /// The state of each replica and the requested ranks, or the reason why they are unknown.
-    pub(crate) replicas: BTreeMap<u64, Result<(ReplicaState, Vec<usize>), String>>,
+    pub(crate) replicas: BTreeMap<u64, Result<Inspected, NotInspected>>,
 }
 
 /// A request to take over the groups for which a repair has chosen this node. Since protocol version
@@ -55,7 +88,7 @@ impl Inspect {
         cluster: &Cluster,
         node: u64,
         deadline: Instant,
-    ) -> Result<Inspection, String> {
+    ) -> Result<Inspection, AskError> {
         if has_old_messages(cluster, node) {
             return cluster.ask(node, method::INSPECT, self, deadline).await;
         }
@@ -73,9 +106,11 @@ impl Inspect {
 impl Inspection {
     /// Returns the IDs of the groups whose replica is outvoted.
     pub(crate) fn outvoted(&self) -> BTreeSet<u64> {
-        let replicas = self.replicas.iter();
-        let outvoted = replicas.filter(|it| it.1.as_ref().is_ok_and(|it| it.0.is_outvoted));
-        outvoted.map(|it| *it.0).collect()
+        self.replicas
+            .iter()
+            .filter(|(_, replica)| matches!(replica, Ok((state, _)) if state.is_outvoted))
+            .map(|(&id, _)| id)
+            .collect()
     }
 }
 
@@ -86,7 +121,7 @@ impl TakeOver {
         cluster: &Cluster,
         node: u64,
         deadline: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<(), AskError> {
         if has_old_messages(cluster, node) {
             return cluster.ask(node, method::TAKE_OVER, self, deadline).await;
         }
@@ -94,5 +129,23 @@ impl TakeOver {
         cluster
             .ask(node, method::TAKE_OVER, &request, deadline)
             .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+
+    use super::*;
+    use crate::requests::forward::encoded;
+
+    #[test]
+    fn reason_for_a_missing_inspection_is_sent_as_its_text() {
+        for (text, is_taking_over) in [("it is taking the group over", true), ("other", false)] {
+            let bytes = encoded(&text).unwrap();
+            let reason: NotInspected = RaftCodec::decode(&bytes).unwrap();
+            assert_eq!(matches!(reason, NotInspected::TakingOver), is_taking_over);
+            assert_eq!(encoded(&reason).unwrap(), bytes);
+        }
     }
 }

@@ -23,14 +23,16 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use self::backups::Unread;
 use self::messages::TakeOver;
 pub(crate) use self::plan::plan;
-use self::plan::plan_within;
+use self::plan::{SlowBackup, plan_within};
 pub(crate) use self::service::RepairService;
+use self::service::TakeOverError;
 use self::survey::{Findings, LostGroup, Obstacle, Survey, intact_replica};
 use super::change::{Change, ChangeOptions, match_record};
 use crate::GroupName;
@@ -40,14 +42,16 @@ use crate::data::data_loss::GroupRecovery;
 use crate::data::error::ClusterError;
 use crate::data::meta::{GroupRole, MetaCommand, MetaState};
 use crate::data::operations::{Intent, OperationCommand, Outcome};
+use crate::group::NewestLogs;
 use crate::node::many::each_group;
 use crate::requests::control::{at_most, method};
 
 const NOT_SWITCHED: &str = "the cluster has not switched to protocol version 7; recover it instead";
 
 fn refused(reason: impl ToString) -> ClusterError {
-    let reason = reason.to_string();
-    ClusterError::NotRepaired { reason }
+    ClusterError::NotRepaired {
+        reason: reason.to_string(),
+    }
 }
 
 /// Returns the request to repair the loss of `nodes` with the file `backup` on this node.
@@ -56,20 +60,26 @@ fn request(
     nodes: &BTreeSet<u64>,
     backup: Option<&Path>,
 ) -> Result<Intent, ClusterError> {
-    let located = |path: &Path| {
-        let absolute = std::path::absolute(path).map_err(refused)?;
-        match absolute.into_os_string().into_string() {
-            Ok(text) => Ok((cluster.me(), text)),
-            Err(_) => Err(refused(format!("the path {} is not UTF-8", path.display()))),
-        }
-    };
     if nodes.is_empty() {
         return Err(refused("no lost node was named"));
     }
+    let backup = match backup {
+        Some(path) => Some((cluster.me(), absolute_text(path)?)),
+        None => None,
+    };
     Ok(Intent::Repair {
         nodes: nodes.clone(),
-        backup: backup.map(located).transpose()?,
+        backup,
     })
+}
+
+/// Returns `path` in the form in which the meta group records it.
+fn absolute_text(path: &Path) -> Result<String, ClusterError> {
+    let absolute = std::path::absolute(path).map_err(refused)?;
+    absolute
+        .into_os_string()
+        .into_string()
+        .map_err(|_| refused(format!("the path {} is not UTF-8", path.display())))
 }
 
 /// Returns the backup of a repair: the node that has the file, and its path.
@@ -92,8 +102,10 @@ async fn read_backup(
     if node == cluster.me() {
         return membership.repairs.backup_contents(id, deadline).await;
     }
-    let asked = cluster.ask(node, method::BACKUP_CONTENTS, &id, deadline);
-    asked.await.map_err(|error| Unread::received(node, error))
+    cluster
+        .ask(node, method::BACKUP_CONTENTS, &id, deadline)
+        .await
+        .map_err(|error| Unread::received(node, &error))
 }
 
 /// Records a repair or joins the one in progress, and carries it out. `deletions` has the failed
@@ -110,7 +122,13 @@ pub(crate) async fn repair(
     let state = cluster.meta.state();
     if state.operations.begun(u64::MAX, &request).is_none() {
         // A large backup is verified after the repair has been recorded.
-        let plan = plan_within(membership, &nodes, path, options.deadline, false);
+        let plan = plan_within(
+            membership,
+            &nodes,
+            path,
+            options.deadline,
+            SlowBackup::LeaveOut,
+        );
         for group in Box::pin(plan).await?.groups {
             // A replica may have failed since the plan that the operator has accepted.
             if group.failed == deletions.get(&group.name).copied() {
@@ -119,6 +137,7 @@ pub(crate) async fn repair(
         }
     }
     drop(state);
+
     loop {
         let mut change = membership.change(cluster.me(), options);
         let state = change.current_state().await?;
@@ -174,15 +193,16 @@ pub(super) async fn carry_out(
         membership,
         cluster,
         id,
-        backup_node: backup_of(intent).map(|it| it.0),
+        backup_node: backup_of(intent).map(|&(node, _)| node),
     };
     loop {
         let state = change.current_state().await?;
         if state.operations.get(id).is_none() {
             return Ok(());
         }
-        let Err(progress) = Box::pin(repair.attempt(&state, change.options)).await else {
-            return Ok(());
+        let progress = match Box::pin(repair.attempt(&state, change.options)).await {
+            Ok(()) => return Ok(()),
+            Err(unfinished) => unfinished.to_string(),
         };
         change.report(format_args!("{progress}"));
         if Instant::now() >= change.options.deadline {
@@ -192,6 +212,36 @@ pub(super) async fn carry_out(
     }
 }
 
+/// The reason why an attempt has not finished a repair.
+#[derive(Debug, thiserror::Error)]
+enum Unfinished {
+    /// The backup is still being read, or is unusable.
+    #[error(transparent)]
+    Backup(#[from] Unread),
+    /// The sources could not be recorded, or a group does not match its record yet.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error("node {node} has not taken over its groups: {error}")]
+    NotTakenOver { node: u64, error: TakeOverError },
+    #[error("the groups are electing their leaders")]
+    Electing,
+    /// The survey has skipped a group for now, for this reason.
+    #[error("{0}")]
+    Skipped(String),
+    /// The survey has skipped a group for good, for this reason.
+    #[error("not every group could be repaired: {0}")]
+    Failed(String),
+}
+
+/// The groups that one node has to take over.
+#[derive(Default)]
+struct Assignment {
+    /// The position at which each replica was inspected, by group ID.
+    positions: BTreeMap<u64, Bytes>,
+    newest: BTreeMap<u64, NewestLogs>,
+}
+
+/// A repair that this node is carrying out.
 struct Repair<'a> {
     membership: &'a Membership,
     cluster: &'a Cluster,
@@ -202,23 +252,23 @@ struct Repair<'a> {
 
 impl Repair<'_> {
     /// Takes the steps that are possible now. Unless the repair is done, returns what it waits for.
-    async fn attempt(&self, state: &MetaState, options: &ChangeOptions) -> Result<(), String> {
+    async fn attempt(&self, state: &MetaState, options: &ChangeOptions) -> Result<(), Unfinished> {
+        let repairs = &self.membership.repairs;
         let survey = Survey {
             cluster: self.cluster,
-            local: &self.membership.repairs,
+            local: repairs,
             state,
             is_final: true,
             backup: &[],
         };
         let mut findings = survey.run().await;
-        let is_new = |group: &LostGroup| self.source_of(state, group).is_none();
-        if findings.lost.iter().any(is_new) {
+
+        let lacks_source = |group: &LostGroup| self.source_of(state, group).is_none();
+        if findings.lost.iter().any(lacks_source) {
             if let Some(node) = self.backup_node {
                 let backup = match read_backup(self.membership, self.id, node).await {
                     Ok(backup) => backup,
-                    Err(unread) => {
-                        return Err(self.membership.repairs.give_up_on(self.id, unread).await);
-                    }
+                    Err(unread) => return Err(repairs.give_up_on(self.id, unread).await.into()),
                 };
                 let survey = Survey {
                     backup: &backup,
@@ -230,72 +280,100 @@ impl Repair<'_> {
         }
         if !findings.lost.is_empty() {
             self.take_over(&findings.lost).await?;
-            return Err("the groups are electing their leaders".to_owned());
+            return Err(Unfinished::Electing);
         }
-        findings.reason_for(Obstacle::Passing).map_or(Ok(()), Err)?;
+        if let Some(reason) = findings.reason_for(Obstacle::Passing) {
+            return Err(Unfinished::Skipped(reason));
+        }
+
+        // The other groups are matched even while one of them waits for a node.
         let matched = self.match_records(state, &findings, options).await;
-        findings
-            .reason_for(Obstacle::NodeDown)
-            .map_or(matched, Err)?;
-        match findings.reason_for(Obstacle::Failed) {
-            Some(reason) => {
-                let reason = format!("not every group could be repaired: {reason}");
-                Err(self.membership.repairs.fail(self.id, reason).await)
-            }
-            None => Ok(()),
+        if let Some(reason) = findings.reason_for(Obstacle::NodeDown) {
+            return Err(Unfinished::Skipped(reason));
         }
+        matched?;
+
+        if let Some(reason) = findings.reason_for(Obstacle::Failed) {
+            let failed = Unfinished::Failed(reason);
+            repairs.fail(self.id, failed.to_string()).await;
+            return Err(failed);
+        }
+        Ok(())
     }
 
+    /// Returns the source that this repair has recorded for `group`.
     fn source_of(&self, state: &MetaState, group: &LostGroup) -> Option<u64> {
         let repaired = state.operations.repaired.get(&group.id)?;
         (repaired.operation == self.id).then_some(repaired.source)
     }
 
-    async fn choose_sources(&self, state: &MetaState, lost: &[LostGroup]) -> Result<(), String> {
+    /// Records the node from which each of the `lost` groups continues.
+    async fn choose_sources(
+        &self,
+        state: &MetaState,
+        lost: &[LostGroup],
+    ) -> Result<(), ClusterError> {
         let sources = lost.iter().filter_map(|group| {
             let source = match group.report.chosen {
                 Some(copy) => copy.node.or(self.backup_node)?,
+                // A group without any copy starts empty on its first voter.
                 None => *state.groups.get(&group.report.name)?.voters.first()?,
             };
             Some((group.id, source))
         });
-        let (id, sources) = (self.id, sources.collect());
-        let command = MetaCommand::Operation(OperationCommand::Continue { id, sources });
-        let recorded = self
-            .cluster
-            .record_and_apply(command, self.cluster.ask_deadline());
-        recorded.await.map_err(|error| error.to_string())
+        let command = MetaCommand::Operation(OperationCommand::Continue {
+            id: self.id,
+            sources: sources.collect(),
+        });
+        self.cluster
+            .record_and_apply(command, self.cluster.ask_deadline())
+            .await
     }
 
     /// Asks the source of each lost group to take it over, if its replica is running by now, and the
     /// replica that the group gives up is gone.
-    async fn take_over(&self, lost: &[LostGroup]) -> Result<(), String> {
-        let (cluster, state) = (self.cluster, self.cluster.meta.state());
-        let mut requests = BTreeMap::<_, (BTreeMap<_, _>, BTreeMap<_, _>)>::new();
-        for group in lost.iter().filter(|it| it.report.failed.is_none()) {
-            if let Some(source) = self.source_of(&state, group)
+    async fn take_over(&self, lost: &[LostGroup]) -> Result<(), Unfinished> {
+        let state = self.cluster.meta.state();
+        let mut assignments = BTreeMap::<u64, Assignment>::new();
+        for group in lost {
+            if group.report.failed.is_none()
+                && let Some(source) = self.source_of(&state, group)
                 && let Some(position) = group.positions.get(&source)
             {
-                let (positions, newest) = requests.entry(source).or_default();
-                positions.insert(group.id, position.clone());
-                newest.insert(group.id, group.newest.clone());
+                let assignment = assignments.entry(source).or_default();
+                assignment.positions.insert(group.id, position.clone());
+                assignment.newest.insert(group.id, group.newest.clone());
             }
         }
-        let deadline = Instant::now() + cluster.config().step_timeout;
-        let asked = requests
-            .into_iter()
-            .map(|(node, (positions, newest))| async move {
-                let request = TakeOver {
-                    operation: self.id,
-                    positions,
-                };
-                let taken = match node == cluster.me() {
-                    true => self.membership.repairs.take_over(request, newest).await,
-                    false => request.send(&newest, cluster, node, deadline).await,
-                };
-                taken.map_err(|error| format!("node {node} has not taken over its groups: {error}"))
-            });
-        join_all(Vec::from_iter(asked)).await.into_iter().collect()
+
+        let deadline = Instant::now() + self.cluster.config().step_timeout;
+        let mut requests = Vec::new();
+        for (node, assignment) in assignments {
+            requests.push(self.ask_to_take_over(node, assignment, deadline));
+        }
+        join_all(requests).await.into_iter().collect()
+    }
+
+    async fn ask_to_take_over(
+        &self,
+        node: u64,
+        assignment: Assignment,
+        deadline: Instant,
+    ) -> Result<(), Unfinished> {
+        let Assignment { positions, newest } = assignment;
+        let request = TakeOver {
+            operation: self.id,
+            positions,
+        };
+        let result = if node == self.cluster.me() {
+            self.membership.repairs.take_over(request, newest).await
+        } else {
+            request
+                .send(&newest, self.cluster, node, deadline)
+                .await
+                .map_err(TakeOverError::Request)
+        };
+        result.map_err(|error| Unfinished::NotTakenOver { node, error })
     }
 
     /// Removes the lost nodes from every group, and gives the survivors their roles back.
@@ -304,29 +382,36 @@ impl Repair<'_> {
         state: &MetaState,
         findings: &Findings,
         options: &ChangeOptions,
-    ) -> Result<(), String> {
-        let (cluster, mut options) = (self.cluster, options.clone());
+    ) -> Result<(), ClusterError> {
+        let cluster = self.cluster;
+        let replicas = &self.membership.replicas;
+        let mut options = options.clone();
         options.deadline = at_most(options.deadline, cluster.config().step_timeout);
-        let skipped = BTreeSet::from_iter(findings.skipped.iter().map(|it| &it.name));
+        let options = &options;
+
+        let skipped: BTreeSet<_> = findings.skipped.iter().map(|group| &group.name).collect();
         let names = state
             .groups
             .keys()
-            .filter(|it| !skipped.contains(it) && !cluster.progress.is_unused(state, it));
-        let names = names.map(|name| (name.clone(), name.clone())).collect();
-        let (replicas, options) = (&self.membership.replicas, &options);
+            .filter(|name| !skipped.contains(name) && !cluster.progress.is_unused(state, name))
+            .map(|name| (name.clone(), name.clone()))
+            .collect();
         let matched = each_group(names, cluster.config().parallelism, |name| async move {
             // The controller finishes a move, which cannot be done while its source is outvoted.
             let is_moving = |node| state.is_moving(&name, node) && state.stays(node);
-            let rebuild = state.operations.rebuild_in(&name);
-            let is_rebuilt =
-                |it| matches!(rebuild, Some(&Intent::Rebuild { node, .. }) if node == it);
-            let is_chosen = |node, _| !is_moving(node) && !is_rebuilt(node);
+            let rebuilt = match state.operations.rebuild_in(&name) {
+                Some(&Intent::Rebuild { node, .. }) => Some(node),
+                _ => None,
+            };
+            let is_chosen = |node, _| !is_moving(node) && rebuilt != Some(node);
             Ok(match_record(cluster, replicas, &name, options, is_chosen).await)
         });
-        let mut errors = matched
-            .await
-            .into_iter()
-            .filter_map(|it| it.result.ok()?.err());
-        errors.next().map_or(Ok(()), |error| Err(error.to_string()))
+
+        for group in matched.await {
+            if let Ok(Err(error)) = group.result {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use tokio::time::Instant;
 
 use super::backups::Unread;
-use super::survey::{Findings, Obstacle, Survey};
+use super::survey::{Connection, Findings, Obstacle, Survey};
 use super::{NOT_SWITCHED, backup_of, read_backup, refused, request};
 use crate::cluster::Membership;
 use crate::data::backup::GroupHead;
@@ -16,6 +16,15 @@ use crate::data::meta::MetaState;
 use crate::data::operations::Intent;
 use crate::requests::control::at_most;
 
+/// What a plan does about a backup that takes long to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SlowBackup {
+    /// Waits for the backup, and fails if it is not verified by the deadline.
+    Await,
+    /// Plans without the backup.
+    LeaveOut,
+}
+
 /// Returns what a repair would do now, or the reason why it cannot be carried out.
 pub(crate) async fn plan(
     membership: &Membership,
@@ -23,16 +32,16 @@ pub(crate) async fn plan(
     backup: Option<&Path>,
     deadline: Instant,
 ) -> Result<RepairReport, ClusterError> {
-    plan_within(membership, nodes, backup, deadline, true).await
+    plan_within(membership, nodes, backup, deadline, SlowBackup::Await).await
 }
 
-/// Works like [`plan`]. Unless it `needs_backup`, it leaves out a backup that takes long to read.
+/// Works like [`plan`], but can leave out a backup that takes long to read.
 pub(super) async fn plan_within(
     membership: &Membership,
     nodes: &BTreeSet<u64>,
     backup: Option<&Path>,
     deadline: Instant,
-    needs_backup: bool,
+    slow_backup: SlowBackup,
 ) -> Result<RepairReport, ClusterError> {
     let cluster = &*membership.cluster;
     let current = cluster.current_state(at_most(deadline, cluster.config().step_timeout));
@@ -40,37 +49,41 @@ pub(super) async fn plan_within(
     if !state.records_operations() {
         return Err(refused(NOT_SWITCHED));
     }
+
     let request = request(cluster, nodes, backup)?;
-    let running = state.operations.repair().cloned();
-    let joins = running.as_ref().filter(|it| it.intent.includes(&request));
-    let intent = joins.map_or_else(
-        || state.with_running_repair(request),
-        |it| it.intent.clone(),
-    );
+    let joined = state
+        .operations
+        .repair()
+        .filter(|running| running.intent.includes(&request));
+    let intent = match joined {
+        Some(running) => running.intent.clone(),
+        None => state.with_running_repair(request),
+    };
     let mut report = RepairReport {
         lost: nodes.clone(),
         groups: Vec::new(),
         skipped: BTreeMap::new(),
-        joins: joins.map(|it| it.id),
+        joins: joined.map(|running| running.id),
         backup: backup_of(&intent).cloned(),
     };
-    if joins.is_some() {
+    if report.joins.is_some() {
         return Ok(report);
     }
+
     state.remove_lost(nodes)?;
-    let read_by = if needs_backup {
-        deadline
-    } else {
-        deadline.min(cluster.ask_deadline())
+    let read_by = match slow_backup {
+        SlowBackup::Await => deadline,
+        SlowBackup::LeaveOut => deadline.min(cluster.ask_deadline()),
     };
     let backup = match contents(membership, &intent, &state, read_by).await {
         Ok(heads) => heads,
         Err(Unread::Unusable(reason)) => return Err(refused(reason)),
-        Err(Unread::Pending(progress)) if needs_backup => {
-            return Err(ClusterError::ReadingBackup { progress });
-        }
-        Err(Unread::Pending(_)) => Vec::new(),
+        Err(Unread::Pending(progress)) => match slow_backup {
+            SlowBackup::Await => return Err(ClusterError::ReadingBackup { progress }),
+            SlowBackup::LeaveOut => Vec::new(),
+        },
     };
+
     let survey = Survey {
         cluster,
         local: &membership.repairs,
@@ -88,27 +101,31 @@ pub(super) async fn plan_within(
         cluster.pause().await;
         findings = survey.run().await;
     }
-    report
-        .groups
-        .extend(findings.lost.into_iter().map(|it| it.report));
-    report
-        .skipped
-        .extend(findings.skipped.into_iter().map(|it| (it.name, it.reason)));
+
+    for lost in findings.lost {
+        report.groups.push(lost.report);
+    }
+    for skipped in findings.skipped {
+        report.skipped.insert(skipped.name, skipped.reason);
+    }
     Ok(report)
 }
 
 /// Returns the reason why a repair should not begin now, if there is one.
 fn objection(findings: &Findings) -> Option<String> {
-    if let Some((node, peer)) = findings.connected {
+    if let Some(Connection { lost, survivor }) = findings.connected {
         return Some(format!(
-            "node {node} is not lost, because node {peer} reaches it; remove it instead"
+            "node {lost} is not lost, because node {survivor} reaches it; remove it instead"
         ));
     }
+    if let Some(reason) = findings.reason_for(Obstacle::Passing) {
+        return Some(reason);
+    }
     // A repair that could only wait was probably given an incomplete list of nodes.
-    let waits = findings
-        .reason_for(Obstacle::NodeDown)
-        .filter(|_| findings.lost.is_empty());
-    findings.reason_for(Obstacle::Passing).or(waits)
+    if findings.lost.is_empty() {
+        return findings.reason_for(Obstacle::NodeDown);
+    }
+    None
 }
 
 /// Returns the groups in the backup of `intent`, waiting for them until `deadline`.
@@ -121,10 +138,17 @@ async fn contents(
     let Some((node, path)) = backup_of(intent) else {
         return Ok(Vec::new());
     };
-    let (cluster, backups) = (&membership.cluster, &membership.repairs.backups);
-    match state.operations.repair().filter(|_| *node != cluster.me()) {
-        // Only the repair in progress can have named a file on another node.
-        Some(running) => read_backup(membership, running.id, *node).await,
-        None => Ok(backups.open(cluster, path, deadline).await?.heads.clone()),
+    let cluster = &membership.cluster;
+    // Only the repair in progress can have named a file on another node.
+    if *node != cluster.me()
+        && let Some(running) = state.operations.repair()
+    {
+        return read_backup(membership, running.id, *node).await;
     }
+    let file = membership
+        .repairs
+        .backups
+        .open(cluster, path, deadline)
+        .await?;
+    Ok(file.heads.clone())
 }

@@ -9,16 +9,31 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::backups::{Backups, Unread};
-use super::messages::{Inspect, Inspection, TAKING_OVER, TakeOver};
-use crate::cluster::Cluster;
+use super::messages::{Inspect, Inspected, Inspection, NotInspected, TakeOver};
 use crate::cluster::records::inventory::Inventory;
 use crate::cluster::replicas::Replicas;
-use crate::data::backup::{BackupError, GroupHead};
+use crate::cluster::{AskError, Cluster};
+use crate::data::backup::{BackupError, FileReader, GroupHead};
 use crate::data::meta::MetaCommand;
 use crate::data::operations::{Intent, OperationCommand, Outcome, Repaired};
 use crate::group::{BackupChanged, NewestLogs, Repairable, Takeover};
 use crate::lock::lock;
-use crate::{FactoryError, GroupName};
+use crate::{ClusterError, FactoryError, GroupName};
+
+/// The reason why a node has not taken over its groups.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TakeOverError {
+    #[error("it is still taking groups over")]
+    Busy,
+    #[error("it is shutting down")]
+    ShuttingDown,
+    /// The backup or one of the replicas has failed, or the repair has ended.
+    #[error("{0}")]
+    Failed(FactoryError),
+    /// The request to another node has failed.
+    #[error(transparent)]
+    Request(AskError),
+}
 
 /// This node's part in repairs.
 pub(crate) struct RepairService {
@@ -49,56 +64,89 @@ impl RepairService {
         })
     }
 
-    fn replica(&self, name: &GroupName, id: u64) -> Result<Arc<dyn Repairable>, &'static str> {
+    fn replica(&self, name: &GroupName, id: u64) -> Result<Arc<dyn Repairable>, FactoryError> {
         let replica = lock(&self.cluster.local.repairable).get(name).cloned();
-        let replica = replica.filter(|it| it.id().get() == id);
-        replica.ok_or("its replica is not running")
+        match replica {
+            Some(replica) if replica.id().get() == id => Ok(replica),
+            _ => Err("its replica is not running".into()),
+        }
     }
 
+    /// Describes every replica on this node, unless a lost node could still change them.
     pub(crate) async fn inspect(
         &self,
         request: &Inspect,
         deadline: Instant,
-    ) -> Result<Inspection, String> {
-        let (cluster, transport) = (&self.cluster, self.cluster.transport());
-        let state = cluster.current_state(deadline).await;
-        let state = state.map_err(|error| error.to_string())?;
-        let mut lost = request.lost.iter().flat_map(|&it| NodeId::new(it));
-        let connected = lost.find(|&node| {
-            let is_admitted = transport.roster().standing(node) != Standing::Removed;
-            node == transport.node_id()
-                || is_admitted && request.is_final
-                || transport.peer(node).is_linked()
-        });
-        let (stored, deadline) = (self.inventory.stored(), cluster.reply_deadline(deadline));
-        let groups = state.groups.iter().filter(|(_, group)| {
-            let is_here = group.role(cluster.me()).is_some() || stored.contains_key(&group.id);
-            is_here && connected.is_none()
-        });
-        let replicas = groups.map(|(name, group)| async move {
-            if self.replicas.is_given_up(name, group.id) {
-                self.replicas.delete(name.clone(), group.id);
+    ) -> Result<Inspection, ClusterError> {
+        let cluster = &self.cluster;
+        let state = cluster.current_state(deadline).await?;
+        if let Some(node) = self.connected_lost_node(request) {
+            return Ok(Inspection {
+                connected: Some(node.get()),
+                replicas: BTreeMap::new(),
+            });
+        }
+
+        let stored = self.inventory.stored();
+        let deadline = cluster.reply_deadline(deadline);
+        let mut inspections = Vec::new();
+        for (name, group) in &state.groups {
+            if group.role(cluster.me()).is_some() || stored.contains_key(&group.id) {
+                inspections.push(async move {
+                    let inspected = self.inspect_group(name, group.id, request, deadline).await;
+                    (group.id, inspected)
+                });
             }
-            let inspected = async {
-                if lock(&self.taking).contains(&group.id) {
-                    return Err(TAKING_OVER.into());
-                }
-                let replica = self.replica(name, group.id)?;
-                let state = timeout_at(deadline, replica.inspect()).await;
-                let state = state.map_err(|_| "its replica does not respond")??;
-                let positions = request.positions.get(&group.id);
-                Ok((state, replica.rank(positions.map_or(&[], Vec::as_slice))?))
-            };
-            let inspected: Result<_, FactoryError> = inspected.await;
-            (group.id, inspected.map_err(|error| error.to_string()))
-        });
+        }
         Ok(Inspection {
-            connected: connected.map(NodeId::get),
-            replicas: join_all(Vec::from_iter(replicas))
-                .await
-                .into_iter()
-                .collect(),
+            connected: None,
+            replicas: join_all(inspections).await.into_iter().collect(),
         })
+    }
+
+    /// Returns a node that `request` names as lost, but that can still reach this node.
+    fn connected_lost_node(&self, request: &Inspect) -> Option<NodeId> {
+        let transport = self.cluster.transport();
+        request
+            .lost
+            .iter()
+            .filter_map(|&node| NodeId::new(node).ok())
+            .find(|&node| {
+                let is_admitted = transport.roster().standing(node) != Standing::Removed;
+                node == transport.node_id()
+                    || (is_admitted && request.is_final)
+                    || transport.peer(node).is_linked()
+            })
+    }
+
+    /// Describes the replica of one group, and starts deleting it if the repair has given it up.
+    async fn inspect_group(
+        &self,
+        name: &GroupName,
+        id: u64,
+        request: &Inspect,
+        deadline: Instant,
+    ) -> Result<Inspected, NotInspected> {
+        if self.replicas.is_given_up(name, id) {
+            self.replicas.delete(name.clone(), id);
+        }
+        if lock(&self.taking).contains(&id) {
+            return Err(NotInspected::TakingOver);
+        }
+
+        let failed = |error: FactoryError| NotInspected::Other(error.to_string());
+        let replica = self.replica(name, id).map_err(failed)?;
+        let state = match timeout_at(deadline, replica.inspect()).await {
+            Ok(state) => state.map_err(failed)?,
+            Err(_) => return Err(failed("its replica does not respond".into())),
+        };
+        let positions = request
+            .positions
+            .get(&id)
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let ranks = replica.rank(positions).map_err(failed)?;
+        Ok((state, ranks))
     }
 
     /// Returns the groups in the backup of the repair `operation`, which is a file on this node.
@@ -107,16 +155,16 @@ impl RepairService {
         operation: u64,
         deadline: Instant,
     ) -> Result<Vec<GroupHead>, Unread> {
-        let (cluster, state) = (&self.cluster, self.cluster.meta.state());
-        match state.operations.get(operation).map(|it| &it.intent) {
+        let cluster = &self.cluster;
+        let state = cluster.meta.state();
+        match state.operations.get(operation).map(|repair| &repair.intent) {
             Some(Intent::Repair {
                 backup: Some((node, path)),
                 ..
             }) if *node == cluster.me() => {
-                let file = self
-                    .backups
-                    .open(cluster, path, cluster.reply_deadline(deadline));
-                Ok(file.await?.heads.clone())
+                let deadline = cluster.reply_deadline(deadline);
+                let file = self.backups.open(cluster, path, deadline).await?;
+                Ok(file.heads.clone())
             }
             _ => Err(Unread::Pending("it does not know the repair".to_owned())),
         }
@@ -124,23 +172,24 @@ impl RepairService {
 
     /// Ends the repair `id` if it could never finish with its backup. Returns what it waits for, or
     /// why it has failed.
-    pub(super) async fn give_up_on(&self, id: u64, unread: Unread) -> String {
-        match unread {
-            Unread::Pending(progress) => progress,
-            Unread::Unusable(cause) => {
-                let reason = format!("{cause}; run the repair again, with or without a backup");
-                self.fail(id, reason).await
-            }
-        }
+    pub(super) async fn give_up_on(&self, id: u64, unread: Unread) -> Unread {
+        let Unread::Unusable(cause) = unread else {
+            return unread;
+        };
+        let reason = format!("{cause}; run the repair again, with or without a backup");
+        self.fail(id, reason.clone()).await;
+        Unread::Unusable(reason)
     }
 
-    /// Ends the repair `id` as failed, and returns the `reason`.
-    pub(super) async fn fail(&self, id: u64, reason: String) -> String {
-        let (cluster, outcome) = (&self.cluster, Outcome::Failed(reason.clone()));
-        let end = MetaCommand::Operation(OperationCommand::End { id, outcome });
+    /// Ends the repair `id` as failed.
+    pub(super) async fn fail(&self, id: u64, reason: String) {
+        let cluster = &self.cluster;
+        let end = MetaCommand::Operation(OperationCommand::End {
+            id,
+            outcome: Outcome::Failed(reason),
+        });
         // If this fails, the repair's next attempt gets here again.
         drop(cluster.record_and_apply(end, cluster.ask_deadline()).await);
-        reason
     }
 
     /// Takes the requested groups over. The work continues if the future is dropped.
@@ -148,79 +197,95 @@ impl RepairService {
         self: &Arc<Self>,
         request: TakeOver,
         newest: BTreeMap<u64, NewestLogs>,
-    ) -> Result<(), String> {
-        match &mut *lock(&self.taking) {
-            taking if taking.is_empty() => taking.extend(request.positions.keys()),
+    ) -> Result<(), TakeOverError> {
+        {
+            let mut taking = lock(&self.taking);
             // A large backup takes long to load, and the requests that are repeated must not pile up.
-            _ => return Err("it is still taking groups over".to_owned()),
+            if !taking.is_empty() {
+                return Err(TakeOverError::Busy);
+            }
+            taking.extend(request.positions.keys());
         }
-        let ((done, outcome), this) = (oneshot::channel(), Arc::clone(self));
+
+        let (sender, receiver) = oneshot::channel();
+        let this = Arc::clone(self);
         self.cluster.spawn(async move {
-            let ids = Vec::from_iter(request.positions.keys().copied());
+            let ids: Vec<_> = request.positions.keys().copied().collect();
             let result = this.take_all(request, newest).await;
             // The file may have been damaged since it was verified.
-            if result.as_ref().is_err_and(|it| it.is::<BackupError>()) {
+            if result
+                .as_ref()
+                .is_err_and(|error| error.is::<BackupError>())
+            {
                 this.backups.forget_all();
             }
-            lock(&this.taking).retain(|it| ids.binary_search(it).is_err());
-            drop(done.send(result.map_err(|error| error.to_string())));
+            lock(&this.taking).retain(|id| ids.binary_search(id).is_err());
+            drop(sender.send(result));
         });
-        outcome.await.map_err(|_| "it is shutting down")?
+        match receiver.await {
+            Ok(result) => result.map_err(TakeOverError::Failed),
+            Err(_) => Err(TakeOverError::ShuttingDown),
+        }
     }
 
+    /// Takes over each requested group for which the repair has recorded this node as the source.
     async fn take_all(
         &self,
-        TakeOver {
-            operation,
-            mut positions,
-        }: TakeOver,
+        request: TakeOver,
         mut newest: BTreeMap<u64, NewestLogs>,
     ) -> Result<(), FactoryError> {
+        let TakeOver {
+            operation,
+            mut positions,
+        } = request;
         let cluster = &self.cluster;
-        let (state, source) = (
-            cluster.current_state(cluster.ask_deadline()).await?,
-            cluster.me(),
-        );
-        let intent = state.operations.get(operation).map(|it| &it.intent);
+        let source = cluster.me();
+        let state = cluster.current_state(cluster.ask_deadline()).await?;
+        let intent = state.operations.get(operation).map(|repair| &repair.intent);
         let (Some(Intent::Repair { nodes, backup }), Some(me)) = (intent, state.nodes.get(&source))
         else {
             return Err("the repair has ended".into());
         };
-        let is_chosen =
-            |id| state.operations.repaired.get(&id) == Some(&Repaired { operation, source });
-        positions.retain(|&id, _| is_chosen(id));
-        let (me, lost) = (&me.record, nodes.first().copied().unwrap_or_default());
-        let (mut first_error, names) = (None, state.groups.iter().map(|it| (it.1.id, it.0)));
-        let names = BTreeMap::from_iter(names.filter(|it| positions.contains_key(&it.0)));
-        let mut file = match backup.as_ref().filter(|it| it.0 == source) {
-            Some((_, path)) => match self
-                .backups
-                .open(cluster, path, cluster.ask_deadline())
-                .await
-            {
-                Ok(file) => Some(file.read().await?),
-                Err(unread) => return Err(self.give_up_on(operation, unread).await.into()),
-            },
-            None => None,
+        let lost = nodes.first().copied().unwrap_or_default();
+
+        let chosen = Repaired { operation, source };
+        positions.retain(|id, _| state.operations.repaired.get(id) == Some(&chosen));
+        let names: BTreeMap<_, _> = state
+            .groups
+            .iter()
+            .filter(|(_, group)| positions.contains_key(&group.id))
+            .map(|(name, group)| (group.id, name))
+            .collect();
+        let mut reader = match backup {
+            Some((node, path)) if *node == source => Some(self.read_backup(operation, path).await?),
+            _ => None,
         };
+
         // The groups in the backup come first, in the order of the file.
+        let mut first_error = None;
         while let Some(&remaining) = positions.keys().next() {
-            let head = match &mut file {
+            let head = match &mut reader {
                 Some(reader) => reader.next_group().await?,
                 None => None,
             };
-            file.take_if(|_| head.is_none());
-            let id = head.as_ref().map_or(remaining, |it| it.group.id);
-            let (Some(position), Some(&group)) = (&positions.remove(&id), names.get(&id)) else {
+            if head.is_none() {
+                reader = None;
+            }
+            let id = head.as_ref().map_or(remaining, |head| head.group.id);
+            let Some(position) = positions.remove(&id) else {
                 continue;
             };
-            let head = head.as_ref().filter(|it| it.group.last_index.is_some());
+            let Some(&group) = names.get(&id) else {
+                continue;
+            };
+
+            let head = head.as_ref().filter(|head| head.group.last_index.is_some());
             let takeover = Takeover {
-                me,
+                me: &me.record,
                 lost,
-                position,
+                position: &position,
                 newest: newest.remove(&id).unwrap_or_default(),
-                backup: head.zip(file.as_mut()),
+                backup: head.zip(reader.as_mut()),
             };
             match self.take_one(group, id, takeover).await {
                 Ok(()) => tracing::warn!(
@@ -232,10 +297,24 @@ impl RepairService {
                     return Err(self.give_up_on(operation, unread).await.into());
                 }
                 Err(error) if error.is::<BackupError>() => return Err(error),
-                Err(error) => drop(first_error.get_or_insert_with(|| format!("{group}: {error}"))),
+                Err(error) => {
+                    first_error.get_or_insert_with(|| format!("{group}: {error}"));
+                }
             }
         }
-        first_error.map_or(Ok(()), |error| Err(error.into()))
+        match first_error {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Starts reading the backup at `path`. Ends the repair `operation` if the file is unusable.
+    async fn read_backup(&self, operation: u64, path: &str) -> Result<FileReader, FactoryError> {
+        let deadline = self.cluster.ask_deadline();
+        match self.backups.open(&self.cluster, path, deadline).await {
+            Ok(file) => Ok(file.read().await?),
+            Err(unread) => Err(self.give_up_on(operation, unread).await.into()),
+        }
     }
 
     async fn take_one(
@@ -248,7 +327,9 @@ impl RepairService {
         replica.take_over(takeover).await?;
         // After a restart, a node that once left the group would wait for a leader to catch up with.
         self.inventory
-            .update(|it| drop(it.left.remove(&id)))
+            .update(|record| {
+                record.left.remove(&id);
+            })
             .await?;
         replica.lead().await
     }

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 
-use super::messages::{Inspect, Inspection, TAKING_OVER};
+use super::messages::{Inspect, Inspected, Inspection, NotInspected};
 use super::service::RepairService;
 use crate::GroupName;
-use crate::cluster::Cluster;
+use crate::cluster::{AskError, Cluster};
 use crate::data::backup::GroupHead;
 use crate::data::data_loss::{GroupCopy, GroupRecovery, data_loss};
 use crate::data::health::nodes;
@@ -20,8 +20,6 @@ use crate::group::NewestLogs;
 use crate::observation::compare::Doubt;
 use crate::observation::peers::{Table, Trouble};
 use crate::plan::repair::{Candidate, ReplicaState, Survivor, Verdict, choose_source, judge};
-
-type Round = BTreeMap<u64, Result<Inspection, String>>;
 
 /// A group that has lost its majority.
 pub(super) struct LostGroup {
@@ -53,20 +51,29 @@ pub(super) struct Skipped {
     pub(super) reason: String,
 }
 
+/// A link from a node that was named as lost.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Connection {
+    pub(super) lost: u64,
+    pub(super) survivor: u64,
+}
+
 /// The result of inspecting the survivors.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) lost: Vec<LostGroup>,
     pub(super) skipped: Vec<Skipped>,
-    /// A lost node that still reaches a survivor, and that survivor.
-    pub(super) connected: Option<(u64, u64)>,
+    /// A lost node that still reaches a survivor.
+    pub(super) connected: Option<Connection>,
 }
 
 impl Findings {
     /// Returns the reason for the first group that is skipped because of `obstacle`.
     pub(super) fn reason_for(&self, obstacle: Obstacle) -> Option<String> {
-        let skipped = self.skipped.iter().find(|it| it.obstacle == obstacle);
-        skipped.map(|it| it.reason.clone())
+        self.skipped
+            .iter()
+            .find(|group| group.obstacle == obstacle)
+            .map(|group| group.reason.clone())
     }
 }
 
@@ -83,55 +90,66 @@ pub(super) struct Survey<'a> {
 }
 
 impl Survey<'_> {
+    /// Inspects the survivors twice, and decides about each group.
     pub(super) async fn run(&self) -> Findings {
-        let survivors = self.state.admitted().map(|it| it.record.node);
+        let survivors: Vec<_> = self
+            .state
+            .admitted()
+            .map(|entry| entry.record.node)
+            .collect();
         let probed = self
             .cluster
             .monitor
-            .refresh(Vec::from_iter(survivors), self.cluster.ask_deadline());
+            .refresh(survivors, self.cluster.ask_deadline());
         let (first, table) = join(self.ask(|_| BTreeMap::new()), probed).await;
-        let backups = self
+
+        let backups: BTreeMap<_, _> = self
             .backup
             .iter()
-            .filter(|it| it.group.last_index.is_some());
-        let backups = BTreeMap::from_iter(backups.map(|it| (it.group.id, it)));
-        let positions = |id: u64| {
-            let replicas = states(&first, id).map(|(_, state)| state.position.clone());
-            Vec::from_iter(replicas.chain(backups.get(&id).map(|it| it.raft.clone())))
-        };
-        let second = self.ask(|node| {
-            let inspected = first.get(&node).into_iter().flatten();
-            let ids = inspected.flat_map(|it| it.replicas.keys());
-            ids.map(|&id| (id, positions(id))).collect()
-        });
-        let second = second.await;
-        let mut responses = first.iter().chain(&second);
+            .filter(|head| head.group.last_index.is_some())
+            .map(|head| (head.group.id, head))
+            .collect();
+        let second = self
+            .ask(|node| first.positions_to_rank(node, &backups))
+            .await;
+
         let mut findings = Findings {
-            connected: responses.find_map(|(&node, it)| Some((it.as_ref().ok()?.connected?, node))),
+            connected: first.connection().or_else(|| second.connection()),
             ..Findings::default()
         };
-        let groups = self.state.groups.iter().filter(|(name, record)| {
+        for (name, record) in &self.state.groups {
             let is_unused = self.cluster.progress.is_unused(self.state, name);
-            record.founded && **name != self.cluster.meta_name && !is_unused
-        });
-        for (name, record) in groups {
-            let (replicas, backup) = (
-                Replicas::new(record.id, [&first, &second]),
-                backups.get(&record.id).copied(),
-            );
-            match replicas.judge(record, &table, [&first, &second]) {
+            if !record.founded || *name == self.cluster.meta_name || is_unused {
+                continue;
+            }
+
+            let replicas = Replicas::new(record.id, &first, &second);
+            match replicas.judge(record, &table) {
                 Verdict::Working => {}
-                Verdict::Undecided(node, reason) => findings
-                    .skipped
-                    .push(undecided(name, &table, node, &reason)),
+                Verdict::Undecided(node, cause) => {
+                    let wait = Wait::of(table.is_up(node), replicas.survivor(node, &table).err());
+                    findings.skipped.push(undecided(name, node, &cause, wait));
+                }
                 Verdict::Lost(failed) => {
                     // An older source would not overwrite the more recent log of an outvoted replica.
                     let avoids_outvoted = self.state.has_final_repairs();
+                    let backup = backups.get(&record.id).copied();
                     let candidates = replicas.candidates(record, &table, backup, avoids_outvoted);
                     let mut lost = replicas.describe(name, &candidates);
-                    match self.give_up(&replicas, &mut lost.report, &failed) {
-                        Ok(()) => findings.lost.push(lost),
-                        Err(obstacle) => findings.skipped.push(blocked(name, obstacle, &failed)),
+                    let loss = Loss {
+                        failed: &failed,
+                        is_affected: self.is_affected(name, &replicas),
+                        has_intact_replica: intact_replica(&lost.report).is_some(),
+                        deletable: self.deletable(name),
+                    };
+                    match loss.decide() {
+                        Decision::Continue { deleting } => {
+                            lost.report.failed = deleting;
+                            findings.lost.push(lost);
+                        }
+                        Decision::Skip(obstacle) => {
+                            findings.skipped.push(blocked(name, obstacle, &failed))
+                        }
                     }
                 }
             }
@@ -139,92 +157,206 @@ impl Survey<'_> {
         findings
     }
 
-    /// Returns whether the group `name` may have lost its majority through the lost nodes.
-    fn is_affected(&self, name: &GroupName, replicas: &Replicas<'_>) -> bool {
-        let is_lost = |&node: &u64| self.state.standing(node) == Some(NodeStanding::Removed);
-        if !replicas.ranked.is_empty() {
-            let mut voters = replicas
-                .ranked
-                .values()
-                .flat_map(|it| it.0.voters.iter().flatten());
-            return voters.any(is_lost);
-        }
-        // The record no longer has the lost nodes, so estimate how many voters the group had.
-        let remaining = self.state.groups.get(name).map_or(0, |it| it.voters.len());
-        let lost = self.state.nodes.keys().copied().filter(is_lost).count();
-        remaining * 2
-            <= self
-                .state
-                .replication_factor(name)
-                .unwrap_or(remaining + lost)
+    fn is_lost(&self, node: u64) -> bool {
+        self.state.standing(node) == Some(NodeStanding::Removed)
     }
 
-    /// Records in `report` the failed replica that the repair deletes, if there is one.
-    ///
-    /// A failed replica may have a more recent log than the source, so it must not come back. It is
-    /// given up only in favour of a running replica, and only if the operator has accepted that.
-    fn give_up(
-        &self,
-        replicas: &Replicas<'_>,
-        report: &mut GroupRecovery,
-        failed: &BTreeSet<u64>,
-    ) -> Result<(), Obstacle> {
-        let Some(&node) = failed.first() else {
-            return Ok(());
-        };
-        if !self.is_affected(&report.name, replicas) {
-            return Err(Obstacle::Unrelated);
+    /// Returns whether the group `name` may have lost its majority through the lost nodes.
+    fn is_affected(&self, name: &GroupName, replicas: &Replicas<'_>) -> bool {
+        if !replicas.ranked.is_empty() {
+            return replicas
+                .ranked
+                .values()
+                .flat_map(|replica| replica.state.voters.iter().flatten())
+                .any(|&voter| self.is_lost(voter));
         }
-        let is_accepted =
-            !self.is_final || self.state.operations.awaits_deletion(&report.name) == Some(node);
-        report.failed = Some(node);
-        let is_possible =
-            failed.len() == 1 && intact_replica(report).is_some() && self.state.has_final_repairs();
-        (is_possible && is_accepted)
-            .then_some(())
-            .ok_or(Obstacle::Failed)
+
+        // The record no longer has the lost nodes, so estimate how many voters the group had.
+        let remaining = self
+            .state
+            .groups
+            .get(name)
+            .map_or(0, |group| group.voters.len());
+        let lost = self
+            .state
+            .nodes
+            .keys()
+            .filter(|&&node| self.is_lost(node))
+            .count();
+        let former = self
+            .state
+            .replication_factor(name)
+            .unwrap_or(remaining + lost);
+        remaining * 2 <= former
+    }
+
+    /// Returns which failed replica of the group `name` the repair may delete.
+    fn deletable(&self, name: &GroupName) -> Deletable {
+        if !self.state.has_final_repairs() {
+            return Deletable::Nothing;
+        }
+        if !self.is_final {
+            return Deletable::Any;
+        }
+        match self.state.operations.awaits_deletion(name) {
+            Some(node) => Deletable::Only(node),
+            None => Deletable::Nothing,
+        }
     }
 
     /// Inspects every survivor. `positions` returns the positions that a node is asked to rank.
     async fn ask(&self, positions: impl Fn(u64) -> BTreeMap<u64, Vec<Bytes>>) -> Round {
-        let (cluster, deadline) = (self.cluster, self.cluster.ask_deadline());
-        let is_lost = |&node: &u64| self.state.standing(node) == Some(NodeStanding::Removed);
-        let (lost, survivors): (BTreeSet<_>, _) =
-            self.state.nodes.keys().copied().partition(is_lost);
-        let asked = survivors.into_iter().map(|node| {
+        let cluster = self.cluster;
+        let deadline = cluster.ask_deadline();
+        let (lost, survivors): (BTreeSet<_>, BTreeSet<_>) = self
+            .state
+            .nodes
+            .keys()
+            .copied()
+            .partition(|&node| self.is_lost(node));
+
+        let mut inspections = Vec::new();
+        for node in survivors {
             let request = Inspect {
                 lost: lost.clone(),
                 is_final: self.is_final,
                 positions: positions(node),
             };
-            async move {
-                let response = match node == cluster.me() {
-                    true => self.local.inspect(&request, deadline).await,
-                    false => request.send(cluster, node, deadline).await,
+            inspections.push(async move {
+                let response = if node == cluster.me() {
+                    self.local
+                        .inspect(&request, deadline)
+                        .await
+                        .map_err(AskError::from)
+                } else {
+                    request.send(cluster, node, deadline).await
                 };
                 (node, response)
+            });
+        }
+        Round {
+            responses: join_all(inspections).await.into_iter().collect(),
+        }
+    }
+}
+
+/// The failed replicas of a group that a repair may delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Deletable {
+    /// The cluster's protocol version allows no deletion, or the operator has accepted none.
+    Nothing,
+    /// The operator has accepted the deletion of the replica on this node.
+    Only(u64),
+    /// The survey is for a plan, which the operator has yet to accept.
+    Any,
+}
+
+/// The facts that decide whether a group without a majority is continued.
+#[derive(Clone, Copy, Debug)]
+struct Loss<'a> {
+    /// The nodes on which the group's replica has failed.
+    failed: &'a BTreeSet<u64>,
+    /// Whether the lost nodes may have cost the group its majority.
+    is_affected: bool,
+    /// Whether a replica is running, and is not outvoted.
+    has_intact_replica: bool,
+    deletable: Deletable,
+}
+
+/// What a repair does with a group that has no majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Decision {
+    /// The group continues, once the failed replica on the node `deleting` is gone.
+    Continue { deleting: Option<u64> },
+    /// The group stays as it is.
+    Skip(Obstacle),
+}
+
+impl Loss<'_> {
+    /// Decides whether the group continues.
+    ///
+    /// A failed replica may have a more recent log than the source, so it must not come back. It is
+    /// given up only in favour of a running replica, and only if the operator has accepted that.
+    fn decide(self) -> Decision {
+        let Some(&node) = self.failed.first() else {
+            return Decision::Continue { deleting: None };
+        };
+        if !self.is_affected {
+            return Decision::Skip(Obstacle::Unrelated);
+        }
+
+        let may_delete = match self.deletable {
+            Deletable::Nothing => false,
+            Deletable::Only(accepted) => accepted == node,
+            Deletable::Any => true,
+        };
+        if may_delete && self.failed.len() == 1 && self.has_intact_replica {
+            Decision::Continue {
+                deleting: Some(node),
             }
-        });
-        join_all(Vec::from_iter(asked)).await.into_iter().collect()
+        } else {
+            Decision::Skip(Obstacle::Failed)
+        }
+    }
+}
+
+/// The reason why the state of a survivor's replica is unknown.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum Unknown<'a> {
+    #[error("{0}")]
+    NoResponse(&'a AskError),
+    #[error("it is still connected to node {0}")]
+    Connected(u64),
+    #[error("{0}")]
+    NotInspected(&'a NotInspected),
+    #[error("its replica is changing")]
+    Changing,
+}
+
+/// What a repair waits for if a group may depend on a replica whose state is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    /// The replica's node is down.
+    Node,
+    /// The node is taking the group over for an earlier request.
+    Takeover,
+    /// The node is up, so another inspection may succeed.
+    Inspection,
+}
+
+impl Wait {
+    fn of(is_up: bool, cause: Option<Unknown<'_>>) -> Self {
+        if !is_up {
+            return Self::Node;
+        }
+        match cause {
+            Some(Unknown::NotInspected(NotInspected::TakingOver)) => Self::Takeover,
+            _ => Self::Inspection,
+        }
+    }
+
+    const fn obstacle(self) -> Obstacle {
+        match self {
+            Self::Node => Obstacle::NodeDown,
+            Self::Takeover | Self::Inspection => Obstacle::Passing,
+        }
+    }
+
+    const fn remedy(self) -> &'static str {
+        match self {
+            Self::Node => "start that node, or name it as lost too",
+            Self::Takeover => "wait until that has ended",
+            Self::Inspection => "wait a moment, or stop that node and name it as lost too",
+        }
     }
 }
 
 /// Describes a group that may depend on `node`, which cannot be inspected because of `cause`.
-fn undecided(name: &GroupName, table: &Table, node: u64, cause: &str) -> Skipped {
-    let (obstacle, remedy) = match table.is_up(node) {
-        false => (
-            Obstacle::NodeDown,
-            "start that node, or name it as lost too",
-        ),
-        true if cause == TAKING_OVER => (Obstacle::Passing, "wait until that has ended"),
-        true => (
-            Obstacle::Passing,
-            "wait a moment, or stop that node and name it as lost too",
-        ),
-    };
+fn undecided(name: &GroupName, node: u64, cause: &str, wait: Wait) -> Skipped {
+    let remedy = wait.remedy();
     Skipped {
         name: name.clone(),
-        obstacle,
+        obstacle: wait.obstacle(),
         reason: format!("group {name} may depend on node {node}: {cause}; {remedy}"),
     }
 }
@@ -245,94 +377,172 @@ fn blocked(name: &GroupName, obstacle: Obstacle, failed: &BTreeSet<u64>) -> Skip
 
 /// Returns a node whose replica of a lost group is running, and is not outvoted.
 pub(super) fn intact_replica(group: &GroupRecovery) -> Option<u64> {
-    let copies = group.chosen.iter().chain(&group.copies);
-    copies
-        .filter_map(|it| it.node)
-        .find(|it| !group.outvoted.contains(it))
+    group
+        .chosen
+        .iter()
+        .chain(&group.copies)
+        .filter_map(|copy| copy.node)
+        .find(|node| !group.outvoted.contains(node))
 }
 
-/// Returns the replica of the group `id` in a node's `response`, if the node has one.
-fn replica(
-    response: &Result<Inspection, String>,
-    id: u64,
-) -> Result<Option<&(ReplicaState, Vec<usize>)>, String> {
-    let inspection = response.as_ref().map_err(Clone::clone)?;
-    if let Some(node) = inspection.connected {
-        return Err(format!("it is still connected to node {node}"));
+/// One inspection of all survivors.
+struct Round {
+    /// The response of each survivor.
+    responses: BTreeMap<u64, Result<Inspection, AskError>>,
+}
+
+impl Round {
+    /// Returns the first link from a lost node that a survivor has reported.
+    fn connection(&self) -> Option<Connection> {
+        self.responses.iter().find_map(|(&survivor, response)| {
+            let lost = response.as_ref().ok()?.connected?;
+            Some(Connection { lost, survivor })
+        })
     }
-    let replica = inspection.replicas.get(&id).map(Result::as_ref);
-    replica.transpose().map_err(Clone::clone)
+
+    /// Returns the replica of the group `id` on `node`, if the node has one.
+    fn replica(&self, node: u64, id: u64) -> Result<Option<&Inspected>, Unknown<'_>> {
+        let inspection = match self.responses.get(&node) {
+            Some(Ok(inspection)) => inspection,
+            Some(Err(error)) => return Err(Unknown::NoResponse(error)),
+            None => return Ok(None),
+        };
+        if let Some(lost) = inspection.connected {
+            return Err(Unknown::Connected(lost));
+        }
+        match inspection.replicas.get(&id) {
+            Some(Ok(replica)) => Ok(Some(replica)),
+            Some(Err(reason)) => Err(Unknown::NotInspected(reason)),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the replicas of the group `id` that have been inspected, ordered by node.
+    fn replicas(&self, id: u64) -> impl Iterator<Item = (u64, &Inspected)> {
+        self.responses
+            .keys()
+            .filter_map(move |&node| match self.replica(node, id) {
+                Ok(Some(replica)) => Some((node, replica)),
+                Ok(None) | Err(_) => None,
+            })
+    }
+
+    /// Returns the positions that `node` has to rank in the next round, for each of its groups. Those of
+    /// the replicas come first, ordered by node, and that of the backup comes last.
+    fn positions_to_rank(
+        &self,
+        node: u64,
+        backups: &BTreeMap<u64, &GroupHead>,
+    ) -> BTreeMap<u64, Vec<Bytes>> {
+        let mut by_group = BTreeMap::new();
+        let Some(Ok(inspection)) = self.responses.get(&node) else {
+            return by_group;
+        };
+        for &id in inspection.replicas.keys() {
+            let mut positions: Vec<_> = self
+                .replicas(id)
+                .map(|(_, (state, _))| state.position.clone())
+                .collect();
+            if let Some(backup) = backups.get(&id) {
+                positions.push(backup.raft.clone());
+            }
+            by_group.insert(id, positions);
+        }
+        by_group
+    }
 }
 
-/// Returns the replicas of the group `id` that `round` has inspected, ordered by node.
-fn states(round: &Round, id: u64) -> impl Iterator<Item = (u64, &ReplicaState)> {
-    let responses = round.iter();
-    responses.filter_map(move |(&node, it)| Some((node, &replica(it, id).ok()??.0)))
+/// A replica from the first round, with its rank from the second.
+#[derive(Clone, Copy)]
+struct Ranked<'a> {
+    state: &'a ReplicaState,
+    /// A higher rank means a more recent log.
+    rank: usize,
 }
 
-/// The replicas of one group, as the first round has found them.
+impl Ranked<'_> {
+    fn to_survivor(self) -> Survivor {
+        Survivor::Replica {
+            state: self.state.clone(),
+            rank: self.rank,
+        }
+    }
+}
+
+/// The replicas of one group, as the two rounds have found them.
 struct Replicas<'a> {
     id: u64,
-    /// The state and the rank of each replica, by node. It is empty if no node has ranked them.
-    ranked: BTreeMap<u64, (&'a ReplicaState, usize)>,
+    first: &'a Round,
+    second: &'a Round,
+    /// The replicas by node. The map is empty if no node has ranked them.
+    ranked: BTreeMap<u64, Ranked<'a>>,
     /// The rank of the last position, which is that of the backup if there is one.
     last_rank: usize,
 }
 
 impl<'a> Replicas<'a> {
-    fn new(id: u64, [first, second]: [&'a Round; 2]) -> Self {
-        let mut responses = second.values().filter_map(|it| replica(it, id).ok()?);
-        let ranks = responses.find(|it| !it.1.is_empty());
-        let ranks = ranks.map_or(&[][..], |it| &it.1);
-        let ranked = states(first, id).zip(ranks);
+    fn new(id: u64, first: &'a Round, second: &'a Round) -> Self {
+        // Every node was asked to rank the same positions, so the first response is enough.
+        let ranks = second
+            .replicas(id)
+            .map(|(_, (_, ranks))| ranks.as_slice())
+            .find(|ranks| !ranks.is_empty())
+            .unwrap_or_default();
+        let mut ranked = BTreeMap::new();
+        for ((node, (state, _)), &rank) in first.replicas(id).zip(ranks) {
+            ranked.insert(node, Ranked { state, rank });
+        }
         Self {
             id,
-            ranked: ranked
-                .map(|((node, state), &rank)| (node, (state, rank)))
-                .collect(),
+            first,
+            second,
+            ranked,
             last_rank: ranks.last().copied().unwrap_or(0),
         }
     }
 
-    fn survivor(&self, node: u64) -> Option<Survivor> {
-        let &(state, rank) = self.ranked.get(&node)?;
-        let state = state.clone();
-        Some(Survivor::Replica { state, rank })
+    /// Returns what `node` holds of the group, if both rounds agree on that.
+    fn survivor(&self, node: u64, table: &Table) -> Result<Survivor, Unknown<'a>> {
+        let before = self.first.replica(node, self.id);
+        let after = self.second.replica(node, self.id);
+        if before.is_err()
+            && after.is_err()
+            && table.is_up(node)
+            && table.trouble(node, self.id) == Some(Trouble::Failed)
+        {
+            return Ok(Survivor::Failed);
+        }
+        match (before?, after?) {
+            (None, None) => Ok(Survivor::Empty),
+            (Some((before, _)), Some((after, _))) if before == after => {
+                let replica = self.ranked.get(&node).ok_or(Unknown::Changing)?;
+                Ok(replica.to_survivor())
+            }
+            _ => Err(Unknown::Changing),
+        }
     }
 
-    fn judge(&self, record: &GroupRecord, table: &Table, [first, second]: [&Round; 2]) -> Verdict {
+    /// Finds out whether the group can elect a leader without the lost nodes.
+    fn judge(&self, record: &GroupRecord, table: &Table) -> Verdict {
         let recorded = &record.voters | &record.learners;
         // A busy group keeps changing, but needs no repair if it could elect a leader at first.
         let at_first = self
             .ranked
-            .keys()
-            .filter_map(|&it| Some((it, self.survivor(it)?)));
-        if judge(&recorded, &at_first.collect()) == Verdict::Working {
+            .iter()
+            .map(|(&node, replica)| (node, replica.to_survivor()))
+            .collect();
+        if judge(&recorded, &at_first) == Verdict::Working {
             return Verdict::Working;
         }
-        let unchanged = |node, before, after| {
-            let is_unknown = replica(before, self.id).is_err() && replica(after, self.id).is_err();
-            if is_unknown
-                && table.is_up(node)
-                && table.trouble(node, self.id) == Some(Trouble::Failed)
-            {
-                return Ok(Survivor::Failed);
-            }
-            let survivor = match (replica(before, self.id)?, replica(after, self.id)?) {
-                (None, None) => Some(Survivor::Empty),
-                (Some(before), Some(after)) if before.0 == after.0 => self.survivor(node),
-                _ => None,
-            };
-            survivor.ok_or_else(|| "its replica is changing".to_owned())
-        };
-        let rounds = first.iter().zip(second.values());
-        let survivors = rounds.map(|((&node, before), after)| {
-            (
-                node,
-                unchanged(node, before, after).unwrap_or_else(Survivor::Unknown),
-            )
-        });
-        judge(&recorded, &survivors.collect())
+
+        let mut survivors = BTreeMap::new();
+        for &node in self.first.responses.keys() {
+            let survivor = self
+                .survivor(node, table)
+                .unwrap_or_else(|cause| Survivor::Unknown(cause.to_string()));
+            survivors.insert(node, survivor);
+        }
+        judge(&recorded, &survivors)
     }
 
     /// Returns the replicas that have a log, followed by the backup.
@@ -343,57 +553,97 @@ impl<'a> Replicas<'a> {
         backup: Option<&GroupHead>,
         avoids_outvoted: bool,
     ) -> Vec<Candidate> {
-        let replicas = self.ranked.iter();
-        let replicas = replicas
-            .map(|(&node, &(state, rank))| (Some(node), state.last_index, rank, state.is_outvoted));
-        let backup = backup.map(|it| (None, it.group.last_index, self.last_rank, false));
-        let candidate = |(node, last_index, rank, is_outvoted): (_, Option<_>, _, _)| {
-            let last_index = last_index?;
-            Some(Candidate {
-                copy: GroupCopy { node, last_index },
-                rank,
-                is_outvoted: is_outvoted && avoids_outvoted,
-                is_disputed: node.is_some_and(|node| table.doubt(node, self.id) == Doubt::Disputed),
-                is_recorded: node.is_some_and(|it| record.role(it).is_some()),
-            })
-        };
-        replicas.chain(backup).filter_map(candidate).collect()
+        let mut candidates = Vec::new();
+        for (&node, replica) in &self.ranked {
+            let Some(last_index) = replica.state.last_index else {
+                continue;
+            };
+            candidates.push(Candidate {
+                copy: GroupCopy {
+                    node: Some(node),
+                    last_index,
+                },
+                rank: replica.rank,
+                is_outvoted: replica.state.is_outvoted && avoids_outvoted,
+                is_disputed: table.doubt(node, self.id) == Doubt::Disputed,
+                is_recorded: record.role(node).is_some(),
+            });
+        }
+        if let Some(last_index) = backup.and_then(|head| head.group.last_index) {
+            candidates.push(Candidate {
+                copy: GroupCopy {
+                    node: None,
+                    last_index,
+                },
+                rank: self.last_rank,
+                is_outvoted: false,
+                is_disputed: false,
+                is_recorded: false,
+            });
+        }
+        candidates
+    }
+
+    /// Returns the state of the replica that holds `copy`, or `None` if the copy is the backup.
+    fn state_of(&self, copy: GroupCopy) -> Option<&'a ReplicaState> {
+        self.ranked.get(&copy.node?).map(|replica| replica.state)
+    }
+
+    /// Returns the position of the most recent replica among `candidates`.
+    fn newest_position<'c>(
+        &self,
+        candidates: impl Iterator<Item = &'c Candidate>,
+    ) -> Option<Bytes> {
+        let newest = candidates
+            .filter(|candidate| candidate.copy.node.is_some())
+            .max_by_key(|candidate| candidate.rank)?;
+        self.state_of(newest.copy)
+            .map(|state| state.position.clone())
     }
 
     /// Describes a lost group that has the copies `candidates`.
     fn describe(&self, name: &GroupName, candidates: &[Candidate]) -> LostGroup {
-        let state_of = |copy: GroupCopy| Some(self.ranked.get(&copy.node?)?.0);
         let chosen = choose_source(candidates);
-        let voters = chosen.and_then(state_of).map_or(&[][..], |it| &it.voters);
-        let intact = candidates.iter().filter(|it| {
-            // A replica that has to catch up may lack writes that it has acknowledged.
-            let can_vote = state_of(it.copy).is_some_and(|it| it.can_vote);
-            can_vote && (!it.is_outvoted || Some(it.copy) == chosen)
-        });
-        let intact = Vec::from_iter(intact.map(|it| it.copy));
-        let newest = |is_outvoted| {
-            let logs = candidates.iter().filter(|it| it.is_outvoted == is_outvoted);
-            let logs = logs.filter_map(|it| Some((it.rank, state_of(it.copy)?)));
-            let (_, state) = logs.max_by_key(|it| it.0)?;
-            Some(state.position.clone())
+        let voters: &[BTreeSet<u64>] = match chosen.and_then(|copy| self.state_of(copy)) {
+            Some(state) => &state.voters,
+            None => &[],
         };
-        let replicas = self.ranked.iter().map(|(&node, it)| (node, it.0));
-        let outvoted = replicas.clone().filter(|it| it.1.is_outvoted);
+
+        let mut intact = Vec::new();
+        for candidate in candidates {
+            // A replica that has to catch up may lack writes that it has acknowledged.
+            let can_vote = self
+                .state_of(candidate.copy)
+                .is_some_and(|state| state.can_vote);
+            if can_vote && (!candidate.is_outvoted || Some(candidate.copy) == chosen) {
+                intact.push(candidate.copy);
+            }
+        }
+
+        let mut positions = BTreeMap::new();
+        let mut outvoted = BTreeSet::new();
+        for (&node, replica) in &self.ranked {
+            positions.insert(node, replica.state.position.clone());
+            if replica.state.is_outvoted {
+                outvoted.insert(node);
+            }
+        }
+
         LostGroup {
             id: self.id,
-            positions: replicas
-                .map(|(node, it)| (node, it.position.clone()))
-                .collect(),
+            positions,
             newest: NewestLogs {
-                usable: newest(false),
-                outvoted: newest(true),
+                usable: self
+                    .newest_position(candidates.iter().filter(|candidate| !candidate.is_outvoted)),
+                outvoted: self
+                    .newest_position(candidates.iter().filter(|candidate| candidate.is_outvoted)),
             },
             report: GroupRecovery {
                 name: name.clone(),
                 voters: voters.iter().flatten().copied().collect(),
                 loss: data_loss(voters, &intact, chosen),
-                copies: candidates.iter().map(|it| it.copy).collect(),
-                outvoted: outvoted.map(|it| it.0).collect(),
+                copies: candidates.iter().map(|candidate| candidate.copy).collect(),
+                outvoted,
                 disputed: candidates
                     .iter()
                     .filter(|candidate| candidate.is_disputed)
@@ -404,5 +654,81 @@ impl<'a> Replicas<'a> {
                 deleted: None,
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAILED: Decision = Decision::Skip(Obstacle::Failed);
+
+    /// Returns a loss in which everything else permits the deletion of a `failed` replica.
+    fn loss(failed: &BTreeSet<u64>) -> Loss<'_> {
+        Loss {
+            failed,
+            is_affected: true,
+            has_intact_replica: true,
+            deletable: Deletable::Any,
+        }
+    }
+
+    #[test]
+    fn group_without_a_failed_replica_always_continues() {
+        let loss = Loss {
+            failed: &BTreeSet::new(),
+            is_affected: false,
+            has_intact_replica: false,
+            deletable: Deletable::Nothing,
+        };
+        assert_eq!(loss.decide(), Decision::Continue { deleting: None });
+    }
+
+    #[test]
+    fn failed_replica_is_deleted_only_if_the_operator_has_accepted_that() {
+        let failed = BTreeSet::from([2]);
+        let deletes = Decision::Continue { deleting: Some(2) };
+        for (deletable, expected) in [
+            (Deletable::Any, deletes),
+            (Deletable::Only(2), deletes),
+            (Deletable::Only(3), FAILED),
+            (Deletable::Nothing, FAILED),
+        ] {
+            let loss = Loss {
+                deletable,
+                ..loss(&failed)
+            };
+            assert_eq!(loss.decide(), expected, "{deletable:?}");
+        }
+    }
+
+    #[test]
+    fn failed_replica_is_kept_unless_it_is_the_only_one_and_another_is_intact() {
+        assert_eq!(loss(&BTreeSet::from([2, 3])).decide(), FAILED);
+
+        let failed = BTreeSet::from([2]);
+        let without_intact = Loss {
+            has_intact_replica: false,
+            ..loss(&failed)
+        };
+        assert_eq!(without_intact.decide(), FAILED);
+    }
+
+    #[test]
+    fn failed_group_is_left_alone_if_the_lost_nodes_did_not_affect_it() {
+        let failed = BTreeSet::from([2]);
+        let unaffected = Loss {
+            is_affected: false,
+            ..loss(&failed)
+        };
+        assert_eq!(unaffected.decide(), Decision::Skip(Obstacle::Unrelated));
+    }
+
+    #[test]
+    fn takeover_is_awaited_only_while_its_node_is_up() {
+        let taking_over = Some(Unknown::NotInspected(&NotInspected::TakingOver));
+        assert_eq!(Wait::of(true, taking_over), Wait::Takeover);
+        assert_eq!(Wait::of(false, taking_over), Wait::Node);
+        assert_eq!(Wait::of(true, Some(Unknown::Changing)), Wait::Inspection);
     }
 }
