@@ -170,7 +170,7 @@ impl ClusterRuntime {
                 return;
             }
         };
-        // A cluster is joined only once, so the cell is still empty.
+        debug_assert!(cluster.group().is_none(), "a cluster is joined only once");
         let group = cluster.group.get_or_init(|| group);
         cluster.set_phase(Phase::Running);
 

@@ -135,6 +135,10 @@ fn led_by(me: u64, mut state: MetaState) -> MetaState {
     }
 
     let admitted: BTreeSet<_> = state.admitted().map(|entry| entry.record.node).collect();
+    debug_assert!(
+        admitted.contains(&me),
+        "the new voter must be in the cluster"
+    );
     for group in state.groups.values_mut() {
         group.voters = &group.voters & &admitted;
         group.learners = &group.learners & &admitted;

@@ -204,6 +204,11 @@ impl<R> SessionTable<R> {
 
     /// Stores the response to a command that was just applied.
     pub fn record(&mut self, id: CommandId, log_index: u64, response: R) {
+        debug_assert_eq!(
+            self.uses.len(),
+            self.clients.len(),
+            "each client must be listed once for eviction"
+        );
         if !self.clients.contains_key(&id.client) {
             self.make_room();
             self.uses.insert((log_index, id.client));

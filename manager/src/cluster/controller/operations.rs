@@ -50,6 +50,11 @@ impl Controller {
                 }
             }
             drop(state);
+            debug_assert_eq!(
+                attempts.len(),
+                busy.len(),
+                "each busy operation must have one attempt"
+            );
 
             tokio::select! {
                 biased;

@@ -273,7 +273,8 @@ impl Controller {
         let node = self.cluster.me();
         let peers = self.cluster.peers();
         let group = attempt.group;
-        work.busy.remove(&group);
+        let was_busy = work.busy.remove(&group);
+        debug_assert!(was_busy, "group {group} had two attempts at a time");
         work.leaderless.remove(&group);
         if attempt.result.is_err() && attempt.progress.is_none() {
             work.leaderless.insert(group.clone());

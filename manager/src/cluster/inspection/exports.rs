@@ -347,6 +347,7 @@ impl Exports {
             _checks: closed.clone().drop_guard(),
         };
         open.insert(key, Arc::new(export));
+        debug_assert!(open.len() <= EXPORTS_MAX, "too many snapshots are open");
 
         // An open snapshot file occupies disk space even after it has been replaced.
         let exports = Arc::downgrade(self);

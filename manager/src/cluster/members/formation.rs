@@ -61,6 +61,11 @@ impl Formation {
                 }
             }
             drop(state);
+            debug_assert_eq!(
+                adding.len(),
+                busy.len(),
+                "each busy node must have one attempt"
+            );
 
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return; },

@@ -167,8 +167,10 @@ impl Replicas {
                 this.cluster.set_problem(&name, Some(error.to_string()));
                 this.cluster.pause().await;
             }
-            this.opening
+            let was_opening = this
+                .opening
                 .send_if_modified(|opening| opening.remove(&name));
+            debug_assert!(was_opening, "only this task ends the opening of {name}");
         });
     }
 
@@ -277,7 +279,8 @@ impl Replicas {
                 }
             }
             this.deleting.send_modify(|deleting| {
-                deleting.remove(&id);
+                let removed = deleting.remove(&id);
+                debug_assert!(removed.is_some(), "only this task ends the deletion");
             });
         });
     }

@@ -123,6 +123,7 @@ impl Backups {
         let path = path.to_owned();
         let pending = format!("node {node} is reading the backup");
         let (result, reading) = watch::channel(Err(Unread::Pending(pending.clone())));
+        debug_assert!(files.len() <= FILES_MAX, "too many files are remembered");
         if files.len() == FILES_MAX {
             files.pop_front();
         }

@@ -219,7 +219,13 @@ impl RepairService {
             {
                 this.backups.forget_all();
             }
-            lock(&this.taking).retain(|id| ids.binary_search(id).is_err());
+            let mut taking = lock(&this.taking);
+            debug_assert!(
+                ids.iter().all(|id| taking.contains(id)),
+                "a group was unlisted during its takeover"
+            );
+            taking.retain(|id| ids.binary_search(id).is_err());
+            drop(taking);
             drop(sender.send(result));
         });
         match receiver.await {

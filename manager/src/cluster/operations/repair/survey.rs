@@ -112,6 +112,10 @@ impl Survey<'_> {
         let second = self
             .ask(|node| first.positions_to_rank(node, &backups))
             .await;
+        debug_assert!(
+            first.responses.keys().eq(second.responses.keys()),
+            "the two rounds have asked different nodes"
+        );
 
         let mut findings = Findings {
             connected: first.connection().or_else(|| second.connection()),
