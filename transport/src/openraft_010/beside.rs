@@ -105,7 +105,7 @@ pub struct BesideNetwork<C: RaftTypeConfig, S, N> {
 
 /// Waits until the link to `peer` goes down (if `was_linked` is `true`) or comes up (if it is
 /// `false`). RPCs to the peer must then switch to the other network.
-async fn moved(peer: Option<Peer>, was_linked: bool) {
+async fn link_changed(peer: Option<Peer>, was_linked: bool) {
     let Some(peer) = peer else {
         return std::future::pending().await;
     };
@@ -113,7 +113,10 @@ async fn moved(peer: Option<Peer>, was_linked: bool) {
     // The wait fails if the transport has been dropped, in which case the link is gone too.
     drop(
         phases
-            .wait_for(|phase| (phase.state == LinkState::Up) != was_linked)
+            .wait_for(|phase| {
+                let is_linked = phase.state == LinkState::Up;
+                is_linked != was_linked
+            })
             .await,
     );
 }
@@ -150,15 +153,17 @@ where
     where
         In: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
-        let linked = self.quicraft.is_linked();
-        let moved = moved(self.quicraft.client.peer.clone(), linked);
-        let opened = match linked {
-            true => RaftNetworkV2::stream_append(&mut self.quicraft, input, option),
-            false => NetStreamAppend::stream_append(&mut self.own, input, option),
+        let is_linked = self.quicraft.is_linked();
+        let link_changed = link_changed(self.quicraft.client.peer.clone(), is_linked);
+        let opening = if is_linked {
+            RaftNetworkV2::stream_append(&mut self.quicraft, input, option)
+        } else {
+            NetStreamAppend::stream_append(&mut self.own, input, option)
         };
+
         Box::pin(async move {
-            let answers: BoxStream<'s, _> = Box::pin(opened.await?.take_until(Box::pin(moved)));
-            Ok(answers)
+            let responses = opening.await?;
+            Ok(responses.take_until(Box::pin(link_changed)).boxed())
         })
     }
 
@@ -167,9 +172,10 @@ where
         request: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        match self.quicraft.is_linked() {
-            true => RaftNetworkV2::vote(&mut self.quicraft, request, option).await,
-            false => NetVote::vote(&mut self.own, request, option).await,
+        if self.quicraft.is_linked() {
+            RaftNetworkV2::vote(&mut self.quicraft, request, option).await
+        } else {
+            NetVote::vote(&mut self.own, request, option).await
         }
     }
 
@@ -178,9 +184,10 @@ where
         request: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        match self.quicraft.is_linked() {
-            true => RaftNetworkV2::pre_vote(&mut self.quicraft, request, option).await,
-            false => NetVote::pre_vote(&mut self.own, request, option).await,
+        if self.quicraft.is_linked() {
+            RaftNetworkV2::pre_vote(&mut self.quicraft, request, option).await
+        } else {
+            NetVote::pre_vote(&mut self.own, request, option).await
         }
     }
 
@@ -191,14 +198,10 @@ where
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        match self.quicraft.is_linked() {
-            true => {
-                let quicraft = &mut self.quicraft;
-                RaftNetworkV2::full_snapshot(quicraft, vote, snapshot, cancel, option).await
-            }
-            false => {
-                NetSnapshot::full_snapshot(&mut self.own, vote, snapshot, cancel, option).await
-            }
+        if self.quicraft.is_linked() {
+            RaftNetworkV2::full_snapshot(&mut self.quicraft, vote, snapshot, cancel, option).await
+        } else {
+            NetSnapshot::full_snapshot(&mut self.own, vote, snapshot, cancel, option).await
         }
     }
 
@@ -207,16 +210,18 @@ where
         request: TransferLeaderRequest<C>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
-        match self.quicraft.is_linked() {
-            true => RaftNetworkV2::transfer_leader(&mut self.quicraft, request, option).await,
-            false => NetTransferLeader::transfer_leader(&mut self.own, request, option).await,
+        if self.quicraft.is_linked() {
+            RaftNetworkV2::transfer_leader(&mut self.quicraft, request, option).await
+        } else {
+            NetTransferLeader::transfer_leader(&mut self.own, request, option).await
         }
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        match self.quicraft.client.is_linked() {
-            true => RaftNetworkV2::backoff(&self.quicraft),
-            false => NetBackoff::backoff(&self.own),
+        if self.quicraft.client.is_linked() {
+            RaftNetworkV2::backoff(&self.quicraft)
+        } else {
+            NetBackoff::backoff(&self.own)
         }
     }
 }

@@ -47,7 +47,7 @@ pub enum RaftMessage {
 }
 
 /// Returns limits large enough for any request to fit in one frame.
-const fn whole(form: ValueForm) -> FrameLimits {
+const fn unlimited(form: ValueForm) -> FrameLimits {
     FrameLimits {
         frame_bytes: usize::MAX,
         request_bytes: usize::MAX,
@@ -63,7 +63,7 @@ fn append_again<C: RaftTypeConfig>(
     form: ValueForm,
 ) -> Result<Result<Bytes, CodecError>, WireError> {
     decode_append::<C>(bytes, form.into()).map(|request| {
-        let frame = AppendSplitter::new(request, whole(form)).next_frame()?;
+        let frame = AppendSplitter::new(request, unlimited(form)).next_frame()?;
         Ok(frame.map_or_else(Bytes::new, |frame| frame.body))
     })
 }
@@ -82,8 +82,10 @@ pub fn encoded_again<C: RaftTypeConfig>(
         RaftMessage::Append => append_again::<C>(bytes, ValueForm::Positional),
         RaftMessage::AppendNamed => append_again::<C>(bytes, ValueForm::Named),
         RaftMessage::AppendReply => AppendReply::<C>::decode(bytes).map(|message| message.encode()),
-        RaftMessage::Vote => decode_vote::<C>(method::VOTE, bytes)
-            .map(|(request, claim)| encode_vote(request, claim, None).1),
+        RaftMessage::Vote => decode_vote::<C>(method::VOTE, bytes).map(|(request, claim)| {
+            let (_method, body) = encode_vote(request, claim, None);
+            body
+        }),
         RaftMessage::VoteReply => {
             VoteReply::<C>::decode(bytes).map(|response| encode(&VoteReply::from(response)))
         }
@@ -99,7 +101,7 @@ pub fn encoded_again<C: RaftTypeConfig>(
             decode::<SnapshotReply<C>>(bytes).map(|response| encode(&response))
         }
         RaftMessage::SnapshotOffer => {
-            SnapshotOfferRequest::<C>::decode(bytes).map(|question| encode(&question))
+            SnapshotOfferRequest::<C>::decode(bytes).map(|request| encode(&request))
         }
         RaftMessage::SnapshotOfferReply => {
             SnapshotOfferReply::<VoteOf<C>>::decode(bytes).map(|message| message.encode())
@@ -120,7 +122,7 @@ pub fn encoded_again<C: RaftTypeConfig>(
 pub fn append_frame<C: RaftTypeConfig>(
     request: AppendEntriesRequest<C>,
 ) -> Result<Option<Bytes>, CodecError> {
-    let frame = AppendSplitter::new(request, whole(ValueForm::Named)).next_frame()?;
+    let frame = AppendSplitter::new(request, unlimited(ValueForm::Named)).next_frame()?;
     Ok(frame.map(|frame| frame.body))
 }
 

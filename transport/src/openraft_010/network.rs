@@ -74,17 +74,20 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     }
 
     fn served_raft(client: &Client<C::NodeId, S>) -> Option<Stopped> {
-        let logs = &NodeState::of(&client.handle).own_logs;
-        logs.stopped(client.ends.route.group)
+        NodeState::of(&client.handle)
+            .own_logs
+            .stopped(client.ends.route.group)
     }
 
     /// Creates a client for heartbeats. It batches them with the heartbeats that other groups send
     /// to the same peer.
     pub(super) fn for_heartbeats(client: Client<C::NodeId, S>) -> Self {
-        let heartbeats = &NodeState::of(&client.handle).heartbeats;
+        let node = NodeState::of(&client.handle);
         let group = client.ends.route.group;
-        let peer = client.peer.as_ref();
-        let heartbeats = peer.map(|peer| HeartbeatClient::new(heartbeats, peer, group));
+        let heartbeats = client
+            .peer
+            .as_ref()
+            .map(|peer| HeartbeatClient::new(&node.heartbeats, peer, group));
         Self {
             is_for_heartbeats: true,
             heartbeats,
@@ -95,11 +98,14 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     /// Rebuilds this client if the target's Raft ID now maps to a different certificate ID, so that
     /// RPCs go to the right peer.
     fn refresh(&mut self) {
-        match self.client.remapped() {
-            Some(client) if self.is_for_heartbeats => *self = Self::for_heartbeats(client),
-            Some(client) => *self = Self::new(client),
-            None => {}
-        }
+        let Some(client) = self.client.remapped() else {
+            return;
+        };
+        *self = if self.is_for_heartbeats {
+            Self::for_heartbeats(client)
+        } else {
+            Self::new(client)
+        };
     }
 
     /// Returns whether there is a link to the target node. The target's Raft ID is looked up again
@@ -114,17 +120,17 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     }
 
     /// Sends one request to the peer on the Control lane, and decodes the response with the
-    /// function `read`.
-    async fn ask<T>(
+    /// function `decode`.
+    async fn call<T>(
         &self,
         purpose: Purpose,
         method: u16,
-        question: Result<Bytes, CodecError>,
+        body: Result<Bytes, CodecError>,
         option: RPCOption,
-        read: fn(&[u8]) -> Result<T, WireError>,
+        decode: fn(&[u8]) -> Result<T, WireError>,
     ) -> Result<T, RPCError<C>> {
-        let answer = self.client.ask(method, question, option.soft_ttl(), read);
-        answer
+        self.client
+            .call(method, body, option.soft_ttl(), decode)
             .await
             .map_err(|failure| self.failed(purpose, failure))
     }
@@ -142,31 +148,44 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         };
         if !request.entries.is_empty() {
             // openraft never sends entries here. If it did, they would go out as a regular append.
-            let (peer, once) = (heartbeats.peer.clone(), stream::once(ready(request)));
-            let reply = self.replicate(&peer, Box::pin(once)).next().await;
-            let ended = || self.failed(Purpose::Append, RaftCallError::SessionEnded(route));
-            return reply.unwrap_or_else(|| Err(ended()));
+            let peer = heartbeats.peer.clone();
+            let input = Box::pin(stream::once(ready(request)));
+            let reply = self.replicate(&peer, input).next().await;
+            return reply.unwrap_or_else(|| {
+                Err(self.failed(Purpose::Append, RaftCallError::SessionEnded(route)))
+            });
         }
-        let implied = self.client.ids.is_fixed().then_some(&ends.own);
+
+        // With a fixed mapping, the peer can derive this node's Raft ID from its certificate.
+        let derivable_id = self.client.ids.is_fixed().then_some(&ends.own);
         // A follower commits only the entries that it knows to match the leader's.
         let committed = request
             .leader_commit
             .index()
             .min(request.prev_log_id.index());
-        let beating = async {
-            let (prev, mut bytes) = (request.prev_log_id.clone(), BytesMut::with_capacity(32));
-            encode_heartbeat(request, implied, &mut bytes).map_err(|error| route.wire(error))?;
-            let reply = heartbeats.send(bytes, waits).await?;
-            let reply = reply.ok_or(WireError::Malformed("invalid heartbeat response frame"));
-            let reply = reply.and_then(|reply| HeartbeatReply::<C>::decode(&reply)?.judge(prev));
-            Ok::<_, CallFailure>(reply.map_err(|error| route.wire(error))?)
+        let exchange = async {
+            let prev = request.prev_log_id.clone();
+            let mut bytes = BytesMut::with_capacity(32);
+            encode_heartbeat(request, derivable_id, &mut bytes)
+                .map_err(|error| route.wire(error))?;
+
+            let Some(reply) = heartbeats.send(bytes, waits).await? else {
+                let error = WireError::Malformed("invalid heartbeat response frame");
+                return Err(CallFailure::from(route.wire(error)));
+            };
+            HeartbeatReply::<C>::decode(&reply)
+                .and_then(|reply| reply.judge(prev))
+                .map_err(|error| CallFailure::from(route.wire(error)))
         };
-        let beaten = beating.await;
-        if let (Ok(Ok(_)), Some(index)) = (&beaten, committed) {
+        let result = exchange.await;
+
+        if let Ok(Ok(_)) = &result
+            && let Some(index) = committed
+        {
             let logs = &NodeState::of(&self.client.handle).own_logs;
             logs.record_announced(route.group, route.target, index);
         }
-        beaten.map_err(|failure| self.failed(Purpose::Append, failure))
+        result.map_err(|failure| self.failed(Purpose::Append, failure))
     }
 
     /// Sends the heartbeats from `input` one at a time, and returns a stream of the responses. The
@@ -181,25 +200,29 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     {
         // openraft dates a response by its request, so a late response renews the lease safely.
         // 0.10.0-alpha.37 stops waiting after one heartbeat interval, but later versions do not.
+        let limit = if is_alpha::<C>() {
+            option.hard_ttl()
+        } else {
+            let idle_timeout = self.client.handle.config().idle_timeout;
+            option.hard_ttl().max(idle_timeout)
+        };
         let waits = Waits {
             expected: option.soft_ttl(),
-            limit: match is_alpha::<C>() {
-                true => option.hard_ttl(),
-                false => option
-                    .hard_ttl()
-                    .max(self.client.handle.config().idle_timeout),
-            },
+            limit,
         };
-        Box::pin(stream::unfold(
-            Some((self, input)),
-            move |state| async move {
-                let (this, mut input) = state?;
-                let request = input.next().await?;
-                let result = this.heartbeat(request, waits).await;
-                let more = matches!(result, Ok(Ok(_))).then_some((this, input));
-                Some((result, more))
-            },
-        ))
+
+        // The state is `None` once the stream has ended.
+        let initial_state = Some((self, input));
+        Box::pin(stream::unfold(initial_state, move |state| async move {
+            let (network, mut input) = state?;
+            let request = input.next().await?;
+            let result = network.heartbeat(request, waits).await;
+            let next_state = match result {
+                Ok(Ok(_)) => Some((network, input)),
+                Ok(Err(_)) | Err(_) => None,
+            };
+            Some((result, next_state))
+        }))
     }
 
     /// Opens an append stream to `peer` and sends the requests from `input` over it. Returns the
@@ -208,25 +231,28 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     where
         In: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
-        let (ends, form) = (self.client.ends.clone(), ValueForm::of(peer));
+        let ends = self.client.ends.clone();
+        let form = ValueForm::of(peer);
         let group = ends.route.group;
         // openraft's timeout (the heartbeat interval) is too short here, because the follower
         // responds only after flushing to disk. A slow follower must not be treated as dead.
         let limit = self.client.handle.config().append_stall_limit;
         let limit = self.client.stall_limit(limit);
-        let (sender, receiver) = peer.append_stream(
-            group,
-            form.method(method::APPEND, method::APPEND_NAMED),
-            limit,
-        );
-        let (handle, limited, refusing) = (self.client.handle.clone(), peer.clone(), peer.clone());
+        let method = form.method(method::APPEND, method::APPEND_NAMED);
+        let (sender, receiver) = peer.append_stream(group, method, limit);
+
         let context = AppendContext {
             ends,
-            limits: Box::new(move || FrameLimits::of(&limited)),
+            limits: Box::new({
+                let peer = peer.clone();
+                move || FrameLimits::of(&peer)
+            }),
             form,
             verified: Arc::clone(&self.client.verified),
-            on_unsendable: Arc::new(move |entry| {
-                raise_unsendable(&handle, &refusing, group, entry);
+            on_unsendable: Arc::new({
+                let handle = self.client.handle.clone();
+                let peer = peer.clone();
+                move |entry| raise_unsendable(&handle, &peer, group, entry)
             }),
             outage: self.outage.clone(),
             misdates_responses: is_alpha::<C>(),
@@ -245,12 +271,19 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         option: &RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let SnapshotOf::<C, _> { meta, snapshot } = snapshot;
-        let head =
-            |length, offset| SnapshotHead::<C>::new(vote.clone(), meta.clone(), length, offset);
-        let (client, last, limit) = (&self.client, meta.last_log_id.as_ref(), option.hard_ttl());
-        let sent = send_snapshot::<C, _, _>(client, &vote, last, snapshot, limit, head).await;
-        sent.map(SnapshotResponse::new)
-            .map_err(|failure| snapshot_error(&client.ends, &meta, &failure))
+        let result = send_snapshot::<C, _, _>(
+            &self.client,
+            &vote,
+            meta.last_log_id.as_ref(),
+            snapshot,
+            option.hard_ttl(),
+            |length, offset| SnapshotHead::<C>::new(vote.clone(), meta.clone(), length, offset),
+        )
+        .await;
+        match result {
+            Ok(peer_vote) => Ok(SnapshotResponse::new(peer_vote)),
+            Err(failure) => Err(snapshot_error(&self.client.ends, &meta, &failure)),
+        }
     }
 }
 
@@ -269,24 +302,23 @@ where
     let last = end_of(&request);
     let input = Box::pin(stream::once(ready(request)));
     let mut replies = network.stream_append(input, option).await?;
-    let reply = tokio::time::timeout(limit, replies.next()).await;
-    let reply = reply.map_err(|_| Timeout {
-        action: RPCTypes::AppendEntries,
-        id: ends.own.clone(),
-        target: ends.target.clone(),
-        timeout: limit,
-    })?;
-    let ended = || {
-        rpc_error(
-            ends,
-            Purpose::Append,
-            &RaftCallError::SessionEnded(ends.route).into(),
-        )
-    };
-    match reply.ok_or_else(ended)?? {
-        // The stream ended after only some of the request's frames were acknowledged.
-        Ok(log_id) if log_id != last => Err(ended()),
-        outcome => Ok(response_of::<C>(outcome)),
+    let reply = tokio::time::timeout(limit, replies.next())
+        .await
+        .map_err(|_| Timeout {
+            action: RPCTypes::AppendEntries,
+            id: ends.own.clone(),
+            target: ends.target.clone(),
+            timeout: limit,
+        })?;
+
+    match reply.transpose()? {
+        Some(Ok(matched)) if matched == last => Ok(response_of::<C>(Ok(matched))),
+        Some(Err(rejection)) => Ok(response_of::<C>(Err(rejection))),
+        // The stream ended before all of the request's frames were acknowledged.
+        Some(Ok(_)) | None => {
+            let failure = RaftCallError::SessionEnded(ends.route).into();
+            Err(rpc_error(ends, Purpose::Append, &failure))
+        }
     }
 }
 
@@ -331,8 +363,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         self.refresh();
         let version = self.client.peer.as_ref().and_then(Peer::version);
         let claim = transfer_claim(&rpc);
-        let (method, question) = encode_vote(rpc, claim, version);
-        self.ask(Purpose::Vote, method, question, option, VoteReply::decode)
+        let (method, body) = encode_vote(rpc, claim, version);
+        self.call(Purpose::Vote, method, body, option, VoteReply::decode)
             .await
     }
 
@@ -342,9 +374,15 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
         self.refresh();
-        let (question, read) = (encode(&VoteRequestBody::from(rpc)), VoteReply::decode);
-        self.ask(Purpose::Vote, method::PRE_VOTE, question, option, read)
-            .await
+        let body = encode(&VoteRequestBody::from(rpc));
+        self.call(
+            Purpose::Vote,
+            method::PRE_VOTE,
+            body,
+            option,
+            VoteReply::decode,
+        )
+        .await
     }
 
     async fn full_snapshot(
@@ -368,12 +406,11 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
         self.refresh();
-        let (purpose, method) = (Purpose::TransferLeader, method::TRANSFER_LEADER);
-        let question = encode(&TransferRequest::from(request));
-        self.ask(
-            purpose,
-            method,
-            question,
+        let body = encode(&TransferRequest::from(request));
+        self.call(
+            Purpose::TransferLeader,
+            method::TRANSFER_LEADER,
+            body,
             option,
             TransferReply::decode::<C>,
         )

@@ -31,7 +31,9 @@ impl NodeState {
     /// Returns the state of a transport.
     #[expect(clippy::expect_used, reason = "every transport starts with this type")]
     pub(super) fn of(handle: &TransportHandle) -> &Self {
-        let state = handle.network.downcast_ref();
-        state.expect("the handle holds the network's state")
+        handle
+            .network
+            .downcast_ref()
+            .expect("the handle holds the network's state")
     }
 }

@@ -12,10 +12,11 @@
 //! that it records is therefore too late, by as long as the response was delayed. openraft 0.9 uses
 //! that time only for a metric, and confirms reads with separate heartbeats.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use openraft09::raft::AppendEntriesRequest;
 use openraft09::{NodeId, RaftLogId, RaftTypeConfig};
@@ -34,7 +35,7 @@ use crate::raft_common::wire::{FrameLimits, UnsendableEntry};
 pub(super) type Session = (AppendStreamSender, AppendStreamReceiver);
 
 /// The response to an append, or the reason why there is none.
-pub(super) type Answer = Result<Bytes, Unanswered>;
+pub(super) type Response = Result<Bytes, Unanswered>;
 
 /// The reason why an append has no response.
 pub(super) enum Unanswered {
@@ -48,18 +49,23 @@ pub(super) enum Unanswered {
 }
 
 /// The result of one append, and the append stream if it can be reused.
-type Outcome = (Answer, Option<Session>);
+type Outcome = (Response, Option<Session>);
 
 /// The state of a client's append stream. It holds either the request that is in flight, or the
 /// idle stream, which the next request can reuse.
 #[derive(Default)]
 pub(super) struct Appends<I: NodeId> {
     in_flight: Option<InFlight<I>>,
-    /// The append stream while no request is in flight, and the time at which it became idle.
-    resting: Option<(Session, Instant)>,
+    idle: Option<IdleSession>,
     /// The format in which entries are encoded on the current stream. The format is fixed when the
     /// stream is opened.
     form: Option<ValueForm>,
+}
+
+/// An append stream on which no request is in flight.
+struct IdleSession {
+    session: Session,
+    since: Instant,
 }
 
 struct InFlight<I: NodeId> {
@@ -70,17 +76,20 @@ struct InFlight<I: NodeId> {
 impl<I: NodeId> Appends<I> {
     /// Returns whether the append in flight already carries the entries of `request`, or the first
     /// few of those entries.
-    pub(super) fn brings<C: RaftTypeConfig<NodeId = I>>(
+    pub(super) fn carries<C: RaftTypeConfig<NodeId = I>>(
         &self,
         request: &AppendEntriesRequest<C>,
     ) -> bool {
-        self.in_flight.as_ref().is_some_and(|in_flight| {
-            let AppendRange { vote, prev, last } = &in_flight.range;
-            let mut entries = request.entries.iter();
-            request.vote == *vote
-                && request.prev_log_id == *prev
-                && entries.any(|entry| Some(entry.get_log_id()) == last.as_ref())
-        })
+        let Some(in_flight) = &self.in_flight else {
+            return false;
+        };
+        let AppendRange { vote, prev, last } = &in_flight.range;
+        request.vote == *vote
+            && request.prev_log_id == *prev
+            && request
+                .entries
+                .iter()
+                .any(|entry| Some(entry.get_log_id()) == last.as_ref())
     }
 
     /// Starts encoding and sending `request`, abandoning any append that is still in flight.
@@ -91,15 +100,21 @@ impl<I: NodeId> Appends<I> {
         verified: &Arc<Verified>,
         open: impl FnOnce() -> Session,
     ) {
-        let (range, form) = (AppendRange::of(&request), limits.encoder.form());
+        let range = AppendRange::of(&request);
         let log = LeaderLog::new(verified, &request.vote);
-        let same = self.form.replace(form) == Some(form);
-        let session = self
-            .resting
-            .take()
-            .filter(|_| same)
-            .map_or_else(open, |(session, _)| session);
-        let exchange = async move {
+
+        // A stream that was opened for another format cannot be reused.
+        let form = limits.encoder.form();
+        if self.form != Some(form) {
+            self.form = Some(form);
+            self.idle = None;
+        }
+        let session = match self.idle.take() {
+            Some(idle) => idle.session,
+            None => open(),
+        };
+
+        let sending = async move {
             let unsent = match encode(request, limits, log).await {
                 Ok(AppendFrame::Whole(frame)) => return exchange(session, frame).await,
                 Ok(AppendFrame::TooMany(fits)) => Unanswered::TooMany(fits),
@@ -108,8 +123,10 @@ impl<I: NodeId> Appends<I> {
             };
             (Err(unsent), Some(session))
         };
-        let exchange = maybe_done(Box::pin(exchange) as BoxFuture<'static, _>);
-        self.in_flight = Some(InFlight { range, exchange });
+        self.in_flight = Some(InFlight {
+            range,
+            exchange: maybe_done(sending.boxed()),
+        });
     }
 
     /// Drives the append in flight until its response arrives. Returns immediately if nothing is in
@@ -130,19 +147,23 @@ impl<I: NodeId> Appends<I> {
     /// # Cancel safety
     ///
     /// This method is cancel safe. The response remains available to the next call.
-    pub(super) async fn answer(&mut self) -> Option<(AppendRange<I>, Answer)> {
+    pub(super) async fn response(&mut self) -> Option<(AppendRange<I>, Response)> {
         self.advance().await;
         let mut in_flight = self.in_flight.take()?;
-        let (answer, session) = std::pin::Pin::new(&mut in_flight.exchange).take_output()?;
-        self.resting = session.map(|session| (session, Instant::now()));
-        Some((in_flight.range, answer))
+        let (response, session) = Pin::new(&mut in_flight.exchange).take_output()?;
+        self.idle = session.map(|session| IdleSession {
+            session,
+            since: Instant::now(),
+        });
+        Some((in_flight.range, response))
     }
 
     /// Closes the append stream if it has been idle for [`SESSION_IDLE`].
     pub(super) fn release_idle(&mut self) {
-        let since = self.resting.as_ref().map(|(_, since)| since.elapsed());
-        if since.is_some_and(|idle| idle >= SESSION_IDLE) {
-            self.resting = None;
+        if let Some(idle) = &self.idle
+            && idle.since.elapsed() >= SESSION_IDLE
+        {
+            self.idle = None;
         }
     }
 }
@@ -152,31 +173,43 @@ async fn encode<C: RaftTypeConfig>(
     limits: FrameLimits,
     log: LeaderLog,
 ) -> Result<AppendFrame, CodecError> {
-    match are_large(&request.entries) {
-        true => offload(move || log.in_turn(|| encode_append(&request, limits, &log))).await,
-        false => encode_append(&request, limits, &log),
+    if are_large(&request.entries) {
+        offload(move || log.exclusively(|| encode_append(&request, limits, &log))).await
+    } else {
+        encode_append(&request, limits, &log)
     }
 }
 
 /// Sends one frame and waits for its response.
 async fn exchange((mut sender, mut receiver): Session, frame: Bytes) -> Outcome {
-    let answer_of = |next: Option<Result<Bytes, CallError>>| {
-        next.ok_or(Unanswered::Ended)?.map_err(Unanswered::Failed)
-    };
-    let answer = {
-        let mut answer = pin!(receiver.next());
+    let response = {
+        let mut receiving = pin!(receiver.next());
         tokio::select! {
             biased;
             sent = sender.send(frame) => match sent {
-                Ok(()) => answer_of(answer.await),
+                Ok(()) => into_response(receiving.await),
                 Err(error) => Err(Unanswered::Failed(error)),
             },
             // Poll the receiver too, because the peer's progress reports arrive there and stop the
             // send from timing out. A response before the last byte is a refusal, and ends the
             // session.
-            early = &mut answer => return (answer_of(early), None),
+            early = &mut receiving => return (into_response(early), None),
         }
     };
-    let session = answer.is_ok().then_some((sender, receiver));
-    (answer, session)
+
+    let session = (sender, receiver);
+    match response {
+        Ok(bytes) => (Ok(bytes), Some(session)),
+        // A stream that has failed cannot be reused.
+        Err(reason) => (Err(reason), None),
+    }
+}
+
+/// Converts the next item of an append stream into the response to the append in flight.
+fn into_response(item: Option<Result<Bytes, CallError>>) -> Response {
+    match item {
+        Some(Ok(bytes)) => Ok(bytes),
+        Some(Err(error)) => Err(Unanswered::Failed(error)),
+        None => Err(Unanswered::Ended),
+    }
 }

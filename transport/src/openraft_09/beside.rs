@@ -113,9 +113,10 @@ where
         request: VoteRequest<C::NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<C::NodeId>, Failure<C>> {
-        match self.quicraft.is_linked() {
-            true => self.quicraft.vote(request, option).await,
-            false => self.own.vote(request, option).await,
+        if self.quicraft.is_linked() {
+            self.quicraft.vote(request, option).await
+        } else {
+            self.own.vote(request, option).await
         }
     }
 
@@ -126,17 +127,20 @@ where
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<C::NodeId>, SnapshotFailure<C>> {
-        let Self { quicraft, own } = self;
-        match quicraft.is_linked() {
-            true => quicraft.full_snapshot(vote, snapshot, cancel, option).await,
-            false => own.full_snapshot(vote, snapshot, cancel, option).await,
+        if self.quicraft.is_linked() {
+            self.quicraft
+                .full_snapshot(vote, snapshot, cancel, option)
+                .await
+        } else {
+            self.own.full_snapshot(vote, snapshot, cancel, option).await
         }
     }
 
     fn backoff(&self) -> Backoff {
-        match self.quicraft.client.is_linked() {
-            true => self.quicraft.backoff(),
-            false => self.own.backoff(),
+        if self.quicraft.client.is_linked() {
+            self.quicraft.backoff()
+        } else {
+            self.own.backoff()
         }
     }
 }

@@ -20,7 +20,7 @@ use super::wire::{
 };
 use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, undecodable};
-use crate::raft_common::line::{Line, form_of};
+use crate::raft_common::line::{OpenraftVersion, form_of};
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::offload;
 use crate::raft_common::snapshot::SnapshotIo;
@@ -122,12 +122,12 @@ where
         Self { raft, dispatcher }
     }
 
-    async fn answer(self, context: CallContext, body: Bytes) -> Result<Bytes, Refusal> {
+    async fn handle_call(self, context: CallContext, body: Bytes) -> Result<Bytes, Refusal> {
         match context.method {
             method::HEARTBEAT => self.append(&context, body).await,
             method::VOTE => self.vote(&context, &body).await,
             method::SNAPSHOT_OFFER => self.snapshot_offer(&context, &body).await,
-            unknown => Err(not_served(unknown, Line::V09)),
+            unknown => Err(not_served(unknown, OpenraftVersion::V09)),
         }
     }
 
@@ -135,11 +135,12 @@ where
     async fn append(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Refusal> {
         let refusals = &self.dispatcher.refusals;
         let decoder = refusals.decoder(context);
-        let request = offload::decode(body, move |body| decode_append::<C>(body, decoder)).await;
-        let request = request
+        let request = offload::decode(body, move |body| decode_append::<C>(body, decoder))
+            .await
             .map_err(|error| self.dispatcher.undecodable_append(context, error))
             .inspect_err(|refusal| refusals.record(context, refusal))?;
         self.dispatcher.check_origin(context, &request.vote)?;
+
         let range = AppendRange::of(&request);
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         AppendReply::new(response, range).encode().map_err(internal)
@@ -173,18 +174,25 @@ where
         mut body: impl AsyncRead + Unpin + Send,
     ) -> Result<Bytes, Refusal> {
         if !matches!(context.method, method::SNAPSHOT | method::SNAPSHOT_NAMED) {
-            return Err(not_served(context.method, Line::V09));
+            return Err(not_served(context.method, OpenraftVersion::V09));
         }
-        let head = SnapshotHead::<C::NodeId, C::Node>::decode(&head, form_of(context.method));
-        let head = head.map_err(undecodable)?;
+        let head = SnapshotHead::<C::NodeId, C::Node>::decode(&head, form_of(context.method))
+            .map_err(undecodable)?;
         self.dispatcher.check_origin(&context, &head.vote)?;
-        let (claim, offset) = (head.claim(), head.offset);
+
+        let claim = head.claim();
+        let offset = head.offset;
         let (vote, meta) = head.into_parts();
         let install = async |data| {
-            let snapshot = Box::new(data);
-            let snapshot = Snapshot { meta, snapshot };
-            let response = self.raft.install_full_snapshot(vote, snapshot);
-            let response = response.await.map_err(|fatal| fatal_refusal(&fatal))?;
+            let snapshot = Snapshot {
+                meta,
+                snapshot: Box::new(data),
+            };
+            let response = self
+                .raft
+                .install_full_snapshot(vote, snapshot)
+                .await
+                .map_err(|fatal| fatal_refusal(&fatal))?;
             Ok(response.vote)
         };
         self.dispatcher
@@ -221,7 +229,7 @@ where
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        Box::pin(self.clone().answer(context, body))
+        Box::pin(self.clone().handle_call(context, body))
     }
 
     fn append_stream(
@@ -230,11 +238,12 @@ where
         requests: AppendStreamRequests,
     ) -> Result<AppendStreamReplies, Refusal> {
         if !matches!(context.method, method::APPEND | method::APPEND_NAMED) {
-            return Err(not_served(context.method, Line::V09));
+            return Err(not_served(context.method, OpenraftVersion::V09));
         }
         let service = self.clone();
         let replies = requests.then(move |body| {
-            let (service, context) = (service.clone(), context.clone());
+            let service = service.clone();
+            let context = context.clone();
             async move { service.append(&context, body).await }
         });
         Ok(Box::pin(replies))

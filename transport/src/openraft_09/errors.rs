@@ -33,8 +33,10 @@ where
 {
     match failure.verdict(purpose) {
         // Only snapshot transfers can report a storage failure.
-        Verdict::Unreachable | Verdict::LocalStorage => Unreachable::new(&any(failure)).into(),
-        Verdict::Network => NetworkError::new(&any(failure)).into(),
+        Verdict::Unreachable | Verdict::LocalStorage => {
+            Unreachable::new(&to_any_error(failure)).into()
+        }
+        Verdict::Network => NetworkError::new(&to_any_error(failure)).into(),
         Verdict::Timeout => T::from(Timeout {
             action: match purpose {
                 Purpose::Append => RPCTypes::AppendEntries,
@@ -50,7 +52,7 @@ where
 }
 
 /// Converts a failure to the type-erased error that openraft stores.
-fn any(failure: &CallFailure) -> AnyError {
+fn to_any_error(failure: &CallFailure) -> AnyError {
     match failure {
         CallFailure::Call(error) => AnyError::new(error),
         CallFailure::Raft(error) => AnyError::new(error),
@@ -69,6 +71,6 @@ pub(super) fn snapshot_error<C: RaftTypeConfig>(
     if failure.verdict(Purpose::Snapshot) != Verdict::LocalStorage {
         return rpc_error(ends, Purpose::Snapshot, failure);
     }
-    let source = StorageIOError::read_snapshot(Some(meta.signature()), any(failure));
+    let source = StorageIOError::read_snapshot(Some(meta.signature()), to_any_error(failure));
     StorageError::IO { source }.into()
 }

@@ -79,9 +79,12 @@ where
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         };
         check_length(length, self.bytes_max)?;
-        let data = raft.begin_receiving_snapshot().await;
+        let data = raft
+            .begin_receiving_snapshot()
+            .await
+            .map_err(io::Error::other)?;
         Ok(StateMachineSnapshotSink {
-            data: *data.map_err(io::Error::other)?,
+            data: *data,
             written: 0,
         })
     }

@@ -10,6 +10,7 @@ use std::future::pending;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use openraft09::error::{
     InstallSnapshotError, PayloadTooLarge, RPCError, RaftError, ReplicationClosed, Unreachable,
 };
@@ -32,7 +33,7 @@ use crate::raft_common::client::{Client, raise_unsendable, refused_entry};
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::snapshot_sending::send_snapshot;
-use crate::raft_common::wire::{FrameLimits, encode};
+use crate::raft_common::wire::{FrameLimits, UnsendableEntry, encode};
 use crate::raft_limits::{APPEND_BACKOFF_09_MAX, APPEND_BACKOFF_MIN};
 
 /// Sends the Raft RPCs of one group to one peer. Created by [`RaftFactory`](super::RaftFactory).
@@ -93,17 +94,19 @@ where
         request: &AppendEntriesRequest<C>,
         limit: Duration,
     ) -> Result<AppendEntriesResponse<C::NodeId>, CallFailure> {
-        let Self {
-            client, appends, ..
-        } = self;
-        let appends = appends.get_mut();
+        let appends = self.appends.get_mut();
         appends.release_idle();
+
         let range = AppendRange::of(request);
-        let head = encode_head(request).map(bytes::BytesMut::freeze);
-        let read = |reply: &[u8]| AppendReply::decode(reply)?.judge(&range, range.last.as_ref());
+        let head = encode_head(request).map(BytesMut::freeze);
+        let decode = |reply: &[u8]| AppendReply::decode(reply)?.judge(&range, range.last.as_ref());
+        let keep_sending = async {
+            appends.advance().await;
+            pending().await
+        };
         tokio::select! {
-            reply = client.ask(method::HEARTBEAT, head, limit, read) => reply,
-            never = async { appends.advance().await; pending().await } => never,
+            reply = self.client.call(method::HEARTBEAT, head, limit, decode) => reply,
+            never = keep_sending => never,
         }
     }
 
@@ -119,30 +122,39 @@ where
         limit: Duration,
     ) -> Result<AppendEntriesResponse<C::NodeId>, Failure<C>> {
         let range = AppendRange::of(&request);
-        let repeated = self.appends.get_mut().brings(&request);
-        let head = repeated.then(|| encode_head(&request).map(bytes::BytesMut::freeze));
-        match repeated {
-            true => drop(request),
-            false => self.send(request)?,
-        }
-        let Self {
-            client, appends, ..
-        } = self;
-        let beat = async {
-            if let Some(head) = head {
+        let heartbeat = if self.appends.get_mut().carries(&request) {
+            let head = encode_head(&request).map(BytesMut::freeze);
+            // Free the entries now, because the append in flight has its own copy.
+            drop(request);
+            Some(head)
+        } else {
+            self.send(request)?;
+            None
+        };
+
+        let client = &self.client;
+        let send_heartbeat = async {
+            if let Some(head) = heartbeat {
                 // Ignore the response, because the append's own response contains the same
                 // information.
-                drop(client.ask(method::HEARTBEAT, head, limit, |_| Ok(())).await);
+                drop(
+                    client
+                        .call(method::HEARTBEAT, head, limit, |_| Ok(()))
+                        .await,
+                );
             }
             pending().await
         };
-        let answered = tokio::select! {
+        let finished = tokio::select! {
             biased;
-            answered = appends.get_mut().answer() => answered,
-            never = beat => never,
+            finished = self.appends.get_mut().response() => finished,
+            never = send_heartbeat => never,
         };
-        let (sent, answer) = answered.unwrap_or((range.clone(), Err(Unanswered::Ended)));
-        let reply = answer.map_err(|reason| self.unanswered(&sent, reason))?;
+
+        let Some((sent, response)) = finished else {
+            return Err(self.unanswered(&range, Unanswered::Ended));
+        };
+        let reply = response.map_err(|reason| self.unanswered(&sent, reason))?;
         AppendReply::decode(&reply)
             .and_then(|reply| reply.judge(&sent, range.last.as_ref()))
             .map_err(|error| self.failed(Purpose::Append, self.client.ends.route.wire(error)))
@@ -151,45 +163,56 @@ where
     /// Starts sending `request` as one frame.
     #[expect(clippy::result_large_err, reason = "openraft requires this error type")]
     fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), Failure<C>> {
-        let (client, route) = (&self.client, self.client.ends.route);
-        let failed = |failure| rpc_error(&client.ends, Purpose::Append, &failure);
-        let peer = client.peer().map_err(|error| failed(error.into()))?;
+        let client = &self.client;
+        let group = client.ends.route.group;
+        let peer = client
+            .peer()
+            .map_err(|error| self.failed(Purpose::Append, error))?;
+
         // Skip encoding if the peer is down.
         let limit = client.stall_limit(client.handle.config().append_stall_limit);
-        if let Some(error) = peer.fails_at_once(route.group, Instant::now() + limit) {
-            return Err(failed(error.into()));
+        if let Some(error) = peer.fails_at_once(group, Instant::now() + limit) {
+            return Err(self.failed(Purpose::Append, error));
         }
+
         let limits = FrameLimits::of(peer);
-        let method = (limits.encoder.form()).method(method::APPEND, method::APPEND_NAMED);
-        let open = || peer.append_stream(route.group, method, limit);
-        let appends = self.appends.get_mut();
-        appends.begin(request, limits, &client.verified, open);
+        let form = limits.encoder.form();
+        let method = form.method(method::APPEND, method::APPEND_NAMED);
+        self.appends
+            .get_mut()
+            .begin(request, limits, &client.verified, || {
+                peer.append_stream(group, method, limit)
+            });
         Ok(())
     }
 
     /// Returns the error for the append of the range `sent`, and reports an entry that blocks the group.
     fn unanswered(&self, sent: &AppendRange<C::NodeId>, reason: Unanswered) -> Failure<C> {
-        let (client, route) = (&self.client, self.client.ends.route);
-        let raise = |entry: &_| {
-            if let Ok(peer) = client.peer() {
-                raise_unsendable(&client.handle, peer, route.group, entry);
-            }
-        };
+        let route = self.client.ends.route;
         let failure: CallFailure = match reason {
             Unanswered::TooMany(fits) => return PayloadTooLarge::new_entries_hint(fits).into(),
             Unanswered::Unsendable(entry) => {
-                raise(&entry);
+                self.report_unsendable(&entry);
                 route.unsendable(entry).into()
             }
             Unanswered::Unencodable(error) => route.wire(error).into(),
             Unanswered::Failed(error) => {
                 let index = sent.prev.as_ref().map_or(0, |prev| prev.index + 1);
-                refused_entry(&error, index).iter().for_each(raise);
+                if let Some(entry) = refused_entry(&error, index) {
+                    self.report_unsendable(&entry);
+                }
                 error.into()
             }
             Unanswered::Ended => RaftCallError::SessionEnded(route).into(),
         };
         self.failed(Purpose::Append, failure)
+    }
+
+    fn report_unsendable(&self, entry: &UnsendableEntry) {
+        if let Ok(peer) = self.client.peer() {
+            let group = self.client.ends.route.group;
+            raise_unsendable(&self.client.handle, peer, group, entry);
+        }
     }
 
     async fn send_snapshot(
@@ -199,11 +222,19 @@ where
         option: &RPCOption,
     ) -> Result<SnapshotResponse<C::NodeId>, SnapshotFailure<C>> {
         let Snapshot { meta, snapshot } = snapshot;
-        let head = |length, offset| SnapshotHead::new(vote.clone(), meta.clone(), length, offset);
-        let (client, last, limit) = (&self.client, meta.last_log_id.as_ref(), option.hard_ttl());
-        let sent = send_snapshot::<Ids<_>, _, _>(client, &vote, last, *snapshot, limit, head).await;
-        sent.map(|vote| SnapshotResponse { vote })
-            .map_err(|failure| snapshot_error(&client.ends, &meta, &failure))
+        let result = send_snapshot::<Ids<_>, _, _>(
+            &self.client,
+            &vote,
+            meta.last_log_id.as_ref(),
+            *snapshot,
+            option.hard_ttl(),
+            |length, offset| SnapshotHead::new(vote.clone(), meta.clone(), length, offset),
+        )
+        .await;
+        match result {
+            Ok(peer_vote) => Ok(SnapshotResponse { vote: peer_vote }),
+            Err(failure) => Err(snapshot_error(&self.client.ends, &meta, &failure)),
+        }
     }
 }
 
@@ -219,8 +250,9 @@ where
     ) -> Result<AppendEntriesResponse<C::NodeId>, Failure<C>> {
         self.refresh();
         if rpc.entries.is_empty() {
-            let beaten = self.heartbeat(&rpc, option.soft_ttl()).await;
-            beaten.map_err(|failure| self.failed(Purpose::Append, failure))
+            self.heartbeat(&rpc, option.soft_ttl())
+                .await
+                .map_err(|failure| self.failed(Purpose::Append, failure))
         } else {
             // No timeout is needed here. openraft drops this future when its own timeout expires,
             // and the append continues for as long as it makes progress.
@@ -248,11 +280,9 @@ where
         option: RPCOption,
     ) -> Result<VoteResponse<C::NodeId>, Failure<C>> {
         self.refresh();
-        let (question, read) = (encode(&VoteRequestBody::from(rpc)), VoteReply::decode);
-        let asking = self
-            .client
-            .ask(method::VOTE, question, option.soft_ttl(), read);
-        asking
+        let body = encode(&VoteRequestBody::from(rpc));
+        self.client
+            .call(method::VOTE, body, option.soft_ttl(), VoteReply::decode)
             .await
             .map_err(|failure| self.failed(Purpose::Vote, failure))
     }
@@ -275,11 +305,11 @@ where
     /// Returns the delays between retries, which double from 50 ms up to 500 ms. openraft sends no
     /// heartbeats to the peer during such a delay.
     fn backoff(&self) -> Backoff {
-        let mut next = APPEND_BACKOFF_MIN;
+        let mut next_delay = APPEND_BACKOFF_MIN;
         Backoff::new(std::iter::from_fn(move || {
-            let wait = next;
-            next = (next * 2).min(APPEND_BACKOFF_09_MAX);
-            Some(wait)
+            let delay = next_delay;
+            next_delay = (next_delay * 2).min(APPEND_BACKOFF_09_MAX);
+            Some(delay)
         }))
     }
 }

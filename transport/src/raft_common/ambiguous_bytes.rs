@@ -19,10 +19,17 @@ use crate::{NodeId, Refusal, RefusalCode};
 /// Returns the ID of the current link to a node, if an entry has been refused on that link.
 pub(crate) type RefusingLink = Box<dyn Fn(NodeId) -> Option<u128> + Send + Sync>;
 
+/// Identifies one link to a leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct LeaderLink {
+    leader: NodeId,
+    link_id: u128,
+}
+
 /// Remembers on which link one group has last refused an entry.
 pub(crate) struct EntryRefusals {
     refusing_link: RefusingLink,
-    latest: Mutex<Option<(NodeId, u128)>>,
+    latest: Mutex<Option<LeaderLink>>,
 }
 
 impl EntryRefusals {
@@ -35,14 +42,17 @@ impl EntryRefusals {
 
     /// Returns the decoder for the entries of an append stream.
     pub(crate) fn decoder(&self, context: &CallContext) -> EntryDecoder {
-        let has_refused = || {
-            let latest = *lock(&self.latest);
-            latest.is_some() && latest == self.link(context)
-        };
         EntryDecoder {
             form: form_of(context.method),
-            refuses_ambiguous_bytes: has_ambiguous_bytes(context.version) && !has_refused(),
+            refuses_ambiguous_bytes: has_ambiguous_bytes(context.version)
+                && !self.has_refused(context),
         }
+    }
+
+    /// Returns whether this group has refused an entry on the current link to the caller.
+    fn has_refused(&self, context: &CallContext) -> bool {
+        let latest = *lock(&self.latest);
+        latest.is_some() && latest == self.link(context)
     }
 
     /// Records that `refusal` is sent as the response to an append. A refusal that is dropped, because
@@ -54,9 +64,10 @@ impl EntryRefusals {
         }
     }
 
-    fn link(&self, context: &CallContext) -> Option<(NodeId, u128)> {
+    fn link(&self, context: &CallContext) -> Option<LeaderLink> {
         let leader = context.from.node();
-        Some((leader, (self.refusing_link)(leader)?))
+        let link_id = (self.refusing_link)(leader)?;
+        Some(LeaderLink { leader, link_id })
     }
 }
 

@@ -64,14 +64,17 @@ impl<I, N, S> Clients<I, N, S> {
             own: self.ids.try_raft(own).unwrap_or_else(|| target.clone()),
             target,
         };
-        let addresses = self.addresses.as_ref().map(|addresses| addresses(node));
-        let (ids, snapshots) = (self.ids.clone(), Arc::clone(&self.snapshots));
+        let addresses = match &self.addresses {
+            Some(addresses_of) => addresses_of(node),
+            None => Vec::new(),
+        };
+
         Client::new(
             &self.handle,
             ends,
-            ids,
-            addresses.unwrap_or_default(),
-            snapshots,
+            self.ids.clone(),
+            addresses,
+            Arc::clone(&self.snapshots),
             Arc::clone(&self.verified),
         )
     }
@@ -138,15 +141,17 @@ impl<I, S> Client<I, S> {
         verified: Arc<Verified>,
     ) -> Self {
         // openraft never intends to call its own node, and would panic if such a call succeeded.
-        let peer = NodeId::new(ends.route.target).ok();
-        let peer = peer.filter(|id| *id != handle.node_id());
-        if let Some(peer) = peer
+        let peer_id = NodeId::new(ends.route.target)
+            .ok()
+            .filter(|id| *id != handle.node_id());
+        if let Some(peer) = peer_id
             && !addresses.is_empty()
             && let Err(error) = handle.roster().remember(peer, addresses.clone())
         {
             tracing::warn!(target: "quicraft::raft", peer = peer.get(), %error, "failed to add the peer's addresses to the roster");
         }
-        let peer = peer.map(|id| handle.peer(id));
+
+        let peer = peer_id.map(|id| handle.peer(id));
         Self {
             handle: handle.clone(),
             ends,
@@ -166,43 +171,54 @@ impl<I, S> Client<I, S> {
         I: Clone,
     {
         let target = self.ids.number(&self.ends.target);
-        (target != self.ends.route.target).then(|| {
-            let mut ends = self.ends.clone();
-            ends.route.target = target;
-            let (ids, snapshots) = (self.ids.clone(), Arc::clone(&self.snapshots));
-            let (addresses, verified) = (self.addresses.clone(), Arc::clone(&self.verified));
-            Self::new(&self.handle, ends, ids, addresses, snapshots, verified)
-        })
+        if target == self.ends.route.target {
+            return None;
+        }
+
+        let mut ends = self.ends.clone();
+        ends.route.target = target;
+        Some(Self::new(
+            &self.handle,
+            ends,
+            self.ids.clone(),
+            self.addresses.clone(),
+            Arc::clone(&self.snapshots),
+            Arc::clone(&self.verified),
+        ))
     }
 
     /// Returns whether there is a link to the peer.
     pub(crate) fn is_linked(&self) -> bool {
-        let peer = self.peer.as_ref();
-        peer.is_some_and(|peer| peer.state.phase.borrow().state == LinkState::Up)
+        self.peer
+            .as_ref()
+            .is_some_and(|peer| peer.state.phase.borrow().state == LinkState::Up)
     }
 
     /// Returns the peer that receives the RPCs. Fails if the target is this node itself or has no
     /// certificate ID.
     pub(crate) fn peer(&self) -> Result<&Peer, RaftCallError> {
-        let none = RaftCallError::NoPeer(self.ends.route);
-        self.peer.as_ref().ok_or(none)
+        self.peer
+            .as_ref()
+            .ok_or(RaftCallError::NoPeer(self.ends.route))
     }
 
     /// Sends one request to the peer on the Control lane, and decodes the response with the
-    /// function `read`.
-    pub(crate) async fn ask<T>(
+    /// function `decode`.
+    pub(crate) async fn call<T>(
         &self,
         method: u16,
-        question: Result<Bytes, CodecError>,
+        body: Result<Bytes, CodecError>,
         limit: Duration,
-        read: impl FnOnce(&[u8]) -> Result<T, WireError>,
+        decode: impl FnOnce(&[u8]) -> Result<T, WireError>,
     ) -> Result<T, CallFailure> {
         let route = self.ends.route;
-        let question = question.map_err(|error| route.wire(error))?;
-        let request = Request::new(route.group, method, question);
+        let body = body.map_err(|error| route.wire(error))?;
+        let request = Request::new(route.group, method, body);
         let deadline = Instant::now() + limit;
-        let reply = self.peer()?.call(CallLane::Control, request, deadline);
-        Ok(read(&reply.await?).map_err(|error| route.wire(error))?)
+
+        let peer = self.peer()?;
+        let reply = peer.call(CallLane::Control, request, deadline).await?;
+        decode(&reply).map_err(|error| route.wire(error).into())
     }
 
     /// Returns how long a request may go without progress before it times out. This is the longer
@@ -218,8 +234,10 @@ impl<I, S> Client<I, S> {
 pub(crate) fn refused_entry(error: &CallError, index: u64) -> Option<UnsendableEntry> {
     match error {
         CallError::Refused { refusal, .. } if refusal.code == RefusalCode::Undecodable => {
-            let reason = refusal.text.clone();
-            Some(UnsendableEntry::Undecodable { index, reason })
+            Some(UnsendableEntry::Undecodable {
+                index,
+                reason: refusal.text.clone(),
+            })
         }
         _ => None,
     }
@@ -234,7 +252,7 @@ pub(crate) fn raise_unsendable(
     entry: &UnsendableEntry,
 ) {
     let peer = peer.id();
-    handle.raise(match entry {
+    let event = match entry {
         &UnsendableEntry::TooLarge(OversizedEntry { index, size, limit }) => Event::EntryTooLarge {
             peer,
             group,
@@ -249,5 +267,6 @@ pub(crate) fn raise_unsendable(
             sent: true,
             reason: reason.clone(),
         },
-    });
+    };
+    handle.raise(event);
 }

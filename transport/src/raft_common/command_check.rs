@@ -27,9 +27,11 @@ impl CommandLimit {
     }
 
     const fn check_size(self, size: usize) -> Result<(), CodecError> {
-        let limit = self.bytes;
-        if size > limit {
-            return Err(CodecError::TooLong { size, limit });
+        if size > self.bytes {
+            return Err(CodecError::TooLong {
+                size,
+                limit: self.bytes,
+            });
         }
         Ok(())
     }
@@ -60,8 +62,9 @@ impl TransportHandle {
         for limit in self.command_limits() {
             limit.check_size(packed_size)?;
             let mut bytes = BytesMut::new();
+            // The default log remembers no entries, so the index does not matter.
             let size =
-                LeaderLog::default().write(limit.encoder, (0, command), limit.bytes, &mut bytes)?;
+                LeaderLog::default().write(limit.encoder, 0, command, limit.bytes, &mut bytes)?;
             limit.check_size(size)?;
         }
         Ok(())
@@ -78,6 +81,7 @@ impl TransportHandle {
                 limits.push(limit);
             }
         }
+
         if limits.is_empty() {
             let encoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
             limits.push(CommandLimit::new(

@@ -9,14 +9,13 @@ use tokio::io::AsyncRead;
 
 use super::ambiguous_bytes::EntryRefusals;
 use super::codec::in_full;
-use super::line::{Line, RaftTypes};
+use super::line::{OpenraftVersion, RaftTypes};
 use super::node_ids::NodeIds;
 use super::snapshot::{Claim, ReceiveError, SnapshotIo, SnapshotKeeper, Spawn};
-use super::snapshot_watch::{EventSink, SnapshotWatch, Watched};
+use super::snapshot_watch::{EventSink, SnapshotWatch, TransferInfo};
 use super::wire::{
     SnapshotOfferReply, SnapshotOfferRequest, SnapshotReply, WireError, encode, transfer_length,
 };
-use crate::link::Peer;
 use crate::service::CallContext;
 use crate::{Event, GroupId, Refusal, RefusalCode, SnapshotDirection, TransportHandle};
 
@@ -43,16 +42,24 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         ids: NodeIds<C::NodeId>,
     ) -> Self {
         let identity = check_raft_id(handle, group, ids.number(raft));
-        let raising = handle.clone();
-        let raise = Arc::new(move |event| raising.raise(event));
-        let linked = handle.clone();
-        let refusing_link = move |node| {
-            let peer = linked.local.known_peer(node);
-            peer.filter(Peer::has_undecodable_entry)?.status().link_id
-        };
+        let raise = Arc::new({
+            let handle = handle.clone();
+            move |event| handle.raise(event)
+        });
+        let refusing_link = Box::new({
+            let handle = handle.clone();
+            move |node| {
+                let peer = handle.local.known_peer(node)?;
+                if !peer.has_undecodable_entry() {
+                    return None;
+                }
+                peer.status().link_id
+            }
+        });
+
         Self {
             identity,
-            refusals: EntryRefusals::new(Box::new(refusing_link)),
+            refusals: EntryRefusals::new(refusing_link),
             ..Self::with_parts(ids, group, snapshots, raise, spawn_on(handle))
         }
     }
@@ -83,7 +90,9 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         vote: &C::Vote,
     ) -> Result<(), Refusal> {
         self.identity.clone()?;
-        let (peer, named) = (context.from.node(), C::named(vote, &self.ids));
+
+        let peer = context.from.node();
+        let named = C::certificate_id(vote, &self.ids);
         if named == peer.get() {
             return Ok(());
         }
@@ -92,6 +101,7 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
                 format!("the Raft ID that node {peer} uses is not in this node's `NodeIds` yet");
             return Err(Refusal::new(RefusalCode::Busy, text));
         }
+
         (self.raise)(Event::OriginMismatch {
             peer,
             group: context.group,
@@ -133,9 +143,15 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         let reply = if applied {
             SnapshotOfferReply::Applied(request.vote)
         } else {
-            let offer = self.snapshots.offer(request.claim(), request.discard).await;
-            let offer = offer.map_err(|error| self.not_received(context, error))?;
-            offer.map_or(SnapshotOfferReply::Nothing, SnapshotOfferReply::Kept)
+            let offer = self
+                .snapshots
+                .offer(request.claim(), request.discard)
+                .await
+                .map_err(|error| self.not_received(context, error))?;
+            match offer {
+                Some(offer) => SnapshotOfferReply::Kept(offer),
+                None => SnapshotOfferReply::Nothing,
+            }
         };
         reply.encode().map_err(internal)
     }
@@ -154,7 +170,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
     where
         F: Future<Output = Result<C::Vote, Refusal>>,
     {
-        let (leader, length) = (claim.leader.clone(), claim.length);
+        let leader = claim.leader.clone();
+        let length = claim.length;
         if transfer_length(length, offset) != Some(announced) {
             let text = format!(
                 "transfer length {announced} does not match a {length}-byte snapshot \
@@ -162,30 +179,35 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             );
             return Err(Refusal::new(RefusalCode::Corrupt, text));
         }
-        let not_received = |error| self.not_received(context, error);
-        let transfer = self.snapshots.begin(claim, offset).await;
-        let transfer = transfer.map_err(not_received)?;
-        let what = Watched {
+
+        let transfer = self
+            .snapshots
+            .begin(claim, offset)
+            .await
+            .map_err(|error| self.not_received(context, error))?;
+        let info = TransferInfo {
             peer: context.from.node(),
             group: context.group,
             direction: SnapshotDirection::Received,
             offset,
             length,
         };
-        let mut watch = SnapshotWatch::begin(what, Arc::clone(&self.raise));
-        let received = transfer.receive(&mut watch.reads(body)).await;
+        let mut watch = SnapshotWatch::begin(info, Arc::clone(&self.raise));
+        let received = transfer.receive(&mut watch.count_reads(body)).await;
         let data = match received {
             Ok(data) => data,
             Err(error) => {
                 watch.failed(&error);
-                return Err(not_received(error));
+                return Err(self.not_received(context, error));
             }
         };
+
         let vote = install(data).await?;
         // The stored copy is no longer needed for crash recovery.
         self.snapshots.installed();
         // If openraft accepted the snapshot, it also adopted the leader's vote.
-        watch.answered(C::is_leader(&vote) && C::leader(&vote) == leader);
+        let is_installed = C::is_leader(&vote) && C::leader(&vote) == leader;
+        watch.finished(is_installed);
         encode(&SnapshotReply::<C> { vote }).map_err(internal)
     }
 
@@ -255,12 +277,12 @@ pub(crate) fn internal(error: impl fmt::Display) -> Refusal {
 
 /// Protocol rule R17: builds the error response for a request with an unsupported method number.
 /// The method either is not a Raft method or belongs to the other openraft version.
-pub(crate) fn not_served(method: u16, here: Line) -> Refusal {
-    match Line::of(method) {
-        Some(there) if there != here => Refusal::new(
+pub(crate) fn not_served(method: u16, ours: OpenraftVersion) -> Refusal {
+    match OpenraftVersion::of(method) {
+        Some(theirs) if theirs != ours => Refusal::new(
             RefusalCode::OtherOpenraft,
             format!(
-                "the group runs on openraft {here} here, but the message is for openraft {there}: \
+                "the group runs on openraft {ours} here, but the message is for openraft {theirs}: \
                  all nodes of a group must use the same version"
             ),
         ),

@@ -34,31 +34,32 @@ pub(crate) trait RaftTypes: Clone + Debug + Eq + 'static {
 
     /// The method number of the request that asks how much of a snapshot the receiver already has.
     const SNAPSHOT_OFFER: u16;
-    /// The two method numbers for a snapshot transfer. The first is used if the header is encoded
-    /// as [`ValueForm::Positional`], and the second if it is encoded as [`ValueForm::Named`].
-    const SNAPSHOT: (u16, u16);
+    /// The method number of a snapshot transfer whose header is encoded as [`ValueForm::Positional`].
+    const SNAPSHOT: u16;
+    /// The method number of a snapshot transfer whose header is encoded as [`ValueForm::Named`].
+    const SNAPSHOT_NAMED: u16;
 
     /// Returns whether `vote` is committed, which makes it a leader's vote.
     fn is_leader(vote: &Self::Vote) -> bool;
     /// Returns the certificate ID of the candidate or leader in `vote`. Returns 0 if the vote
     /// contains no node, or if that node has no certificate ID.
-    fn named(vote: &Self::Vote, ids: &NodeIds<Self::NodeId>) -> u64;
+    fn certificate_id(vote: &Self::Vote, ids: &NodeIds<Self::NodeId>) -> u64;
     /// Returns the leader ID in `vote`.
     fn leader(vote: &Self::Vote) -> Self::Leader;
-    /// Returns whether the log ID `entry` belongs to a later term than the leader ID `than`.
-    fn is_later(entry: &Self::LogId, than: &Self::Leader) -> bool;
+    /// Returns whether the log ID `entry` belongs to a later term than `leader`.
+    fn is_later(entry: &Self::LogId, leader: &Self::Leader) -> bool;
 }
 
 /// An openraft version. Only nodes on the same version can exchange Raft messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Line {
+pub(crate) enum OpenraftVersion {
     /// openraft 0.9.
     V09,
     /// openraft 0.10.
     V010,
 }
 
-impl Line {
+impl OpenraftVersion {
     /// Returns the openraft version that uses the method number `method`, or `None` if the number
     /// is not a Raft method. Protocol rules R4 and R17 list the numbers.
     pub(crate) const fn of(method: u16) -> Option<Self> {
@@ -74,12 +75,13 @@ impl Line {
 /// `method`. This covers the methods of both openraft versions.
 pub(crate) const fn form_of(method: u16) -> ValueForm {
     match method {
+        // `APPEND_NAMED` and `SNAPSHOT_NAMED` of openraft 0.10, and then those of 0.9.
         8 | 9 | 40 | 41 => ValueForm::Named,
         _ => ValueForm::Positional,
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for OpenraftVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::V09 => "0.9",

@@ -70,13 +70,19 @@ impl<I> NodeIds<I> {
     /// use quicraft_transport::{NodeId, openraft_010::NodeIds};
     ///
     /// let table = Arc::new(RwLock::new(BTreeMap::<u128, NodeId>::new()));
-    /// let (forward, back) = (table.clone(), table.clone());
+    /// let forward = Arc::clone(&table);
+    /// let backward = Arc::clone(&table);
     /// let ids = NodeIds::lookup(
     ///     move |uuid| forward.read().ok()?.get(uuid).copied(),
-    ///     move |node| Some(*back.read().ok()?.iter().find(|(_, it)| **it == node)?.0),
+    ///     move |node| {
+    ///         let table = backward.read().ok()?;
+    ///         let (uuid, _) = table.iter().find(|(_, known)| **known == node)?;
+    ///         Some(*uuid)
+    ///     },
     /// );
     ///
-    /// let (uuid, node) = (0x936d_a01f_9abd_4d9d_80c7_02af_85c8_22a8, NodeId::new(4)?);
+    /// let uuid = 0x936d_a01f_9abd_4d9d_80c7_02af_85c8_22a8;
+    /// let node = NodeId::new(4)?;
     /// assert_eq!(ids.try_raft(node), None);
     /// table.write().unwrap().insert(uuid, node);
     /// assert_eq!(ids.try_raft(node), Some(uuid));
@@ -106,8 +112,8 @@ impl<I> NodeIds<I> {
     /// Panics if the mapping was created with [`NodeIds::lookup`] and does not contain `node`. Use
     /// [`NodeIds::try_raft`] with such a mapping.
     pub fn raft(&self, node: NodeId) -> I {
-        let id = self.try_raft(node);
-        id.unwrap_or_else(|| panic!("`NodeIds` has no Raft ID for node {node}"))
+        self.try_raft(node)
+            .unwrap_or_else(|| panic!("`NodeIds` has no Raft ID for node {node}"))
     }
 
     /// Returns the openraft node ID for a certificate node ID, or `None` if it is not known.

@@ -17,7 +17,10 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 /// Returns whether `entries` are too large to be encoded on an async worker. Entries that cannot be
 /// measured count as large.
 pub(crate) fn are_large<E: Serialize>(entries: &[E]) -> bool {
-    size_up_to(entries, INLINE_BYTES_MAX).map_or(true, is_large)
+    match size_up_to(entries, INLINE_BYTES_MAX) {
+        Ok(size) => is_large(size),
+        Err(_) => true,
+    }
 }
 
 /// Returns whether a request of `bytes` bytes is too large to be decoded on an async worker.
@@ -28,11 +31,14 @@ const fn is_large(bytes: usize) -> bool {
 /// Runs `work` on the blocking pool, and passes a panic on to the caller. The work continues if the
 /// future is dropped.
 pub(crate) async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match spawn_blocking(work).await.map_err(|it| it.try_into_panic()) {
-        Ok(output) => output,
-        Err(Ok(panic)) => resume_unwind(panic),
+    let error = match spawn_blocking(work).await {
+        Ok(output) => return output,
+        Err(error) => error,
+    };
+    match error.try_into_panic() {
+        Ok(panic) => resume_unwind(panic),
         // The runtime is shutting down, and will drop the caller.
-        Err(Err(_)) => pending().await,
+        Err(_) => pending().await,
     }
 }
 
@@ -41,8 +47,9 @@ pub(crate) async fn decode<T: Send + 'static>(
     body: Bytes,
     decode: impl FnOnce(&Bytes) -> T + Send + 'static,
 ) -> T {
-    match is_large(body.len()) {
-        true => offload(move || decode(&body)).await,
-        false => decode(&body),
+    if is_large(body.len()) {
+        offload(move || decode(&body)).await
+    } else {
+        decode(&body)
     }
 }

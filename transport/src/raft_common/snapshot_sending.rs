@@ -17,7 +17,7 @@ use super::errors::{CallFailure, Purpose, RaftCallError, Verdict};
 use super::host_value::ValueEncoder;
 use super::line::RaftTypes;
 use super::snapshot::{HashedChunks, HashedPrefix, Offer, SnapshotIo, hash_prefix};
-use super::snapshot_watch::{SnapshotWatch, Watched};
+use super::snapshot_watch::{SnapshotWatch, TransferInfo};
 use super::wire::{
     SnapshotOfferReply, SnapshotOfferRequest, SnapshotReply, decode, encode, encode_head,
     transfer_length,
@@ -72,15 +72,16 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
     limit: Duration,
     head: impl Fn(u64, u64) -> H,
 ) -> Result<C::Vote, CallFailure> {
-    let stalled = client.handle.config().snapshot_stall_limit;
+    let configured_limit = client.handle.config().snapshot_stall_limit;
     let sending = SnapshotSending::<C, _, _> {
         client,
         peer: client.peer()?,
         vote,
         last_log_id,
         head,
-        stall_limit: client.stall_limit(stalled.max(limit)),
+        stall_limit: client.stall_limit(configured_limit.max(limit)),
     };
+
     let mut attempt = Attempt::<S> {
         snapshots: &client.snapshots,
         follower: sending.peer.id(),
@@ -89,10 +90,14 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
     let sent = sending.send(data).await;
     attempt.is_complete = sent.is_ok();
     drop(attempt);
+
     sent.map_err(|failure| {
         let is_unreadable = failure.verdict(Purpose::Snapshot) == Verdict::LocalStorage;
         if is_unreadable && client.snapshots.replaces_unreadable() {
-            RaftCallError::SnapshotUnreadable(client.ends.route, failure.to_string()).into()
+            CallFailure::Raft(RaftCallError::SnapshotUnreadable {
+                route: client.ends.route,
+                reason: failure.to_string(),
+            })
         } else {
             failure
         }
@@ -107,11 +112,11 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
 ///
 /// - The same error would also make the transfer fail.
 /// - The request timed out. The peer may then still have most of the snapshot.
-fn usable<V>(
-    answer: Result<SnapshotOfferReply<V>, CallFailure>,
+fn validate_offer<V>(
+    response: Result<SnapshotOfferReply<V>, CallFailure>,
     length: u64,
 ) -> Result<SnapshotOfferReply<V>, CallFailure> {
-    match answer {
+    match response {
         Ok(SnapshotOfferReply::Kept(offer)) if !(1..=length).contains(&offer.offset) => {
             Ok(SnapshotOfferReply::Nothing)
         }
@@ -127,7 +132,7 @@ fn usable<V>(
         {
             Ok(SnapshotOfferReply::Nothing)
         }
-        answer => answer,
+        response => response,
     }
 }
 
@@ -142,24 +147,27 @@ where
         let snapshots = &self.client.snapshots;
         if snapshots.is_deferred(&data) {
             if !self.peer.is_linked() {
-                let reason = "it is written only once that node is connected".to_owned();
-                return Err(
-                    RaftCallError::SnapshotUnreadable(self.client.ends.route, reason).into(),
-                );
+                return Err(CallFailure::Raft(RaftCallError::SnapshotUnreadable {
+                    route: self.client.ends.route,
+                    reason: "it is written only once that node is connected".to_owned(),
+                }));
             }
             // Writing is expensive, so first check that the peer runs the group and needs the data.
-            if let SnapshotOfferReply::Applied(vote) = usable(self.ask(0, false).await, 0)? {
+            let response = self.request_offer(0, false).await;
+            if let SnapshotOfferReply::Applied(vote) = validate_offer(response, 0)? {
                 return Ok(vote);
             }
         }
+
         let (length, mut source) = snapshots.open_for(data, self.peer.id()).await?;
-        let prefix = match usable(self.ask(length, false).await, length)? {
+        let response = self.request_offer(length, false).await;
+        let prefix = match validate_offer(response, length)? {
             SnapshotOfferReply::Applied(vote) => return Ok(vote),
             SnapshotOfferReply::Nothing => HashedPrefix::default(),
             SnapshotOfferReply::Kept(offer) => {
                 let prefix = self.read_prefix(&mut source, length, &offer).await?;
                 if prefix.hash() != offer.hash {
-                    return Err(self.differs(length, offer.offset).await);
+                    return Err(self.discard_mismatched_prefix(length, offer.offset).await);
                 }
                 prefix
             }
@@ -169,18 +177,26 @@ where
 
     /// Asks the peer how much of the snapshot it already has. If `discard` is `true`, the peer
     /// discards that data instead.
-    async fn ask(
+    async fn request_offer(
         &self,
         length: u64,
         discard: bool,
     ) -> Result<SnapshotOfferReply<C::Vote>, CallFailure> {
-        let (vote, last) = (self.vote.clone(), self.last_log_id.cloned());
-        let question = encode(&SnapshotOfferRequest::<C>::new(vote, last, length, discard));
-        let read = SnapshotOfferReply::decode;
-        let asking = self
-            .client
-            .ask(C::SNAPSHOT_OFFER, question, self.stall_limit, read);
-        asking.await
+        let request = SnapshotOfferRequest::<C>::new(
+            self.vote.clone(),
+            self.last_log_id.cloned(),
+            length,
+            discard,
+        );
+        let body = encode(&request);
+        self.client
+            .call(
+                C::SNAPSHOT_OFFER,
+                body,
+                self.stall_limit,
+                SnapshotOfferReply::decode,
+            )
+            .await
     }
 
     /// Reads and hashes the part of the local snapshot that the peer says it already has.
@@ -195,20 +211,22 @@ where
         length: u64,
         offer: &Offer,
     ) -> Result<HashedPrefix, CallFailure> {
-        let stalled = |_| CallError::Timeout {
-            peer: self.peer.id(),
-            group: self.client.ends.route.group,
-            address: None,
-            limit: self.stall_limit,
-        };
         let _slot = self.client.handle.snapshot_slot().await;
         let mut hashing = pin!(hash_prefix(source, offer.offset, self.stall_limit));
         loop {
             // Pause hashing until the response arrives, because an offer request that arrived after
             // the transfer had started would end it.
             match timeout(SNAPSHOT_OFFER_INTERVAL, &mut hashing).await {
-                Ok(hashed) => return Ok(hashed.map_err(stalled)??),
-                Err(_) => self.still_offered(length, offer).await?,
+                Ok(Ok(hashed)) => return Ok(hashed?),
+                Ok(Err(_stalled)) => {
+                    return Err(CallFailure::Call(CallError::Timeout {
+                        peer: self.peer.id(),
+                        group: self.client.ends.route.group,
+                        address: None,
+                        limit: self.stall_limit,
+                    }));
+                }
+                Err(_) => self.check_still_offered(length, offer).await?,
             }
         }
     }
@@ -216,12 +234,15 @@ where
     /// Protocol rule R14: asks the peer again how much of the snapshot it has, and fails if the
     /// response differs from `offer`. The request keeps the peer's partial snapshot from expiring
     /// while this node is hashing.
-    async fn still_offered(&self, length: u64, offer: &Offer) -> Result<(), CallFailure> {
-        match self.ask(length, false).await {
+    async fn check_still_offered(&self, length: u64, offer: &Offer) -> Result<(), CallFailure> {
+        match self.request_offer(length, false).await {
             Ok(SnapshotOfferReply::Kept(kept)) if kept == *offer => Ok(()),
             // The offer has changed, so stop hashing. The retry will ask for the new offer.
             Ok(_) | Err(CallFailure::Raft(_)) => {
-                Err(RaftCallError::OtherPart(self.client.ends.route, offer.offset).into())
+                Err(CallFailure::Raft(RaftCallError::OfferChanged {
+                    route: self.client.ends.route,
+                    length: offer.offset,
+                }))
             }
             // The link may recover before the next request. If it does not, the transfer fails.
             Err(_) => Ok(()),
@@ -231,11 +252,12 @@ where
     /// Tells the peer to discard its partial snapshot, which differs from the snapshot on this
     /// node. Returns an error that makes openraft retry immediately. The retry is needed because
     /// the snapshot source cannot be read twice.
-    async fn differs(&self, length: u64, offset: u64) -> CallFailure {
-        match self.ask(length, true).await {
-            Ok(_) | Err(CallFailure::Raft(_)) => {
-                RaftCallError::OtherBytes(self.client.ends.route, offset).into()
-            }
+    async fn discard_mismatched_prefix(&self, length: u64, offset: u64) -> CallFailure {
+        match self.request_offer(length, true).await {
+            Ok(_) | Err(CallFailure::Raft(_)) => CallFailure::Raft(RaftCallError::PrefixMismatch {
+                route: self.client.ends.route,
+                length: offset,
+            }),
             Err(error) => error,
         }
     }
@@ -246,17 +268,21 @@ where
         prefix: HashedPrefix,
         source: S::Source,
     ) -> Result<C::Vote, CallFailure> {
-        let (route, offset) = (self.client.ends.route, prefix.length());
+        let route = self.client.ends.route;
+        let offset = prefix.length();
         let Some(transfer_length) = transfer_length(length, offset) else {
             return Err(
                 io::Error::other("the snapshot is too large to send (nearly 2^64 bytes)").into(),
             );
         };
-        let (encoder, (positional, named)) = (ValueEncoder::for_peer(self.peer), C::SNAPSHOT);
-        let head = encode_head(&(self.head)(length, offset), encoder);
-        let head = head.map_err(|error| route.wire(error))?;
-        let request = Request::new(route.group, encoder.form().method(positional, named), head);
-        let what = Watched {
+
+        let encoder = ValueEncoder::for_peer(self.peer);
+        let head = encode_head(&(self.head)(length, offset), encoder)
+            .map_err(|error| route.wire(error))?;
+        let method = encoder.form().method(C::SNAPSHOT, C::SNAPSHOT_NAMED);
+        let request = Request::new(route.group, method, head);
+
+        let info = TransferInfo {
             peer: self.peer.id(),
             group: route.group,
             direction: SnapshotDirection::Sent,
@@ -264,22 +290,25 @@ where
             length,
         };
         let handle = self.client.handle.clone();
-        let mut watch = SnapshotWatch::begin(what, Arc::new(move |event| handle.raise(event)));
-        let chunks = self.client.snapshots.chunks(source, length - offset);
-        let chunks = HashedChunks::behind(prefix, chunks, length);
-        let chunks = chunks.inspect_ok(|chunk| watch.moved(chunk.len() as u64));
+        let mut watch = SnapshotWatch::begin(info, Arc::new(move |event| handle.raise(event)));
+
+        let remaining = self.client.snapshots.chunks(source, length - offset);
+        let chunks = HashedChunks::after(prefix, remaining, length)
+            .inspect_ok(|chunk| watch.add_bytes(chunk.len() as u64));
         let sent = self
             .peer
-            .snapshot_chunks(request, transfer_length, chunks, self.stall_limit);
-        let reply = match sent.await {
+            .snapshot_chunks(request, transfer_length, chunks, self.stall_limit)
+            .await;
+        let reply = match sent {
             Ok(reply) => reply,
             Err(error) => {
                 watch.failed(&error);
                 return Err(error.into());
             }
         };
+
         let SnapshotReply::<C> { vote } = decode(&reply).map_err(|error| route.wire(error))?;
-        watch.answered(vote == *self.vote);
+        watch.finished(vote == *self.vote);
         Ok(vote)
     }
 }
@@ -308,8 +337,8 @@ mod tests {
         }))
     }
 
-    fn starts_at_0(answer: Answer, length: u64) -> bool {
-        usable(answer, length).unwrap() == SnapshotOfferReply::Nothing
+    fn starts_at_0(response: Answer, length: u64) -> bool {
+        validate_offer(response, length).unwrap() == SnapshotOfferReply::Nothing
     }
 
     /// Protocol rule R14: a peer may report that it has the whole snapshot, in which case only the
@@ -317,7 +346,7 @@ mod tests {
     #[test]
     fn an_offer_is_taken_up_to_the_length_and_not_one_past_it() {
         for offset in [1, 999, 1_000] {
-            let Ok(SnapshotOfferReply::Kept(offer)) = usable(kept(offset), 1_000) else {
+            let Ok(SnapshotOfferReply::Kept(offer)) = validate_offer(kept(offset), 1_000) else {
                 panic!("{offset}");
             };
             assert_eq!(offer.offset, offset);
@@ -341,10 +370,10 @@ mod tests {
             RefusalCode::Internal,
         ];
         let answers = [nothing, garbage].into_iter();
-        for answer in answers.chain(refusals.map(refused)) {
-            assert!(starts_at_0(answer, 1_000));
+        for response in answers.chain(refusals.map(refused)) {
+            assert!(starts_at_0(response, 1_000));
         }
-        let applied = usable(Ok(SnapshotOfferReply::Applied(3)), 1_000);
+        let applied = validate_offer(Ok(SnapshotOfferReply::Applied(3)), 1_000);
         assert_eq!(applied.unwrap(), SnapshotOfferReply::Applied(3));
     }
 
@@ -381,9 +410,12 @@ mod tests {
             reason: "reset".to_owned(),
         };
         let failed = [cut, unreachable, timeout].map(|error| Err(CallFailure::Call(error)));
-        for answer in failed.into_iter().chain(refusals.map(refused)) {
-            let error = format!("{:?}", answer.as_ref().unwrap_err());
-            assert_eq!(format!("{:?}", usable(answer, 1_000).unwrap_err()), error);
+        for response in failed.into_iter().chain(refusals.map(refused)) {
+            let error = format!("{:?}", response.as_ref().unwrap_err());
+            assert_eq!(
+                format!("{:?}", validate_offer(response, 1_000).unwrap_err()),
+                error
+            );
         }
     }
 }

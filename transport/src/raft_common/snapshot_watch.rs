@@ -15,7 +15,7 @@ pub(crate) type EventSink = Arc<dyn Fn(Event) + Send + Sync>;
 
 /// Describes the snapshot transfer that is being reported.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Watched {
+pub(super) struct TransferInfo {
     pub(super) peer: NodeId,
     pub(super) group: GroupId,
     pub(super) direction: SnapshotDirection,
@@ -28,9 +28,9 @@ pub(super) struct Watched {
 /// Reports the progress and outcome of one snapshot transfer. Dropping this value before the
 /// transfer has succeeded reports a failure.
 pub(super) struct SnapshotWatch {
-    what: Watched,
+    info: TransferInfo,
     raise: EventSink,
-    begun: Instant,
+    started_at: Instant,
     /// Bytes transferred, including any kept from an earlier attempt.
     bytes: u64,
     last_report: Instant,
@@ -40,14 +40,14 @@ pub(super) struct SnapshotWatch {
 
 impl SnapshotWatch {
     /// Reports the start of a transfer.
-    pub(super) fn begin(what: Watched, raise: EventSink) -> Self {
-        let Watched {
+    pub(super) fn begin(info: TransferInfo, raise: EventSink) -> Self {
+        let TransferInfo {
             peer,
             group,
             direction,
             offset,
             length,
-        } = what;
+        } = info;
         if offset > 0 {
             raise(Event::SnapshotResumed {
                 peer,
@@ -65,11 +65,12 @@ impl SnapshotWatch {
         });
         metrics::gauge!("quicraft_snapshots_under_way", "direction" => direction.name())
             .increment(1.0);
+
         let now = Instant::now();
         Self {
-            what,
+            info,
             raise,
-            begun: now,
+            started_at: now,
             bytes: offset,
             last_report: now,
             failure: Some("the transfer was cancelled".to_owned()),
@@ -78,23 +79,27 @@ impl SnapshotWatch {
 
     /// Wraps `source` to count the bytes read from it. Bytes after the end of the snapshot are not
     /// counted.
-    pub(super) fn reads<R: AsyncRead>(&mut self, source: R) -> InspectReader<R, impl FnMut(&[u8])> {
-        InspectReader::new(source, |bytes| self.moved(bytes.len() as u64))
+    pub(super) fn count_reads<R: AsyncRead>(
+        &mut self,
+        source: R,
+    ) -> InspectReader<R, impl FnMut(&[u8])> {
+        InspectReader::new(source, |bytes| self.add_bytes(bytes.len() as u64))
     }
 
     /// Adds `bytes` to the count of transferred bytes. Raises a progress event if the reporting
     /// interval has passed since the previous event.
-    pub(super) fn moved(&mut self, bytes: u64) {
-        let Watched { length, .. } = self.what;
+    pub(super) fn add_bytes(&mut self, bytes: u64) {
+        let length = self.info.length;
         self.bytes = length.min(self.bytes + bytes);
         if self.last_report.elapsed() < SNAPSHOT_TOLD_INTERVAL {
             return;
         }
+
         self.last_report = Instant::now();
         (self.raise)(Event::SnapshotProgress {
-            peer: self.what.peer,
-            group: self.what.group,
-            direction: self.what.direction,
+            peer: self.info.peer,
+            group: self.info.group,
+            direction: self.info.direction,
             bytes: self.bytes,
             length,
         });
@@ -103,21 +108,26 @@ impl SnapshotWatch {
     /// Reports the outcome of a transfer whose data has all arrived. If `installed` is `false`, the
     /// receiver rejected the snapshot because it has seen a higher vote, and the transfer is
     /// reported as failed.
-    pub(super) fn answered(mut self, installed: bool) {
+    pub(super) fn finished(mut self, installed: bool) {
         if !installed {
-            return self.failed(&"the receiver has seen a higher vote and did not install it");
+            self.failed(&"the receiver has seen a higher vote and did not install it");
+            return;
         }
         self.failure = None;
-        let (raise, took) = (Arc::clone(&self.raise), self.begun.elapsed());
-        let Watched {
+
+        let raise = Arc::clone(&self.raise);
+        let elapsed = self.started_at.elapsed();
+        let TransferInfo {
             peer,
             group,
             direction,
             length: bytes,
             ..
-        } = self.what;
+        } = self.info;
         metrics::histogram!("quicraft_snapshot_seconds", "direction" => direction.name())
-            .record(took.as_secs_f64());
+            .record(elapsed.as_secs_f64());
+
+        // Lower the gauge of running transfers before the event is raised.
         drop(self);
         raise(match direction {
             SnapshotDirection::Sent => Event::SnapshotSent { peer, group, bytes },
@@ -135,15 +145,15 @@ impl Drop for SnapshotWatch {
     fn drop(&mut self) {
         if let Some(reason) = self.failure.take() {
             (self.raise)(Event::SnapshotFailed {
-                peer: self.what.peer,
-                group: self.what.group,
-                direction: self.what.direction,
+                peer: self.info.peer,
+                group: self.info.group,
+                direction: self.info.direction,
                 bytes: self.bytes,
-                length: self.what.length,
+                length: self.info.length,
                 reason,
             });
         }
-        let direction = self.what.direction.name();
+        let direction = self.info.direction.name();
         metrics::gauge!("quicraft_snapshots_under_way", "direction" => direction).decrement(1.0);
     }
 }
@@ -159,7 +169,7 @@ mod tests {
 
     fn watch(seen: &Arc<Mutex<Vec<Event>>>, offset: u64, length: u64) -> SnapshotWatch {
         let seen = Arc::clone(seen);
-        let what = Watched {
+        let info = TransferInfo {
             peer: NodeId::new(2).unwrap(),
             group: GroupId::new(1),
             direction: SnapshotDirection::Sent,
@@ -167,7 +177,7 @@ mod tests {
             length,
         };
         let raise = Arc::new(move |event| seen.lock().unwrap().push(event));
-        SnapshotWatch::begin(what, raise)
+        SnapshotWatch::begin(info, raise)
     }
 
     #[tokio::test(start_paused = true)]
@@ -175,15 +185,15 @@ mod tests {
         let seen = Arc::default();
         let mut watch = watch(&seen, 100, 140);
         let bytes = [7; 72];
-        let mut reader = watch.reads(&bytes[..]);
+        let mut reader = watch.count_reads(&bytes[..]);
         let mut part = [0; 10];
         for _ in 0..7 {
             reader.read_exact(&mut part).await.unwrap();
             advance(SNAPSHOT_TOLD_INTERVAL / 2).await;
         }
         drop(reader);
-        assert!(watch.begun.elapsed() >= SNAPSHOT_TOLD_INTERVAL * 3);
-        watch.answered(true);
+        assert!(watch.started_at.elapsed() >= SNAPSHOT_TOLD_INTERVAL * 3);
+        watch.finished(true);
         let seen = seen.lock().unwrap();
         let far: Vec<_> = seen
             .iter()
@@ -221,7 +231,7 @@ mod tests {
             let seen = Arc::default();
             let mut watch = watch(&seen, 0, 9);
             let mut part = [0; 4];
-            let mut reader = watch.reads(&[1; 9][..]);
+            let mut reader = watch.count_reads(&[1; 9][..]);
             reader.read_exact(&mut part).await.unwrap();
             drop(reader);
             if dropped {

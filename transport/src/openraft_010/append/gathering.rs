@@ -17,22 +17,23 @@ use crate::raft_limits::{
 /// request.
 ///
 /// The transport does not see these clients work, so it cannot [collect a batch](crate::batch).
-pub(super) async fn let_writers_run(last_entries: usize, is_unanswered: bool) {
-    match last_entries {
-        APPEND_FULL_ENTRIES.. => {}
-        APPEND_CROWD_ENTRIES.. => {
-            let until = Instant::now() + APPEND_CROWD_WINDOW;
-            for _ in 0..APPEND_CROWD_YIELDS_MAX {
-                yield_now().await;
-                if Instant::now() >= until {
-                    return;
-                }
+pub(super) async fn let_writers_run(last_entries: usize, has_frames_in_flight: bool) {
+    if last_entries >= APPEND_FULL_ENTRIES {
+        return;
+    }
+
+    if last_entries >= APPEND_CROWD_ENTRIES {
+        let deadline = Instant::now() + APPEND_CROWD_WINDOW;
+        for _ in 0..APPEND_CROWD_YIELDS_MAX {
+            yield_now().await;
+            if Instant::now() >= deadline {
+                return;
             }
         }
+    } else if has_frames_in_flight {
         // One yield lowers the CPU time per write when many clients write to many groups, and more
         // yields gain nothing. A lone client has no frame in flight, so it never waits.
-        _ if is_unanswered => yield_now().await,
-        _ => {}
+        yield_now().await;
     }
 }
 

@@ -65,13 +65,15 @@ impl<C: RaftTypeConfig> InFlight<C> {
     /// nothing if `request` has entries.
     ///
     /// Call this as soon as openraft has created the request.
-    pub(super) fn note_made(&self, request: &AppendEntriesRequest<C>) {
+    pub(super) fn mark_superseded(&self, request: &AppendEntriesRequest<C>) {
         if !request.entries.is_empty() {
             return;
         }
-        let mut this = self.lock();
-        let same_end = |frame: &&mut SentFrame<C>| frame.last == request.prev_log_id;
-        for frame in this.frames.iter_mut().rev().take_while(same_end) {
+        let mut state = self.lock();
+        for frame in state.frames.iter_mut().rev() {
+            if frame.last != request.prev_log_id {
+                break;
+            }
             frame.is_superseded = true;
         }
     }
@@ -104,8 +106,8 @@ impl<C: RaftTypeConfig> InFlight<C> {
     /// Returns the log index of the first entry in the oldest frame that is waiting for a response.
     /// Returns `None` if there is no such frame or the frame has no entries.
     pub(super) fn next_entry(&self) -> Option<u64> {
-        let this = self.lock();
-        let sent = this.frames.front().filter(|sent| sent.has_entries())?;
+        let state = self.lock();
+        let sent = state.frames.front().filter(|sent| sent.has_entries())?;
         Some(sent.prev.as_ref().map_or(0, |prev| prev.index() + 1))
     }
 
@@ -117,8 +119,8 @@ impl<C: RaftTypeConfig> InFlight<C> {
     /// Returns the log index of the last entry in the newest frame that is waiting for a response.
     /// Returns `None` if there is no such frame or the frame has no entries.
     pub(super) fn last_entry(&self) -> Option<u64> {
-        let this = self.lock();
-        let sent = this.frames.back().filter(|sent| sent.has_entries())?;
+        let state = self.lock();
+        let sent = state.frames.back().filter(|sent| sent.has_entries())?;
         sent.last.as_ref().map(|last| last.index())
     }
 

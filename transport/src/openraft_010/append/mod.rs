@@ -25,7 +25,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
-use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
 use openraft::raft::AppendEntriesRequest;
@@ -141,7 +141,8 @@ where
     Tx: FrameSender,
     Rx: ReplyReceiver,
 {
-    let (context, in_flight) = (Arc::new(context), Arc::new(InFlight::new()));
+    let context = Arc::new(context);
+    let in_flight = Arc::new(InFlight::new());
     let writer = write(
         input,
         sender,
@@ -155,13 +156,14 @@ where
         writer: Some(Box::pin(writer)),
         in_flight,
         unreported: None,
-        refusal: None,
+        rejection: None,
         failure: None,
     };
-    Box::pin(futures_util::stream::unfold(
-        pipeline,
-        |mut pipeline| async move { pipeline.next().await.map(|item| (item, pipeline)) },
-    ))
+
+    Box::pin(stream::unfold(pipeline, |mut pipeline| async move {
+        let item = pipeline.next().await?;
+        Some((item, pipeline))
+    }))
 }
 
 /// Splits each request into frames and sends them. Drops the sender when `input` ends.
@@ -177,9 +179,11 @@ where
     In: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     Tx: FrameSender,
 {
-    let (route, outage) = (context.ends.route, &context.outage);
-    let gathers = !log.as_ref().is_some_and(OwnLog::are_writes_batched);
+    let route = context.ends.route;
+    let outage = &context.outage;
+    let are_writes_batched = log.as_ref().is_some_and(OwnLog::are_writes_batched);
     let mut pacing = log.map(Pacing::new);
+
     loop {
         let request = match timeout(SESSION_IDLE, input.next()).await {
             Ok(Some(request)) => request,
@@ -189,8 +193,9 @@ where
                 continue;
             }
         };
+
         if context.misdates_responses {
-            in_flight.note_made(&request);
+            in_flight.mark_superseded(&request);
         }
         if let Some(pacing) = &mut pacing {
             let is_needless = in_flight.is_empty() && pacing.is_needless(&request, route.target);
@@ -199,35 +204,46 @@ where
                 continue;
             }
         }
+
         if outage.is_reported() {
             if !outage.hold().await {
-                return Err(RaftCallError::StillAway(route, APPEND_HOLD_LIMIT).into());
+                let error = RaftCallError::StillUnreachable {
+                    route,
+                    waited: APPEND_HOLD_LIMIT,
+                };
+                return Err(error.into());
             }
-            if pacing
-                .as_ref()
-                .is_some_and(|pacing| !pacing.log.is_leading())
+            if let Some(pacing) = &pacing
+                && !pacing.log.is_leading()
             {
                 return Err(RaftCallError::SessionEnded(route).into());
             }
         }
+
         let limits = (context.limits)();
         if limits.encoder.form() != context.form {
             // The peer reconnected with a different protocol version, which needs a session with
             // another method.
             return Err(RaftCallError::SessionEnded(route).into());
         }
-        let (first_index, entries) = (request.prev_log_id.next_index(), request.entries.len());
-        let mut frames = AppendSplitter::new(request, limits).sharing(&context.verified);
+
+        let first_index = request.prev_log_id.next_index();
+        let entry_count = request.entries.len();
+        let mut splitter = AppendSplitter::new(request, limits).sharing(&context.verified);
         loop {
-            let frame;
-            if frames.at_most(outage.entries_max()).is_large() {
-                (frames, frame) = Box::pin(frames.next_large_frame()).await;
+            splitter.set_entries_max(outage.entries_max());
+            let frame = if splitter.is_large() {
+                // The splitter moves to the blocking pool and back.
+                let (returned, frame) = Box::pin(splitter.next_large_frame()).await;
+                splitter = returned;
+                frame
             } else {
-                frame = frames.next_frame();
-            }
+                splitter.next_frame()
+            };
             let Some(frame) = frame.map_err(|error| route.wire(error))? else {
                 break;
             };
+
             in_flight.push(&frame);
             if let Err(error) = sender.send(frame.body).await {
                 in_flight.forget_last();
@@ -236,27 +252,28 @@ where
             // Send nothing more to a stalled peer until it has answered every frame in flight.
             until(|| !outage.is_stalled() || in_flight.is_empty()).await;
         }
-        if let Some(entry) = frames.unsendable() {
+        if let Some(entry) = splitter.unsendable() {
             (context.on_unsendable)(entry);
             return Err(route.unsendable(entry.clone()).into());
         }
+
         if let Some(pacing) = &mut pacing {
             if pacing.log.has_purged(first_index) {
                 return Ok(());
             }
             pacing.wait(&in_flight).await;
         }
-        if gathers {
-            let_writers_run(entries, !in_flight.is_empty()).await;
+        if !are_writes_batched {
+            let_writers_run(entry_count, !in_flight.is_empty()).await;
         }
     }
 }
 
-/// Waits until the function `holds` returns `true`. No waker is registered, because the condition
-/// is changed only by the other half of the pipeline, which runs in the same task.
-async fn until(holds: impl Fn() -> bool) {
+/// Waits until `condition` returns `true`. No waker is registered, because the condition is changed
+/// only by the other half of the pipeline, which runs in the same task.
+async fn until(condition: impl Fn() -> bool) {
     poll_fn(|_| {
-        if holds() {
+        if condition() {
             Poll::Ready(())
         } else {
             Poll::Pending
@@ -286,7 +303,7 @@ struct Pipeline<C: RaftTypeConfig, Rx> {
     unreported: Option<Option<LogIdOf<C>>>,
     /// A rejection (a conflict or a higher vote) that arrived together with acknowledgements. It is
     /// kept here until those acknowledgements have been reported to openraft.
-    refusal: Option<AppendResult<C>>,
+    rejection: Option<AppendResult<C>>,
     /// The error with which the session ends.
     failure: Option<CallFailure>,
 }
@@ -300,7 +317,8 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
                 self.receiver = None;
                 break;
             }
-            let reply = async {
+
+            let next_reply = async {
                 // Do not poll the session until a frame is in flight. Otherwise a peer that is down
                 // would cause an error before a request was taken.
                 until(|| !self.in_flight.is_empty()).await;
@@ -310,25 +328,28 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
                 // Poll the writer first, so that it keeps the window full. It stops when the window
                 // is full.
                 biased;
-                Some(end) = OptionFuture::from(self.writer.as_mut()) => {
+                Some(result) = OptionFuture::from(self.writer.as_mut()) => {
                     self.writer = None;
-                    self.failure = end.err();
+                    self.failure = result.err();
                     continue;
                 }
-                reply = reply => reply,
+                reply = next_reply => reply,
             };
-            if let Some(item) = self.judge(reply) {
-                return Some(self.latest(item));
+            if let Some(item) = self.handle_reply(reply) {
+                return Some(self.skip_to_latest(item));
             }
         }
-        if let Some(refusal) = self.refusal.take() {
-            return Some(refusal);
+
+        if let Some(rejection) = self.rejection.take() {
+            return Some(rejection);
         }
         // Report the accepted part of an unfinished request, so that it is not sent again.
         if let Some(matched) = self.unreported.take() {
             return Some(Ok(Ok(matched)));
         }
-        let (failure, outage) = (self.failure.take()?, &self.context.outage);
+
+        let failure = self.failure.take()?;
+        let outage = &self.context.outage;
         let error = rpc_error(&self.context.ends, Purpose::Append, &failure);
         let is_refused = matches!(error, RPCError::Unreachable(_)) && !is_outage(&failure);
         if is_refused || matches!(error, RPCError::Timeout(_)) {
@@ -344,14 +365,14 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
     ///
     /// Skipping the earlier acknowledgements saves work, because each acknowledgement causes two
     /// notifications and a metrics update in openraft's core.
-    fn latest(&mut self, mut item: AppendResult<C>) -> AppendResult<C> {
+    fn skip_to_latest(&mut self, mut item: AppendResult<C>) -> AppendResult<C> {
         while !self.in_flight.is_empty()
             && let Some(receiver) = &mut self.receiver
             && let Some(reply) = receiver.next().now_or_never()
         {
-            match self.judge(reply) {
+            match self.handle_reply(reply) {
                 Some(later @ Ok(Ok(_))) => item = later,
-                refusal => self.refusal = refusal,
+                rejection => self.rejection = rejection,
             }
         }
         item
@@ -364,7 +385,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
     }
 
     /// Ends the session with `item` as the final result.
-    fn last(&mut self, item: AppendOutcome<C>) -> Option<AppendResult<C>> {
+    fn finish(&mut self, item: AppendOutcome<C>) -> Option<AppendResult<C>> {
         self.close();
         self.unreported = None;
         self.failure = None;
@@ -381,7 +402,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
 
     /// Validates a response and converts it to an item for openraft. Returns `None` if there is
     /// nothing to report yet, for example in the middle of a split request.
-    fn judge(&mut self, reply: Option<Result<Bytes, CallError>>) -> Option<AppendResult<C>> {
+    fn handle_reply(&mut self, reply: Option<Result<Bytes, CallError>>) -> Option<AppendResult<C>> {
         let route = self.context.ends.route;
         let bytes = match reply {
             Some(Ok(bytes)) => {
@@ -389,8 +410,9 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
                 bytes
             }
             Some(Err(error)) => {
-                let entry = self.in_flight.next_entry();
-                if let Some(entry) = entry.and_then(|index| refused_entry(&error, index)) {
+                if let Some(index) = self.in_flight.next_entry()
+                    && let Some(entry) = refused_entry(&error, index)
+                {
                     (self.context.on_unsendable)(&entry);
                 }
                 return self.fail(error);
@@ -401,30 +423,37 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
             }
             None => return self.fail(RaftCallError::SessionEnded(route)),
         };
+
         let Some(frame) = self.in_flight.pop() else {
             return self.fail(route.wire(WireError::Implausible("a response without a request")));
         };
         if frame.has_entries() {
             self.context.outage.set_stalled(false);
         }
-        let judged = AppendReply::<C>::decode(&bytes).and_then(|reply| {
+
+        let outcome = AppendReply::<C>::decode(&bytes).and_then(|reply| {
             self.in_flight.set_commit_delay(reply.commit_delay());
             reply.judge(frame.prev.as_ref(), frame.last.as_ref())
         });
-        match judged {
-            Ok(Ok(log_id)) if log_id != frame.last => self.last(Ok(log_id)),
-            Ok(Ok(_)) if frame.closes && frame.is_superseded => None,
-            Ok(Ok(log_id)) if frame.closes => {
-                self.unreported = None;
-                Some(Ok(Ok(log_id)))
-            }
-            Ok(Ok(log_id)) => {
-                self.unreported = Some(log_id);
-                None
-            }
-            Ok(Err(refused)) => self.last(Err(refused)),
-            Err(error) => self.fail(route.wire(error)),
+        let matched = match outcome {
+            Ok(Ok(matched)) => matched,
+            Ok(Err(rejection)) => return self.finish(Err(rejection)),
+            Err(error) => return self.fail(route.wire(error)),
+        };
+
+        if matched != frame.last {
+            // The follower accepted only part of the frame, so the later frames cannot match.
+            return self.finish(Ok(matched));
         }
+        if !frame.closes {
+            self.unreported = Some(matched);
+            return None;
+        }
+        if frame.is_superseded {
+            return None;
+        }
+        self.unreported = None;
+        Some(Ok(Ok(matched)))
     }
 }
 

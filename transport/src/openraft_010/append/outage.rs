@@ -36,27 +36,27 @@ use crate::raft_limits::{
 
 /// A function that waits until there is a link to the peer, or until the given deadline. It returns
 /// whether there is a link.
-type Back = dyn Fn(Instant) -> BoxFuture<'static, bool> + Send + Sync;
+type WaitForLink = dyn Fn(Instant) -> BoxFuture<'static, bool> + Send + Sync;
 
 /// Records whether the peer of a client is unreachable or has stalled. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Outage {
     reported: Arc<AtomicBool>,
     stalled: Arc<AtomicBool>,
-    back: Arc<Back>,
+    wait_for_link: Arc<WaitForLink>,
 }
 
 impl Outage {
-    /// Creates the state for a peer that is initially considered reachable. The function `back`
-    /// waits until the peer is reachable again or a deadline passes, and returns whether the peer
-    /// is reachable.
+    /// Creates the state for a peer that is initially considered reachable. `wait_for_link` waits
+    /// until the peer is reachable again or a deadline passes, and returns whether the peer is
+    /// reachable.
     pub(crate) fn new(
-        back: impl Fn(Instant) -> BoxFuture<'static, bool> + Send + Sync + 'static,
+        wait_for_link: impl Fn(Instant) -> BoxFuture<'static, bool> + Send + Sync + 'static,
     ) -> Self {
         Self {
             reported: Arc::default(),
             stalled: Arc::default(),
-            back: Arc::new(back),
+            wait_for_link: Arc::new(wait_for_link),
         }
     }
 
@@ -67,9 +67,12 @@ impl Outage {
         let peer = peer.cloned();
         Self::new(move |deadline| {
             let peer = peer.clone();
-            Box::pin(
-                async move { matches!(peer, Some(peer) if peer.wait_connected(deadline).await) },
-            )
+            Box::pin(async move {
+                match peer {
+                    Some(peer) => peer.wait_connected(deadline).await,
+                    None => false,
+                }
+            })
         })
     }
 
@@ -113,7 +116,7 @@ impl Outage {
     /// Waits until the peer is reachable again. Returns `false` if the peer is still unreachable after
     /// [`APPEND_HOLD_LIMIT`]. This method is cancel safe.
     pub(super) async fn hold(&self) -> bool {
-        (self.back)(Instant::now() + APPEND_HOLD_LIMIT).await
+        (self.wait_for_link)(Instant::now() + APPEND_HOLD_LIMIT).await
     }
 
     /// Returns the delays that openraft waits after an `Unreachable` error.
@@ -122,15 +125,16 @@ impl Outage {
     /// the link instead. If the peer is reachable but refuses requests, the delay grows
     /// exponentially.
     pub(crate) fn backoff(&self) -> Backoff {
-        let (outage, mut step) = (self.clone(), APPEND_BACKOFF_MIN);
+        let outage = self.clone();
+        let mut next_delay = APPEND_BACKOFF_MIN;
         Backoff::new(std::iter::from_fn(move || {
             if outage.is_reported() {
-                step = APPEND_BACKOFF_MIN;
+                next_delay = APPEND_BACKOFF_MIN;
                 return Some(Duration::ZERO);
             }
-            let wait = step;
-            step = (step * 2).min(APPEND_BACKOFF_MAX);
-            Some(wait)
+            let delay = next_delay;
+            next_delay = (delay * 2).min(APPEND_BACKOFF_MAX);
+            Some(delay)
         }))
     }
 }

@@ -78,7 +78,9 @@ impl<C: RaftTypeConfig> OwnLog<C> {
 
     /// Returns whether a heartbeat has told `follower` that the entry at `index` is committed.
     pub(super) fn has_announced(&self, follower: u64, index: u64) -> bool {
-        lock(&self.announced).get(&follower) >= Some(&index)
+        lock(&self.announced)
+            .get(&follower)
+            .is_some_and(|&announced| announced >= index)
     }
 
     pub(super) fn expedited(&self) -> Expedited {
@@ -218,11 +220,15 @@ impl Listing {
     /// Makes the append streams announce the commit of every entry that is now in the log within
     /// the time `within`.
     pub(crate) fn expedite<C: RaftTypeConfig>(&self, within: Duration) {
-        let metrics = self.metrics::<C>();
-        let index = metrics.and_then(|it| it.borrow_watched().last_log.index());
-        let new = Expedited { index, within };
-        self.expedited
-            .send_if_modified(|expedited| std::mem::replace(expedited, new) != new);
+        let index = self
+            .metrics::<C>()
+            .and_then(|metrics| metrics.borrow_watched().last_log.index());
+        let requested = Expedited { index, within };
+        self.expedited.send_if_modified(|current| {
+            let is_modified = *current != requested;
+            *current = requested;
+            is_modified
+        });
     }
 }
 
@@ -230,7 +236,9 @@ impl Drop for Listing {
     fn drop(&mut self) {
         let mut logs = lock(&self.logs.0);
         // The group may have been opened again in the meantime.
-        if logs.get(&self.group).map(Weak::strong_count) == Some(0) {
+        if let Some(listing) = logs.get(&self.group)
+            && listing.strong_count() == 0
+        {
             logs.remove(&self.group);
         }
     }

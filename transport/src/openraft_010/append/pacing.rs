@@ -87,7 +87,8 @@ impl<C: RaftTypeConfig> Pacing<C> {
     /// Returns whether `request` is a commit update that would tell `follower` nothing new. The
     /// first request of a stream is always needed, because openraft waits for its response.
     pub(super) fn is_needless(&self, request: &AppendEntriesRequest<C>, follower: u64) -> bool {
-        let (end, committed) = (self.sent.end, request.leader_commit.index());
+        let end = self.sent.end;
+        let committed = request.leader_commit.index();
         request.entries.is_empty()
             && end.last.is_some()
             && end.last == request.prev_log_id.index()
@@ -97,14 +98,17 @@ impl<C: RaftTypeConfig> Pacing<C> {
 
     /// Records a request that is about to be sent.
     pub(super) fn record(&mut self, request: &AppendEntriesRequest<C>) {
-        let mut entries = request.entries.iter().rev();
-        let membership = entries.find(|entry| entry.get_membership().is_some());
+        let membership = request
+            .entries
+            .iter()
+            .rfind(|entry| entry.get_membership().is_some())
+            .map(|entry| entry.index());
         self.sent = Sent {
             end: LogEnd {
                 last: end_of(request).index(),
                 committed: request.leader_commit.index(),
             },
-            membership: membership.map(|it| it.index()).max(self.sent.membership),
+            membership: membership.max(self.sent.membership),
         };
     }
 
@@ -117,25 +121,40 @@ impl<C: RaftTypeConfig> Pacing<C> {
         if self.sent.end.committed >= self.sent.end.last {
             return;
         }
-        let responses = || (in_flight.last_entry(), in_flight.commit_delay());
+
         let mut deadline = Instant::now() + APPEND_COMMIT_DELAY_MAX;
         loop {
-            let (unanswered, delay) = responses();
-            let (log, expedited) = (self.log.end(), self.log.expedited());
-            let next = self.sent.next(log, expedited, unanswered);
+            let unanswered = in_flight.last_entry();
+            let allowed_delay = in_flight.commit_delay();
+            let next = self
+                .sent
+                .next(self.log.end(), self.log.expedited(), unanswered);
             match next {
                 Next::Entries => return,
-                Next::Commit(limit) if limit.min(delay).is_zero() => return,
-                Next::Commit(limit) => deadline = deadline.min(Instant::now() + limit.min(delay)),
+                Next::Commit(limit) => {
+                    let delay = limit.min(allowed_delay);
+                    if delay.is_zero() {
+                        return;
+                    }
+                    deadline = deadline.min(Instant::now() + delay);
+                }
                 Next::Nothing | Next::Premature => {}
             }
+
             if self.timer.deadline() != deadline {
                 self.timer.as_mut().reset(deadline);
             }
+            let has_new_response = || {
+                in_flight.last_entry() != unanswered || in_flight.commit_delay() != allowed_delay
+            };
             tokio::select! {
                 biased;
-                is_running = self.log.changed() => if !is_running { return },
-                () = until(|| responses() != (unanswered, delay)) => {}
+                is_running = self.log.changed() => {
+                    if !is_running {
+                        return;
+                    }
+                }
+                () = until(has_new_response) => {}
                 () = &mut self.timer, if next != Next::Premature => return,
             }
         }

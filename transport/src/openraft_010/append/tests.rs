@@ -88,7 +88,7 @@ impl Played {
     fn with_log(window: usize, limits: FrameLimits, log: Option<OwnLog<TestConfig>>) -> Self {
         let (sender, receiver, frames, replies) = played_session(window);
         let (requests, mut input) = mpsc::channel(64);
-        let input = futures_util::stream::poll_fn(move |cx| input.poll_recv(cx));
+        let input = stream::poll_fn(move |cx| input.poll_recv(cx));
         let unsendable = Arc::new(Mutex::new(Vec::new()));
         let on_unsendable = {
             let unsendable = Arc::clone(&unsendable);
@@ -522,7 +522,7 @@ async fn dropping_the_stream_drops_the_input_and_the_session() {
         ..
     } = &mut played;
     assert!(!requests.is_closed());
-    *output = futures_util::stream::empty().boxed();
+    *output = stream::empty().boxed();
     assert!(requests.is_closed());
     assert!(replies.as_ref().unwrap().is_closed());
     assert!(frames.recv().now_or_never().is_some());
@@ -597,7 +597,7 @@ impl Away {
         for index in 0..3 {
             requests.try_send(request(index, index + 1, 1)).unwrap();
         }
-        let input = futures_util::stream::poll_fn(move |cx| input.poll_recv(cx));
+        let input = stream::poll_fn(move |cx| input.poll_recv(cx));
         let context = AppendContext {
             ends: ROUTE.into(),
             limits: Box::new(|| WIDE),

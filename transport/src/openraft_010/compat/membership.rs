@@ -45,7 +45,8 @@ impl<C: RaftTypeConfig> StandardMembership<C> {
     /// `Membership` or `MembershipEdit` type.
     pub fn check() -> Option<Self> {
         let actual = TypeId::of::<(Stored<C>, Edit<C>)>();
-        (actual == TypeId::of::<(Standard<C>, StandardEdit<C>)>()).then_some(Self(PhantomData))
+        let standard = TypeId::of::<(Standard<C>, StandardEdit<C>)>();
+        (actual == standard).then_some(Self(PhantomData))
     }
 
     /// Casts `membership` to openraft's own `Membership` type.
@@ -62,8 +63,10 @@ impl<C: RaftTypeConfig> StandardMembership<C> {
     /// Converts `voters` into the argument of `Raft::initialize`.
     pub fn initial(self, voters: BTreeMap<C::NodeId, C::Node>) -> initial::Argument<C> {
         let membership = Standard::<C>::from(voters.clone());
-        let argument = cast(voters).or_else(|| cast(membership));
-        argument.expect("the types are equal")
+        // The alpha takes the map of voters, and 0.10.2 takes the membership.
+        cast(voters)
+            .or_else(|| cast(membership))
+            .expect("the types are equal")
     }
 }
 

@@ -39,11 +39,16 @@ struct Fields<C: RaftTypeConfig> {
 /// Returns whether `request` is marked as part of a leadership transfer and, if the request says
 /// so, which leader authorized the transfer.
 pub(crate) fn transfer_claim<C: RaftTypeConfig>(request: &VoteRequest<C>) -> TransferClaim<C> {
-    if *request == VoteRequest::new(request.vote.clone(), request.last_log_id.clone()) {
+    let unmarked = VoteRequest::new(request.vote.clone(), request.last_log_id.clone());
+    if *request == unmarked {
         return TransferClaim::None;
     }
-    let from = convert(request).and_then(|fields: Fields<C>| fields.leadership_transfer_from);
-    from.map_or(TransferClaim::Anonymous, TransferClaim::From)
+
+    let fields: Option<Fields<C>> = convert(request);
+    match fields.and_then(|fields| fields.leadership_transfer_from) {
+        Some(leader) => TransferClaim::From(leader),
+        None => TransferClaim::Anonymous,
+    }
 }
 
 /// Marks `request` as part of a leadership transfer. `from` is the vote of the leader that
@@ -65,6 +70,8 @@ pub fn transfer_vote_request<C: RaftTypeConfig>(
     convert(&fields).unwrap_or(request)
 }
 
+/// Converts `value` into another type that has fields with the same names.
 fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Option<T> {
-    rmp_serde::from_slice(&rmp_serde::to_vec_named(value).ok()?).ok()
+    let bytes = rmp_serde::to_vec_named(value).ok()?;
+    rmp_serde::from_slice(&bytes).ok()
 }

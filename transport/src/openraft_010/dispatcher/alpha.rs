@@ -81,11 +81,13 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    let lease =
-        raft.with_raft_state(|state| (state.vote_ref().clone(), state.vote_last_modified()));
-    let Ok((followed, renewed)) = lease.await else {
+    let lease = raft
+        .with_raft_state(|state| (state.vote_ref().clone(), state.vote_last_modified()))
+        .await;
+    let Ok((followed, renewed)) = lease else {
         return false;
     };
+
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     // The metrics contain the vote that has been flushed. A log that ends before `prev` has lost

@@ -7,7 +7,6 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
@@ -63,47 +62,59 @@ where
         context: CallContext,
         requests: AppendStreamRequests,
     ) -> AppendStreamReplies {
-        let (service, version) = (Arc::new(self), context.version);
-        let checking = Arc::clone(&service);
+        let service = Arc::new(self);
+        let version = context.version;
+        let checker = Arc::clone(&service);
         let dispatcher = Arc::clone(&service.dispatcher);
-        let stream_context = context.clone();
+        let refusal_context = context.clone();
+
         let decoder = dispatcher.refusals.decoder(&context);
-        let decode = move |body: &Bytes| sharing(body, |body| decode_append::<C>(body, decoder));
-        let decoded = Box::pin(requests.then(move |body| offload::decode(body, decode)));
-        // Accepting a frame after one that was refused would leave a gap in the log.
-        let decoded = decoded.scan(false, move |refused, request| {
-            let request = (!*refused).then(|| checking.check(&context, request));
-            *refused = !matches!(request, Some(Ok(_)));
-            ready(request)
+        let decoded = Box::pin(requests.then(move |body| {
+            offload::decode(body, move |body| {
+                sharing(body, |bytes| decode_append::<C>(bytes, decoder))
+            })
+        }));
+
+        let checked = decoded.scan(false, move |has_refused, request| {
+            // Accepting a frame after one that was refused would leave a gap in the log.
+            if *has_refused {
+                return ready(None);
+            }
+            let request = checker.check(&context, request);
+            *has_refused = request.is_err();
+            ready(Some(request))
         });
-        let replies = decoded.map(move |request| {
-            let service = Arc::clone(&service);
-            // When a task has used up its budget, tokio defers its futures and resumes them in a
-            // different order, so the requests would reach openraft out of order.
-            unconstrained(async move { service.append(request?, version).await })
-        });
-        let replies = replies.buffered(SESSION_REQUESTS_MAX);
-        let replies = replies
-            .inspect_err(move |refusal| dispatcher.refusals.record(&stream_context, refusal));
-        Box::pin(stream::unfold(
-            Some((replies, None)),
-            move |state| async move {
-                let (mut replies, matched) = state?;
-                let reply = replies.next().await?;
-                let reply = reply.and_then(|reply| check_order(reply, matched.as_ref()));
+
+        let replies = checked
+            .map(move |request| {
+                let service = Arc::clone(&service);
+                // When a task has used up its budget, tokio defers its futures and resumes them in a
+                // different order, so the requests would reach openraft out of order.
+                unconstrained(async move { service.append(request?, version).await })
+            })
+            .buffered(SESSION_REQUESTS_MAX)
+            .inspect_err(move |refusal| dispatcher.refusals.record(&refusal_context, refusal));
+
+        // The state holds the remaining replies and the log ID that was acknowledged last. It is
+        // `None` once the session has ended.
+        let initial_state = Some((replies, None));
+        Box::pin(stream::unfold(initial_state, move |state| async move {
+            let (mut replies, matched) = state?;
+            let reply = replies
+                .next()
+                .await?
+                .and_then(|reply| check_order(reply, matched.as_ref()));
+
+            let next_state = match &reply {
+                Ok(AppendReply::Matched(end) | AppendReply::MatchedWithDelay(end, _)) => {
+                    Some((replies, end.clone()))
+                }
                 // The session ends after the first unsuccessful response.
-                let next = match &reply {
-                    Ok(AppendReply::Matched(end) | AppendReply::MatchedWithDelay(end, _)) => {
-                        Some((replies, end.clone()))
-                    }
-                    _ => None,
-                };
-                Some((
-                    reply.and_then(|reply| reply.encode().map_err(internal)),
-                    next,
-                ))
-            },
-        ))
+                _ => None,
+            };
+            let encoded = reply.and_then(|reply| reply.encode().map_err(internal));
+            Some((encoded, next_state))
+        }))
     }
 
     /// Checks that a decoded `request` may be passed to openraft.
@@ -127,18 +138,24 @@ where
         request: AppendEntriesRequest<C>,
         version: u16,
     ) -> Result<AppendReply<C>, Refusal> {
-        let (prev, end) = (request.prev_log_id.clone(), end_of(&request));
-        let is_under_load = self.load.record(prev != end, Instant::now());
+        let prev = request.prev_log_id.clone();
+        let end = end_of(&request);
+        let has_entries = prev != end;
+        let is_under_load = self.load.record(has_entries, Instant::now());
+
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let outcome = outcome_of::<C>(response, prev, end.clone());
         // openraft accepts all entries or none, and the next request starts at this one's end.
         if outcome.as_ref().is_ok_and(|matched| *matched < end) {
             return Err(internal("only part of an append was accepted"));
         }
-        let delay = match &self.guard {
-            _ if !is_under_load => Duration::ZERO,
-            Some(guard) => guard.commit_delay(),
-            None => APPEND_COMMIT_WINDOW,
+
+        let delay = if !is_under_load {
+            Duration::ZERO
+        } else if let Some(guard) = &self.guard {
+            guard.commit_delay()
+        } else {
+            APPEND_COMMIT_WINDOW
         };
         Ok(AppendReply::new(outcome, version).allowing(delay, version))
     }

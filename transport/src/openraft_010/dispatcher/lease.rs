@@ -36,7 +36,7 @@ impl GrantedLease {
         C: RaftTypeConfig,
         SM: RaftStateMachine<C>,
     {
-        let (renewing, renewed) = watch::channel(());
+        let (sender, receiver) = watch::channel(());
         let raft = raft.clone();
         spawn(Box::pin(async move {
             // The snapshot check shares this task because it also has to wait until `raft` runs.
@@ -46,10 +46,10 @@ impl GrantedLease {
             };
             tokio::select! {
                 () = startup => {}
-                () = renewing.closed() => {}
+                () = sender.closed() => {}
             }
         }));
-        Self(renewed)
+        Self(receiver)
     }
 
     /// Waits until the leader lease from before the restart has been restored. This node must not

@@ -21,22 +21,31 @@ struct Period {
     previous: usize,
 }
 
+impl Period {
+    fn start(now: Instant, previous: usize) -> Self {
+        Self {
+            end: now + APPEND_COMMIT_DELAY_MAX,
+            requests: 0,
+            previous,
+        }
+    }
+}
+
 impl AppendLoad {
     /// Counts a request if it has entries, and returns whether the node is under load.
     pub(super) fn record(&self, has_entries: bool, now: Instant) -> bool {
         let mut current = lock(&self.0);
         let mut period = match *current {
             Some(period) if now < period.end => period,
-            ended => {
-                let recent = ended.filter(|it| now < it.end + APPEND_COMMIT_DELAY_MAX);
-                Period {
-                    end: now + APPEND_COMMIT_DELAY_MAX,
-                    requests: 0,
-                    previous: recent.map_or(0, |it| it.requests),
-                }
+            Some(ended) if now < ended.end + APPEND_COMMIT_DELAY_MAX => {
+                Period::start(now, ended.requests)
             }
+            // No request has arrived for at least a complete period.
+            _ => Period::start(now, 0),
         };
-        period.requests += usize::from(has_entries);
+        if has_entries {
+            period.requests += 1;
+        }
         *current = Some(period);
         period.requests.max(period.previous) >= APPEND_LOAD_REQUESTS
     }

@@ -39,7 +39,7 @@ use super::wire::{
 };
 use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, spawn_on, undecodable};
-use crate::raft_common::line::{Line, form_of};
+use crate::raft_common::line::{OpenraftVersion, form_of};
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::snapshot::{SnapshotIo, Spawn};
 use crate::raft_common::wire::encode;
@@ -198,7 +198,7 @@ where
         }
     }
 
-    async fn answer(self, context: CallContext, body: Bytes) -> Result<Bytes, Refusal> {
+    async fn handle_call(self, context: CallContext, body: Bytes) -> Result<Bytes, Refusal> {
         match context.method {
             method::HEARTBEAT => self.heartbeat(&context, &body).await,
             method::VOTE | method::PRE_VOTE | method::TRANSFER_VOTE => {
@@ -206,16 +206,17 @@ where
             }
             method::TRANSFER_LEADER => self.transfer_leader(&context, &body).await,
             method::SNAPSHOT_OFFER => self.snapshot_offer(&context, &body).await,
-            unknown => Err(not_served(unknown, Line::V010)),
+            unknown => Err(not_served(unknown, OpenraftVersion::V010)),
         }
     }
 
     async fn heartbeat(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let leader = self.dispatcher.ids.try_raft(context.from.node());
-        let request = decode_heartbeat::<C>(body, leader);
-        let request = request.map_err(undecodable)?;
+        let request = decode_heartbeat::<C>(body, leader).map_err(undecodable)?;
         self.check_append(context, &request)?;
-        let (vote, prev) = (request.vote.clone(), request.prev_log_id.clone());
+
+        let vote = request.vote.clone();
+        let prev = request.prev_log_id.clone();
         let outcome = tokio::select! {
             biased;
             response = self.raft.append_entries(request) => {
@@ -223,6 +224,7 @@ where
             }
             () = alpha::heartbeat_accepted(&self.raft, vote, prev.clone()) => Ok(None),
         };
+
         let reply = match outcome.map_err(split_hint::<C>) {
             Ok(_) => HeartbeatReply::<C>::Matched,
             Err((StreamAppendError::Conflict(_), _)) => HeartbeatReply::Conflict,
@@ -237,21 +239,27 @@ where
         if let Some(guard) = &self.guard {
             guard.candidate(request.last_log_id.as_ref())?;
         }
+
         self.lease.renewed().await;
         let guard = self.guard.as_deref();
-        let response = match context.method {
-            method::PRE_VOTE => voting::pre_vote(&self.raft, guard, request).await,
-            _ => voting::vote(&self.raft, guard, request, &claim).await,
+        let response = if context.method == method::PRE_VOTE {
+            voting::pre_vote(&self.raft, guard, request).await
+        } else {
+            voting::vote(&self.raft, guard, request, &claim).await
         };
-        encode(&VoteReply::from(response.map_err(stopped)?)).map_err(internal)
+        let reply = VoteReply::from(response.map_err(stopped)?);
+        encode(&reply).map_err(internal)
     }
 
     async fn transfer_leader(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = TransferRequest::<C>::decode(body).map_err(undecodable)?;
         self.check_leader(context, request.from_leader())?;
-        let response = self.raft.handle_transfer_leader(request).await;
-        TransferReply::encode::<C>(&response.map_err(|fatal| fatal_refusal(&fatal))?)
-            .map_err(internal)
+        let response = self
+            .raft
+            .handle_transfer_leader(request)
+            .await
+            .map_err(|fatal| fatal_refusal(&fatal))?;
+        TransferReply::encode::<C>(&response).map_err(internal)
     }
 
     /// Protocol rule R14: reports how much of a snapshot this node already has.
@@ -259,6 +267,7 @@ where
         let request = SnapshotOfferRequest::<C>::decode(body).map_err(undecodable)?;
         self.check_leader(context, &request.vote)?;
         self.check_storage()?;
+
         let applied = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -273,8 +282,9 @@ where
     /// Passes an empty heartbeat from the leader in `vote` to the `Raft`, and returns whether the
     /// `Raft` has accepted it.
     async fn accepts_leader(&self, vote: VoteOf<C>) -> Result<bool, Refusal> {
-        let response = self.raft.append_entries(lease::empty_heartbeat(vote)).await;
-        Ok(outcome_of::<C>(response.map_err(stopped)?, None, None).is_ok())
+        let heartbeat = lease::empty_heartbeat(vote);
+        let response = self.raft.append_entries(heartbeat).await.map_err(stopped)?;
+        Ok(outcome_of::<C>(response, None, None).is_ok())
     }
 
     /// Protocol rule R11: receives and installs a snapshot, or the remainder of one.
@@ -286,21 +296,27 @@ where
         mut body: impl AsyncRead + Unpin + Send,
     ) -> Result<Bytes, Refusal> {
         if !matches!(context.method, method::SNAPSHOT | method::SNAPSHOT_NAMED) {
-            return Err(not_served(context.method, Line::V010));
+            return Err(not_served(context.method, OpenraftVersion::V010));
         }
-        let head = SnapshotHead::<C>::decode(&head, form_of(context.method));
-        let head = head.map_err(undecodable)?;
+        let head =
+            SnapshotHead::<C>::decode(&head, form_of(context.method)).map_err(undecodable)?;
         self.check_leader(&context, &head.vote)?;
         self.check_storage()?;
-        let (claim, offset) = (head.claim(), head.offset);
+
+        let claim = head.claim();
+        let offset = head.offset;
         let (vote, meta) = head.into_parts();
         if let Some(guard) = &self.guard {
             guard.history(&vote, &mut meta.last_log_id.iter().cloned())?;
         }
+
         let install = async |snapshot| {
             let snapshot = SnapshotOf::<C, S::Data> { meta, snapshot };
-            let response = self.raft.install_full_snapshot(vote, snapshot);
-            let response = response.await.map_err(|fatal| fatal_refusal(&fatal))?;
+            let response = self
+                .raft
+                .install_full_snapshot(vote, snapshot)
+                .await
+                .map_err(|fatal| fatal_refusal(&fatal))?;
             Ok(response.vote)
         };
         self.dispatcher
@@ -312,8 +328,10 @@ where
     /// installed, also checks that the guard allows this node to follow that leader.
     fn check_leader(&self, context: &CallContext, vote: &VoteOf<C>) -> Result<(), Refusal> {
         self.dispatcher.check_origin(context, vote)?;
-        let guard = self.guard.as_ref();
-        guard.map_or(Ok(()), |guard| guard.leader(vote))
+        match &self.guard {
+            Some(guard) => guard.leader(vote),
+            None => Ok(()),
+        }
     }
 
     /// Works like [`Self::check_leader`] for a heartbeat or an append, and also lets the guard check
@@ -327,14 +345,21 @@ where
         let Some(guard) = &self.guard else {
             return Ok(());
         };
-        let named = request.prev_log_id.iter().chain(&request.leader_commit);
-        let sent = request.entries.iter().map(RaftEntry::log_id);
-        guard.history(&request.vote, &mut named.cloned().chain(sent))
+        let mut log_ids = request
+            .prev_log_id
+            .iter()
+            .chain(&request.leader_commit)
+            .cloned()
+            .chain(request.entries.iter().map(RaftEntry::log_id));
+        guard.history(&request.vote, &mut log_ids)
     }
 
     /// Checks that the [`RaftGuard`], if there is one, allows this node to store more data.
     fn check_storage(&self) -> Result<(), Refusal> {
-        self.guard.as_ref().map_or(Ok(()), |guard| guard.storage())
+        match &self.guard {
+            Some(guard) => guard.storage(),
+            None => Ok(()),
+        }
     }
 }
 
@@ -367,7 +392,7 @@ where
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        Box::pin(self.clone().answer(context, body))
+        Box::pin(self.clone().handle_call(context, body))
     }
 
     fn append_stream(
@@ -376,7 +401,7 @@ where
         requests: AppendStreamRequests,
     ) -> Result<AppendStreamReplies, Refusal> {
         if !matches!(context.method, method::APPEND | method::APPEND_NAMED) {
-            return Err(not_served(context.method, Line::V010));
+            return Err(not_served(context.method, OpenraftVersion::V010));
         }
         Ok(self.clone().append_session(context, requests))
     }

@@ -134,9 +134,10 @@ fn codes(replies: &[Result<Bytes, Refusal>]) -> Vec<Option<RefusalCode>> {
 
 /// Returns the expected response to a conflict. Only openraft 0.10.2 adds the hint.
 fn conflict(at: LogIdOf<TestConfig>, hint: Vec<LogIdOf<TestConfig>>) -> AppendReply<TestConfig> {
-    match is_alpha::<TestConfig>() {
-        true => AppendReply::Conflict(at),
-        false => AppendReply::HintedConflict(at, hint),
+    if is_alpha::<TestConfig>() {
+        AppendReply::Conflict(at)
+    } else {
+        AppendReply::HintedConflict(at, hint)
     }
 }
 
@@ -375,9 +376,10 @@ async fn frames_that_arrive_together_are_acknowledged_only_if_accepted() {
     let replies = follower.append_stream(1, run_of_frames(0, 17)).await;
     let each = (0..17).map(|index| {
         let id = Some(log_id(3, 1, index));
-        match index + 1 < APPEND_LOAD_REQUESTS as u64 {
-            true => AppendReply::Matched(id),
-            false => AppendReply::MatchedWithDelay(id, 1),
+        if index + 1 < APPEND_LOAD_REQUESTS as u64 {
+            AppendReply::Matched(id)
+        } else {
+            AppendReply::MatchedWithDelay(id, 1)
         }
     });
     assert!(replies.iter().map(matched).eq(each));
@@ -389,7 +391,10 @@ async fn follower_allows_a_commit_delay_only_under_load() {
     let follower = Follower::start().await;
     let delays = async |from, frames| {
         let replies = follower.append_stream(1, run_of_frames(from, frames)).await;
-        Vec::from_iter(replies.iter().map(|reply| matched(reply).commit_delay()))
+        replies
+            .iter()
+            .map(|reply| matched(reply).commit_delay())
+            .collect::<Vec<_>>()
     };
     let mut expected = vec![Duration::ZERO; APPEND_LOAD_REQUESTS - 1];
     expected.push(APPEND_COMMIT_WINDOW);

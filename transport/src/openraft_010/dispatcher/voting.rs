@@ -20,12 +20,17 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    let (term, last_log_id) = (request.vote.leader_id().term(), request.last_log_id.clone());
+    let term = request.vote.leader_id().term();
+    let last_log_id = request.last_log_id.clone();
     let mut response = raft.pre_vote(request).await?;
+
     // A pre-vote changes no state, so its result can be overruled afterwards.
-    if let Some(works) = guard.and_then(|guard| guard.is_leader_working(&response.vote)) {
-        let is_newer = term > response.vote.leader_id().term();
-        response.vote_granted = !works && is_newer && last_log_id >= response.last_log_id;
+    if let Some(guard) = guard
+        && let Some(is_leader_working) = guard.is_leader_working(&response.vote)
+    {
+        let has_newer_term = term > response.vote.leader_id().term();
+        let is_up_to_date = last_log_id >= response.last_log_id;
+        response.vote_granted = !is_leader_working && has_newer_term && is_up_to_date;
     }
     Ok(response)
 }
@@ -43,13 +48,18 @@ where
     if guard.is_none() && *claim == TransferClaim::None {
         return raft.vote(request).await;
     }
-    let followed = raft.with_raft_state(|state| state.vote_ref().clone());
-    let followed = followed.await?;
-    let works = match is_authorized(&request, claim, &followed) {
-        true => Some(false),
-        false => guard.and_then(|guard| guard.is_leader_working(&followed)),
+
+    let followed = raft
+        .with_raft_state(|state| state.vote_ref().clone())
+        .await?;
+    let is_leader_working = if is_authorized(&request, claim, &followed) {
+        // The leader has given up its lease in favour of this candidate.
+        Some(false)
+    } else {
+        guard.and_then(|guard| guard.is_leader_working(&followed))
     };
-    match works {
+
+    match is_leader_working {
         None => raft.vote(request).await,
         // openraft ignores the lease only for a request that is marked as a leadership transfer.
         Some(false) => raft.vote(transfer_vote_request(request, followed)).await,

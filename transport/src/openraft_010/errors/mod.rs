@@ -19,7 +19,7 @@ pub(crate) fn is_outage(failure: &CallFailure) -> bool {
             !matches!(reason, UnreachableReason::LaneFull { .. })
         }
         CallFailure::Call(CallError::Cut { end, .. }) => *end == LinkEnd::Lost,
-        CallFailure::Raft(error) => matches!(error, RaftCallError::StillAway(..)),
+        CallFailure::Raft(error) => matches!(error, RaftCallError::StillUnreachable { .. }),
         CallFailure::Call(_) | CallFailure::Unreadable(_) => false,
     }
 }
@@ -70,17 +70,14 @@ pub(crate) fn snapshot_error<C: RaftTypeConfig>(
     meta: &SnapshotMetaOf<C>,
     failure: &CallFailure,
 ) -> StreamingError<C> {
-    let unreadable = match failure {
-        CallFailure::Call(error @ CallError::Source { .. }) => {
-            Some(C::ErrorSource::from_error(error))
+    let source = match failure {
+        CallFailure::Call(error @ CallError::Source { .. }) => C::ErrorSource::from_error(error),
+        CallFailure::Unreadable(error) => C::ErrorSource::from_error(error),
+        CallFailure::Call(_) | CallFailure::Raft(_) => {
+            return rpc_error(ends, Purpose::Snapshot, failure).into();
         }
-        CallFailure::Unreadable(error) => Some(C::ErrorSource::from_error(error)),
-        CallFailure::Call(_) | CallFailure::Raft(_) => None,
     };
-    match unreadable {
-        Some(source) => StorageError::read_snapshot(Some(meta.signature()), source).into(),
-        None => rpc_error(ends, Purpose::Snapshot, failure).into(),
-    }
+    StorageError::read_snapshot(Some(meta.signature()), source).into()
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ fn only_a_peer_without_a_link_is_an_outage() {
         assert_eq!(outage, expected, "{error}");
     }
     for (error, _) in own_errors() {
-        let expected = matches!(error, RaftCallError::StillAway(..));
+        let expected = matches!(error, RaftCallError::StillUnreachable { .. });
         assert_eq!(is_outage(&error.into()), expected);
     }
 }

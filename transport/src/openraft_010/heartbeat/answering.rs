@@ -48,15 +48,16 @@ impl Service for HeartbeatService {
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let (heartbeats, local) = (Arc::clone(&self.heartbeats), self.local.upgrade());
+        let heartbeats = Arc::clone(&self.heartbeats);
+        let local = self.local.upgrade();
         Box::pin(async move {
             let Some(local) = local else {
                 let text = "this node is shutting down";
                 return Err(Refusal::new(RefusalCode::ShuttingDown, text));
             };
             match context.method {
-                method::BEATS => answer(&local, &heartbeats, context, body).await,
-                method::LATE_ANSWERS => take_late(&heartbeats, &context, &body),
+                method::BEATS => handle_frame(&local, &heartbeats, context, body).await,
+                method::LATE_ANSWERS => handle_late_responses(&heartbeats, &context, &body),
                 unknown => {
                     let text = format!("method {unknown} is not a heartbeat method");
                     Err(Refusal::new(RefusalCode::UnknownMethod, text))
@@ -68,7 +69,7 @@ impl Service for HeartbeatService {
 
 /// Handles a frame of delayed heartbeat responses. The peer sends such a frame for responses that
 /// were not ready when it replied to the heartbeat frame.
-fn take_late(
+fn handle_late_responses(
     heartbeats: &Heartbeats,
     context: &CallContext,
     body: &Bytes,
@@ -76,71 +77,82 @@ fn take_late(
     let (number, rest) = beats::number(body).map_err(undecodable)?;
     let sent = heartbeats.with_peer(context.from.node(), |peer| peer.sent.upgrade());
     // If no sending task exists, no heartbeat is waiting for these responses.
-    let taken = sent.map_or(Ok(()), |sent| sent.settle(number, body, rest));
-    taken.map(|()| Bytes::new()).map_err(undecodable)
+    if let Some(sent) = sent {
+        sent.settle(number, body, rest).map_err(undecodable)?;
+    }
+    Ok(Bytes::new())
 }
 
 /// Passes each heartbeat in a frame to its group. Returns a frame with the responses that are ready
 /// within the batching window, and sends the other responses later from a background task.
-async fn answer(
+async fn handle_frame(
     local: &Arc<LocalNode>,
     heartbeats: &Heartbeats,
     context: CallContext,
     body: Bytes,
 ) -> Result<Bytes, Refusal> {
-    let (window, peer) = (heartbeats.window, context.from.node());
+    let window = heartbeats.window;
+    let peer = context.from.node();
     let unanswered = heartbeats.with_peer(peer, |peer| Arc::clone(&peer.unanswered));
     let (number, rest) = beats::number(&body).map_err(undecodable)?;
+    let received = beats::heartbeats(rest).map_err(undecodable)?;
+
     let running = FuturesUnordered::new();
-    for (place, (group, bytes)) in (0..).zip(beats::heartbeats(rest).map_err(undecodable)?) {
+    for (index, (group, bytes)) in (0..).zip(received) {
         let context = CallContext {
             group,
             method: method::HEARTBEAT,
             ..context.clone()
         };
-        let asked = ask(
+        let handling = handle_heartbeat(
             Arc::clone(local),
             Arc::clone(&unanswered),
             context,
             body.slice_ref(bytes),
         );
-        running.push(asked.map(move |answer| (place, answer)));
+        running.push(handling.map(move |response| (index, response)));
     }
-    let ready = Vec::new();
-    let mut answers = Answers { ready, running };
-    answers.gather(window).await;
-    let reply = answers.take_frame(None);
-    if !answers.is_empty() {
-        let peer = local.peer(peer);
-        let late = async move {
-            while !answers.is_empty() {
-                answers.gather(window).await;
-                let late = answers.take_frame(Some(number));
-                let request = Request::new(HEARTBEATS, method::LATE_ANSWERS, late);
-                let (asker, deadline) = (peer.clone(), context.deadline);
+
+    let mut responses = Responses {
+        ready: Vec::new(),
+        running,
+    };
+    responses.gather(window).await;
+    let reply = responses.take_frame(None);
+    if responses.is_empty() {
+        return Ok(reply);
+    }
+
+    let peer = local.peer(peer);
+    let deadline = context.deadline;
+    let send_late_responses = async move {
+        while !responses.is_empty() {
+            responses.gather(window).await;
+            let frame = responses.take_frame(Some(number));
+            let request = Request::new(HEARTBEATS, method::LATE_ANSWERS, frame);
+            let leader = peer.clone();
+            peer.local.spawn_isolated(Box::pin(async move {
                 // The sender times out at the same deadline, so a failure can be ignored.
-                let call = async move {
-                    drop(asker.call(CallLane::Control, request, deadline).await);
-                };
-                peer.local.spawn_isolated(Box::pin(call));
-            }
-        };
-        // Protocol rule L12: an unanswered heartbeat is dropped at its deadline.
-        let late = timeout_at(context.deadline, late).map(drop);
-        local.spawn_isolated(Box::pin(late));
-    }
+                drop(leader.call(CallLane::Control, request, deadline).await);
+            }));
+        }
+    };
+    // Protocol rule L12: an unanswered heartbeat is dropped at its deadline.
+    let task = timeout_at(deadline, send_late_responses).map(drop);
+    local.spawn_isolated(Box::pin(task));
     Ok(reply)
 }
 
 /// Passes a heartbeat to its group's service and returns the response.
-async fn ask(
+async fn handle_heartbeat(
     local: Arc<LocalNode>,
     unanswered: Arc<Semaphore>,
     context: CallContext,
     body: Bytes,
 ) -> BeatAnswer {
-    let (peer, group) = (context.from.node(), context.group);
-    let answer = async {
+    let peer = context.from.node();
+    let group = context.group;
+    let handling = async {
         let service = local.service(group).ok_or_else(|| unknown_group(group))?;
         let _permit = unanswered.try_acquire().map_err(|_| {
             let text = format!("{HEARTBEATS_ANSWERED_MAX} heartbeats from this peer are pending");
@@ -148,23 +160,26 @@ async fn ask(
         })?;
         service.call(context, body).await
     };
-    let answer = AssertUnwindSafe(answer).catch_unwind().await;
-    answer.unwrap_or_else(|_| {
-        local.events.raise(Event::HandlerPanicked { peer, group });
-        // Protocol rule R3: the heartbeat may have taken effect.
-        let text = "the heartbeat handler panicked";
-        Err(Refusal::new(RefusalCode::HandlerPanicked, text))
-    })
+
+    match AssertUnwindSafe(handling).catch_unwind().await {
+        Ok(response) => response,
+        Err(_) => {
+            local.events.raise(Event::HandlerPanicked { peer, group });
+            // Protocol rule R3: the heartbeat may have taken effect.
+            let text = "the heartbeat handler panicked";
+            Err(Refusal::new(RefusalCode::HandlerPanicked, text))
+        }
+    }
 }
 
 /// The finished and pending responses to the heartbeats in one frame. Each response is paired with
 /// the index of its heartbeat in the frame.
-struct Answers<F> {
+struct Responses<F> {
     ready: Vec<(u32, BeatAnswer)>,
     running: FuturesUnordered<F>,
 }
 
-impl<F: Future<Output = (u32, BeatAnswer)>> Answers<F> {
+impl<F: Future<Output = (u32, BeatAnswer)>> Responses<F> {
     fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.running.is_empty()
     }
@@ -172,12 +187,15 @@ impl<F: Future<Output = (u32, BeatAnswer)>> Answers<F> {
     /// Waits for one response, then collects further responses for up to `window`.
     async fn gather(&mut self, window: Duration) {
         let Self { ready, running } = self;
-        if ready.is_empty() {
-            ready.extend(running.next().await);
+        if ready.is_empty()
+            && let Some(first) = running.next().await
+        {
+            ready.push(first);
         }
+
         let others = async {
-            while let Some(answer) = running.next().await {
-                ready.push(answer);
+            while let Some(response) = running.next().await {
+                ready.push(response);
             }
         };
         drop(timeout(window, others).await);
@@ -189,15 +207,17 @@ impl<F: Future<Output = (u32, BeatAnswer)>> Answers<F> {
     /// sent later, pass the number of the heartbeat frame that they belong to.
     fn take_frame(&mut self, number: Option<u64>) -> Bytes {
         let mut frame = AnswerFrame::new(number, CONTROL_BODY_BYTES_MAX);
-        self.ready.sort_unstable_by_key(|(place, _)| *place);
+        self.ready.sort_unstable_by_key(|(index, _)| *index);
+
         let mut taken = 0;
-        for (place, answer) in &self.ready {
-            if !frame.put(*place, answer) {
+        for (index, response) in &self.ready {
+            if !frame.put(*index, response) {
                 if !frame.is_empty() {
                     break;
                 }
+                // The response does not even fit in an empty frame, so a refusal replaces it.
                 let text = format!("the response exceeds {CONTROL_BODY_BYTES_MAX} bytes");
-                frame.put(*place, &Err(Refusal::new(RefusalCode::TooLarge, text)));
+                frame.put(*index, &Err(Refusal::new(RefusalCode::TooLarge, text)));
             }
             taken += 1;
         }

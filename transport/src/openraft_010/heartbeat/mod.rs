@@ -76,10 +76,11 @@ impl Heartbeats {
     /// result. The state is created on first use.
     fn with_peer<T>(&self, node: NodeId, act: impl FnOnce(&mut PeerHeartbeats) -> T) -> T {
         let mut peers = lock(&self.peers);
-        act(peers.entry(node).or_insert_with(|| PeerHeartbeats {
+        let peer = peers.entry(node).or_insert_with(|| PeerHeartbeats {
             queue: None,
             sent: Weak::new(),
             unanswered: Arc::new(Semaphore::new(HEARTBEATS_ANSWERED_MAX)),
-        }))
+        });
+        act(peer)
     }
 }

@@ -85,17 +85,19 @@ pub(crate) struct HeartbeatClient {
 impl HeartbeatClient {
     /// Creates a heartbeat client for `group`. Does no I/O.
     pub(crate) fn new(heartbeats: &Arc<Heartbeats>, peer: &Peer, group: GroupId) -> Self {
-        let queue = heartbeats.with_peer(peer.id(), |known| {
-            let running = known.queue.as_ref().and_then(mpsc::WeakSender::upgrade);
-            running.unwrap_or_else(|| {
-                let (sender, receiver) = queue();
-                let sent = Arc::new(SentFrames::default());
-                known.queue = Some(sender.downgrade());
-                known.sent = Arc::downgrade(&sent);
-                let sending = send_all(Arc::clone(heartbeats), peer.clone(), receiver, sent);
-                peer.local.spawn(sending);
-                sender
-            })
+        let queue = heartbeats.with_peer(peer.id(), |state| {
+            if let Some(sender) = state.queue.as_ref().and_then(mpsc::WeakSender::upgrade) {
+                return sender;
+            }
+
+            // No task is sending heartbeats to this peer, so start one.
+            let (sender, receiver) = queue();
+            let sent = Arc::new(SentFrames::default());
+            state.queue = Some(sender.downgrade());
+            state.sent = Arc::downgrade(&sent);
+            let task = send_all(Arc::clone(heartbeats), peer.clone(), receiver, sent);
+            peer.local.spawn(task);
+            sender
         });
         Self {
             peer: peer.clone(),
@@ -117,37 +119,44 @@ impl HeartbeatClient {
         bytes: BytesMut,
         Waits { expected, limit }: Waits,
     ) -> Result<Option<Bytes>, CallError> {
-        let (peer, group, now) = (&self.peer, self.group, Instant::now());
+        let peer = &self.peer;
+        let group = self.group;
+        let now = Instant::now();
         let deadline = now + limit;
         if let Some(error) = peer.fails_at_once(group, deadline) {
             return Err(error);
         }
+
         let size = beats::heartbeat_bytes(group, bytes.len());
-        let most = CONTROL_BODY_BYTES_MAX - beats::HEARTBEAT_HEAD_BYTES_MAX;
-        if size > most {
+        let size_max = CONTROL_BODY_BYTES_MAX - beats::HEARTBEAT_HEAD_BYTES_MAX;
+        if size > size_max {
             return Err(CallError::TooLarge {
                 peer: peer.id(),
                 group,
                 size,
-                limit: most,
+                limit: size_max,
             });
         }
+
         // Periodic heartbeats are further apart, so a heartbeat that comes earlier must be for a
         // read.
-        let before = self.expires.replace(now + expected);
-        let (outcome, coming) = oneshot::channel();
+        let is_for_read = self.expires.is_some_and(|expires| now < expires);
+        self.expires = Some(now + expected);
+
+        let (outcome_sender, outcome_receiver) = oneshot::channel();
         let heartbeat = Heartbeat {
             group,
             bytes,
             deadline,
-            awaited: before.is_some_and(|expires| now < expires),
-            outcome,
+            awaited: is_for_read,
+            outcome: outcome_sender,
         };
         // A closed queue drops the heartbeat, which closes the outcome channel.
         if let Err(TrySendError::Full(_)) = self.queue.try_send(heartbeat) {
-            return Err(self.full());
+            return Err(self.report_full_queue());
         }
-        match timeout_at(deadline, coming).await {
+
+        match timeout_at(deadline, outcome_receiver).await {
             Ok(Ok(Outcome::Answered(Ok(reply)))) => Ok(Some(reply)),
             Ok(Ok(Outcome::Answered(Err(refusal)))) => Err(CallError::Refused {
                 peer: peer.id(),
@@ -167,10 +176,13 @@ impl HeartbeatClient {
         }
     }
 
-    fn full(&self) -> CallError {
-        let (peer, lane) = (self.peer.id(), Lane::Control);
-        let events = &self.peer.local.events;
-        events.raise(Event::LaneFull { peer, lane });
+    /// Raises the event for a full queue, and returns the error for the heartbeat that did not fit.
+    fn report_full_queue(&self) -> CallError {
+        let lane = Lane::Control;
+        self.peer.local.events.raise(Event::LaneFull {
+            peer: self.peer.id(),
+            lane,
+        });
         let reason = UnreachableReason::LaneFull {
             lane: lane.name(),
             limit: HEARTBEATS_GATHERED_MAX,
@@ -180,9 +192,9 @@ impl HeartbeatClient {
     }
 }
 
-/// Returns a copy of `error` that names the group `of`. One frame carries the heartbeats of many
-/// groups, so if the frame fails, each group needs a copy of the error with its own group ID.
-fn for_group(error: &CallError, of: GroupId) -> CallError {
+/// Returns a copy of `error` that names `own_group`. One frame carries the heartbeats of many groups,
+/// so if the frame fails, each group needs a copy of the error with its own group ID.
+fn for_group(error: &CallError, own_group: GroupId) -> CallError {
     let mut error = error.clone();
     match &mut error {
         CallError::Unreachable { group, .. }
@@ -190,7 +202,7 @@ fn for_group(error: &CallError, of: GroupId) -> CallError {
         | CallError::Timeout { group, .. }
         | CallError::Refused { group, .. }
         | CallError::TooLarge { group, .. }
-        | CallError::Source { group, .. } => *group = of,
+        | CallError::Source { group, .. } => *group = own_group,
     }
     error
 }
@@ -201,12 +213,17 @@ async fn send_all(
     queue: mpsc::Receiver<Heartbeat>,
     sent: Arc<SentFrames>,
 ) {
-    let call = |body, deadline| {
-        let request = Request::new(HEARTBEATS, method::BEATS, body);
-        peer.call(CallLane::Control, request, deadline)
-    };
-    let (window, number) = (heartbeats.window, &heartbeats.next_number);
-    send_frames(queue, &sent, window, number, call).await;
+    send_frames(
+        queue,
+        &sent,
+        heartbeats.window,
+        &heartbeats.next_number,
+        |body, deadline| {
+            let request = Request::new(HEARTBEATS, method::BEATS, body);
+            peer.call(CallLane::Control, request, deadline)
+        },
+    )
+    .await;
 }
 
 /// Combines the heartbeats from `queue` into frames, and sends each frame by passing its body and
@@ -220,42 +237,51 @@ pub(super) async fn send_frames<F>(
 ) where
     F: Future<Output = Result<Bytes, CallError>>,
 {
-    let (mut gathered, mut calls) = (Vec::new(), FuturesUnordered::new());
-    let (mut opens, mut awaited) = (Instant::now(), false);
+    let mut gathered: Vec<Heartbeat> = Vec::new();
+    let mut calls = FuturesUnordered::new();
+    let mut window_end = Instant::now();
+    let mut is_read_waiting = false;
+
     loop {
-        let room = HEARTBEATS_PER_FRAME_MAX - gathered.len();
+        let free_slots = HEARTBEATS_PER_FRAME_MAX - gathered.len();
         // Heartbeats for reads are batched only while another frame is in flight.
-        let at_once = room == 0 || awaited && calls.is_empty();
-        let due = async {
+        let is_urgent = free_slots == 0 || (is_read_waiting && calls.is_empty());
+        let can_send = !gathered.is_empty() && calls.len() < HEARTBEAT_FRAMES_MAX;
+        let frame_due = async {
             // Skip the timer if the frame is already due, because a timer adds up to a millisecond.
-            if !at_once && opens > Instant::now() {
-                sleep_until(opens).await;
+            if !is_urgent && window_end > Instant::now() {
+                sleep_until(window_end).await;
             }
         };
+
         tokio::select! {
             biased;
-            Some((number, reply)) = calls.next() => sent.take(number, reply),
-            () = due, if !gathered.is_empty() && calls.len() < HEARTBEAT_FRAMES_MAX => {
+            Some((number, reply)) = calls.next() => sent.handle_reply(number, reply),
+            () = frame_due, if can_send => {
                 // Let tasks that are about to send a heartbeat join this frame.
                 tokio::task::yield_now().await;
                 while gathered.len() < HEARTBEATS_PER_FRAME_MAX && let Ok(next) = queue.try_recv() {
                     gathered.push(next);
                 }
-                awaited = false;
-                gathered.retain(|heartbeat: &Heartbeat| !heartbeat.outcome.is_closed());
+                is_read_waiting = false;
+
+                gathered.retain(|heartbeat| !heartbeat.outcome.is_closed());
                 if !gathered.is_empty() {
-                    opens = Instant::now() + window;
+                    window_end = Instant::now() + window;
                     let number = next_number.fetch_add(1, Ordering::Relaxed);
-                    let (body, deadline) = sent.send(number, &mut gathered);
+                    let (body, deadline) = sent.start_frame(number, &mut gathered);
                     let reply = call(body, deadline);
                     calls.push(async move { (number, reply.await) });
                 }
             }
-            count = queue.recv_many(&mut gathered, room), if room > 0 => {
+            count = queue.recv_many(&mut gathered, free_slots), if free_slots > 0 => {
                 if count == 0 {
                     return;
                 }
-                awaited |= gathered.iter().rev().take(count).any(|heartbeat| heartbeat.awaited);
+                let received = &gathered[gathered.len() - count..];
+                if received.iter().any(|heartbeat| heartbeat.awaited) {
+                    is_read_waiting = true;
+                }
             }
         }
     }
@@ -277,22 +303,20 @@ struct SentFrame {
 impl SentFrames {
     /// Moves as many heartbeats as fit from `gathered` into a new frame with the sequence number
     /// `number`, and records the frame as in flight. Returns the encoded frame and its deadline.
-    fn send(&self, number: u64, gathered: &mut Vec<Heartbeat>) -> (Bytes, Instant) {
+    fn start_frame(&self, number: u64, gathered: &mut Vec<Heartbeat>) -> (Bytes, Instant) {
         let mut body = BytesMut::with_capacity(1_024);
         beats::begin(&mut body, number);
-        let mut size = body.len();
-        let fits = |heartbeat: &&Heartbeat| {
-            size += beats::heartbeat_bytes(heartbeat.group, heartbeat.bytes.len());
-            size <= CONTROL_BODY_BYTES_MAX
-        };
-        let count = gathered.iter().take_while(fits).count();
+        let count = count_fitting(gathered, body.len());
+
         let now = Instant::now();
-        let (mut waiting, mut deadline) = (Vec::with_capacity(count), now);
+        let mut waiting = Vec::with_capacity(count);
+        let mut deadline = now;
         for heartbeat in gathered.drain(..count) {
             beats::put_heartbeat(&mut body, heartbeat.group, &heartbeat.bytes);
             waiting.push(Some(heartbeat.outcome));
             deadline = deadline.max(heartbeat.deadline);
         }
+
         let mut frames = lock(&self.0);
         // Remove expired frames, whose callers have stopped waiting.
         frames.retain(|_, frame| frame.deadline > now);
@@ -302,16 +326,19 @@ impl SentFrames {
 
     /// Delivers the peer's reply to the frame with the sequence number `number`, or the error from
     /// sending that frame, to the callers that are waiting for its heartbeats.
-    fn take(&self, number: u64, reply: Result<Bytes, CallError>) {
+    fn handle_reply(&self, number: u64, reply: Result<Bytes, CallError>) {
         let failure = match reply {
-            Ok(answers) => match self.settle(number, &answers, &answers) {
+            Ok(body) => match self.settle(number, &body, &body) {
                 Ok(()) => return,
                 Err(_) => Outcome::Unusable,
             },
             Err(error) => Outcome::Failed(Arc::new(error)),
         };
-        let frame = lock(&self.0).remove(&number);
-        for waiting in frame.into_iter().flat_map(|frame| frame.waiting).flatten() {
+
+        let Some(frame) = lock(&self.0).remove(&number) else {
+            return;
+        };
+        for waiting in frame.waiting.into_iter().flatten() {
             drop(waiting.send(failure.clone()));
         }
     }
@@ -319,13 +346,13 @@ impl SentFrames {
     /// Decodes a batch of heartbeat responses and delivers each response to the caller that is
     /// waiting for it.
     ///
-    /// `number` identifies the heartbeat frame that the responses belong to. `whole` is the
-    /// received message, and `rest` is the part of it that holds the responses. The message is
-    /// either the direct reply to the heartbeat frame or a later call with delayed responses.
+    /// `number` identifies the heartbeat frame that the responses belong to. `rest` is the part of
+    /// `message` that holds the responses. The message is either the direct reply to the heartbeat
+    /// frame or a later call with delayed responses.
     pub(super) fn settle(
         &self,
         number: u64,
-        whole: &Bytes,
+        message: &Bytes,
         mut rest: &[u8],
     ) -> Result<(), WireError> {
         let mut frames = lock(&self.0);
@@ -333,19 +360,32 @@ impl SentFrames {
             // The responses are too late, and the heartbeats have been abandoned.
             return Ok(());
         };
-        let mut next = 0;
+
+        let mut next_index = 0;
         while !rest.is_empty() {
-            let (place, answer) = beats::take_answer(whole, &mut rest, &mut next)?;
-            let waiting = frame.waiting.get_mut(place);
-            let waiting =
-                waiting.ok_or(WireError::Malformed("a response to an unknown heartbeat"))?;
-            if let Some(waiting) = waiting.take() {
-                drop(waiting.send(Outcome::Answered(answer)));
+            let (index, response) = beats::take_answer(message, &mut rest, &mut next_index)?;
+            let Some(slot) = frame.waiting.get_mut(index) else {
+                return Err(WireError::Malformed("a response to an unknown heartbeat"));
+            };
+            if let Some(waiting) = slot.take() {
+                drop(waiting.send(Outcome::Answered(response)));
             }
         }
+
         if frame.waiting.iter().all(Option::is_none) {
             frames.remove(&number);
         }
         Ok(())
     }
+}
+
+/// Returns how many of the first `heartbeats` fit in a frame that already has `size` bytes.
+fn count_fitting(heartbeats: &[Heartbeat], mut size: usize) -> usize {
+    for (index, heartbeat) in heartbeats.iter().enumerate() {
+        size += beats::heartbeat_bytes(heartbeat.group, heartbeat.bytes.len());
+        if size > CONTROL_BODY_BYTES_MAX {
+            return index;
+        }
+    }
+    heartbeats.len()
 }

@@ -32,7 +32,7 @@ impl Borrow {
 
 impl Drop for Borrow {
     fn drop(&mut self) {
-        BORROWED.with_borrow_mut(|borrowed| borrowed.retain(|&it| it != self.0));
+        BORROWED.with_borrow_mut(|borrowed| borrowed.retain(|&address| address != self.0));
     }
 }
 

@@ -37,7 +37,7 @@ pub struct QueueReceiver<T>(Arc<Queue<T>>);
 struct Queue<T> {
     state: Mutex<State<T>>,
     /// Has a permit for each free slot. The receiver closes it while `state` is locked.
-    room: Semaphore,
+    free_slots: Semaphore,
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Mpsc for LeanMpsc {
                 senders: 1,
                 receiver: None,
             }),
-            room: Semaphore::new(buffer.clamp(1, Semaphore::MAX_PERMITS)),
+            free_slots: Semaphore::new(buffer.clamp(1, Semaphore::MAX_PERMITS)),
         });
         (QueueSender(Arc::clone(&queue)), QueueReceiver(queue))
     }
@@ -67,20 +67,27 @@ impl Mpsc for LeanMpsc {
 
 impl<T: OptionalSend> MpscSender<LeanMpsc, T> for QueueSender<T> {
     async fn send(&self, message: T) -> Result<(), SendError<T>> {
-        let permit = self.0.room.acquire().await;
-        let mut state = lock(&self.0.state);
-        let Some(permit) = permit.ok().filter(|_| !self.0.room.is_closed()) else {
+        let Ok(permit) = self.0.free_slots.acquire().await else {
             return Err(SendError(message));
         };
+        let mut state = lock(&self.0.state);
+        // The receiver may have been dropped after the permit was granted.
+        if self.0.free_slots.is_closed() {
+            return Err(SendError(message));
+        }
         permit.forget();
+
         // Most queues never hold two messages, and the first allocation would have four slots.
         if state.messages.capacity() == 0 {
             state.messages.reserve_exact(1);
         }
         state.messages.push_back(message);
+
         let receiver = state.receiver.take();
         drop(state);
-        receiver.into_iter().for_each(Waker::wake);
+        if let Some(waker) = receiver {
+            waker.wake();
+        }
         Ok(())
     }
 
@@ -95,17 +102,19 @@ impl<T> Queue<T> {
         let mut state = lock(&self.state);
         if let Some(message) = state.messages.pop_front() {
             drop(state);
-            self.room.add_permits(1);
+            self.free_slots.add_permits(1);
             return Ok(message);
         }
         if state.senders == 0 {
             return Err(TryRecvError::Disconnected);
         }
+
         state.messages.shrink_to(KEPT_MAX);
-        match (waker, &mut state.receiver) {
-            (Some(waker), Some(known)) => known.clone_from(waker),
-            (Some(waker), known) => *known = Some(waker.clone()),
-            (None, _) => {}
+        if let Some(waker) = waker {
+            match &mut state.receiver {
+                Some(stored) => stored.clone_from(waker),
+                None => state.receiver = Some(waker.clone()),
+            }
         }
         Err(TryRecvError::Empty)
     }
@@ -135,10 +144,11 @@ impl<T: OptionalSend> MpscReceiver<T> for QueueReceiver<T> {
 impl<T: OptionalSend> MpscWeakSender<LeanMpsc, T> for WeakQueueSender<T> {
     fn upgrade(&self) -> Option<QueueSender<T>> {
         let mut state = lock(&self.0.state);
-        (state.senders > 0).then(|| {
-            state.senders += 1;
-            QueueSender(Arc::clone(&self.0))
-        })
+        if state.senders == 0 {
+            return None;
+        }
+        state.senders += 1;
+        Some(QueueSender(Arc::clone(&self.0)))
     }
 }
 
@@ -159,20 +169,27 @@ impl<T> Drop for QueueSender<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
         state.senders -= 1;
-        let is_last = state.senders == 0;
-        let receiver = state.receiver.take_if(|_| is_last);
+        if state.senders > 0 {
+            return;
+        }
+
+        let receiver = state.receiver.take();
         drop(state);
-        receiver.into_iter().for_each(Waker::wake);
+        if let Some(waker) = receiver {
+            waker.wake();
+        }
     }
 }
 
 impl<T> Drop for QueueReceiver<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
-        self.0.room.close();
+        self.0.free_slots.close();
         // A message may hold a sender of this queue, so it is dropped without the lock.
-        let contents = (mem::take(&mut state.messages), state.receiver.take());
+        let messages = mem::take(&mut state.messages);
+        let waker = state.receiver.take();
         drop(state);
-        drop(contents);
+        drop(messages);
+        drop(waker);
     }
 }

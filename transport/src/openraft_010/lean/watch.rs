@@ -68,8 +68,10 @@ impl<T> Shared<T> {
 
     fn receiver(self: &Arc<Self>, seen: usize) -> ValueReceiver<T> {
         self.receivers.fetch_add(1, Ordering::Relaxed);
-        let shared = Arc::clone(self);
-        ValueReceiver { shared, seen }
+        ValueReceiver {
+            shared: Arc::clone(self),
+            seen,
+        }
     }
 }
 
@@ -131,7 +133,8 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<LeanWatch, T> for ValueReceiv
             // The senders are checked first, so that the last change before the end is not missed.
             let has_ended = self.shared.senders.load(Ordering::SeqCst) == 0;
             let version = self.shared.version();
-            if mem::replace(&mut self.seen, version) != version {
+            if version != self.seen {
+                self.seen = version;
                 return Ok(());
             }
             if has_ended {

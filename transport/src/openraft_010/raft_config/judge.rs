@@ -18,7 +18,7 @@ const ELECTION_ROUND_TRIPS: u32 = 4;
 ///
 /// A value of 4 means that the settings tolerate round trips that are 25% longer than measured, so
 /// they are still safe by the time they are applied.
-const ADVICE_ROOM: u32 = 4;
+const ADVICE_MARGIN_DIVISOR: u32 = 4;
 
 /// Whether Raft's timeouts are long enough for a round-trip time. Returned by [`judge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,13 +107,13 @@ impl TimingWarning {
 impl fmt::Display for TimingWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            peer, round_trip, ..
+            peer,
+            round_trip,
+            why,
+            advice,
+            ..
         } = self;
-        write!(
-            f,
-            "node {peer} is {round_trip:?} away; {}; {}",
-            self.why, self.advice
-        )
+        write!(f, "node {peer} is {round_trip:?} away; {why}; {advice}")
     }
 }
 
@@ -179,13 +179,15 @@ pub fn judge(config: &Config, round_trip: Duration) -> TimingJudgement {
 }
 
 fn advice(config: &Config, round_trip: Duration) -> Advice {
-    let roomy = round_trip.saturating_add(round_trip / ADVICE_ROOM);
-    let heartbeat = millis(roomy.saturating_mul(HEARTBEAT_ROUND_TRIPS));
-    let heartbeat = heartbeat.max(config.heartbeat_interval);
-    let election_min = heartbeat.saturating_mul(u64::from(ELECTION_HEARTBEATS));
-    let election_min = election_min.max(config.election_timeout_min);
-    let election_max = election_min.saturating_mul(u64::from(ELECTION_SPREAD));
-    let election_max = election_max.max(config.election_timeout_max);
+    let with_margin = round_trip.saturating_add(round_trip / ADVICE_MARGIN_DIVISOR);
+    let heartbeat =
+        millis(with_margin.saturating_mul(HEARTBEAT_ROUND_TRIPS)).max(config.heartbeat_interval);
+    let election_min = heartbeat
+        .saturating_mul(u64::from(ELECTION_HEARTBEATS))
+        .max(config.election_timeout_min);
+    let election_max = election_min
+        .saturating_mul(u64::from(ELECTION_SPREAD))
+        .max(config.election_timeout_max);
     Advice {
         heartbeat: Duration::from_millis(heartbeat),
         election_min: Duration::from_millis(election_min),

@@ -29,17 +29,17 @@ pub use stagger::staggered;
 /// only half a second per failover.
 const LAN_HEARTBEAT: Duration = Duration::from_millis(150);
 
-/// The heartbeat interval, the minimum election timeout and the maximum election timeout of
-/// [`datacenter`].
+/// The heartbeat interval of [`datacenter`].
+const DATACENTER_HEARTBEAT: Duration = Duration::from_millis(75);
+
+/// The minimum election timeout of [`datacenter`].
+const DATACENTER_ELECTION_MIN: Duration = Duration::from_millis(160);
+
+/// The maximum election timeout of [`datacenter`], which is also the leader's lease.
 ///
-/// The maximum election timeout, which is also the leader's lease, is less than four heartbeat
-/// intervals. That is safe because heartbeats have their own frames and reserved capacity on every
-/// link, so other traffic does not delay them.
-const DATACENTER: [Duration; 3] = [
-    Duration::from_millis(75),
-    Duration::from_millis(160),
-    Duration::from_millis(280),
-];
+/// It is less than four heartbeat intervals. That is safe because heartbeats have their own frames
+/// and reserved capacity on every link, so other traffic does not delay them.
+const DATACENTER_ELECTION_MAX: Duration = Duration::from_millis(280);
 
 /// The minimum heartbeat interval of [`wan`]. Between data centres a failover of 4 s is normal, and
 /// path latency varies by tens of milliseconds.
@@ -102,11 +102,10 @@ pub fn lan() -> Config {
 /// - Only reads through the manager are protected. Lease reads made directly on openraft need the
 ///   same timeouts on all nodes.
 pub fn datacenter() -> Config {
-    let [heartbeat, min, max] = DATACENTER.map(millis);
     Config {
-        election_timeout_min: min,
-        election_timeout_max: max,
-        ..preset(Duration::from_millis(heartbeat), LAN_SNAPSHOT)
+        election_timeout_min: millis(DATACENTER_ELECTION_MIN),
+        election_timeout_max: millis(DATACENTER_ELECTION_MAX),
+        ..preset(DATACENTER_HEARTBEAT, LAN_SNAPSHOT)
     }
 }
 
@@ -149,6 +148,6 @@ fn preset(heartbeat: Duration, snapshot: Duration) -> Config {
 /// so that openraft's sums cannot overflow.
 fn millis(time: Duration) -> u64 {
     const HOUR: u64 = 3_600_000;
-    let whole = time.as_micros().div_ceil(1_000);
-    u64::try_from(whole).unwrap_or(HOUR).min(HOUR)
+    let rounded_up = time.as_micros().div_ceil(1_000);
+    u64::try_from(rounded_up).unwrap_or(HOUR).min(HOUR)
 }

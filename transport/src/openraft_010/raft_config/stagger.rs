@@ -12,17 +12,17 @@ use openraft::Config;
 /// The increase delays a failover twice: once in the leader's lease, and once in the random timeout
 /// that follows. With the presets, a value of 4 makes the slowest group's failover one sixth
 /// longer, which is less than the random variation.
-const GROUPS_SHARE: u64 = 4;
+const GROUP_SHIFT_DIVISOR: u64 = 4;
 
 /// The number of steps by which the voters of a group are staggered. Each voter is assigned one of
 /// these steps, in rotation by node ID, and a later step gives it a longer minimum election
 /// timeout.
-const PLACES: u64 = 4;
+const VOTER_STEPS: u64 = 4;
 
 /// The size of one step between the minimum election timeouts of a group's voters, as a divisor of
 /// the width of the election timeout range. With a value of 8, four voters start at 0, 1/8, 2/8 and
 /// 3/8 of the range.
-const PLACE_SHARE: u64 = 8;
+const VOTER_STEP_DIVISOR: u64 = 8;
 
 /// Returns a copy of `config` whose election timeouts are adjusted for one group on one node. When
 /// a node that led many groups dies, the resulting elections are then spread over time and over the
@@ -47,25 +47,25 @@ const PLACE_SHARE: u64 = 8;
 pub fn staggered(config: &Config, position: u64, node: u64) -> Config {
     let min = config.election_timeout_min;
     let width = config.election_timeout_max.saturating_sub(min);
-    let later = part(width / GROUPS_SHARE, position);
-    let place = node.wrapping_add(position) % PLACES;
+    let group_shift = spread_evenly(width / GROUP_SHIFT_DIVISOR, position);
+    let voter_step = node.wrapping_add(position) % VOTER_STEPS;
+    let voter_shift = voter_step * (width / VOTER_STEP_DIVISOR);
+
     let mut staggered = config.clone();
-    staggered.election_timeout_min = min
-        .saturating_add(later)
-        .saturating_add(place * (width / PLACE_SHARE));
-    staggered.election_timeout_max = config.election_timeout_max.saturating_add(later);
+    staggered.election_timeout_min = min.saturating_add(group_shift).saturating_add(voter_shift);
+    staggered.election_timeout_max = config.election_timeout_max.saturating_add(group_shift);
     staggered
 }
 
-/// Returns a value between 0 and `whole` that depends on `position`, such that consecutive
+/// Returns a value between 0 and `limit` that depends on `position`, such that consecutive
 /// positions give evenly spread values.
 ///
 /// The values follow a golden-ratio sequence. For any run of consecutive positions, the largest gap
 /// between neighbouring values is less than three times the mean gap.
-fn part(whole: u64, position: u64) -> u64 {
+fn spread_evenly(limit: u64, position: u64) -> u64 {
     const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
     let fraction = position.wrapping_mul(GOLDEN);
-    let product = u128::from(whole) * u128::from(fraction);
+    let product = u128::from(limit) * u128::from(fraction);
     // The upper half of a product of two `u64` values always fits in a `u64`.
-    u64::try_from(product >> 64).unwrap_or(whole)
+    u64::try_from(product >> 64).unwrap_or(limit)
 }

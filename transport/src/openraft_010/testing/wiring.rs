@@ -308,7 +308,7 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
         let length = bytes.len() as u64;
         let head = SnapshotHead::<TestConfig>::new(vote, snapshot.meta, length, 0);
         let chunks = ReadChunks::new(Cursor::new(bytes), length);
-        let body = HashedChunks::behind(HashedPrefix::default(), chunks, length);
+        let body = HashedChunks::after(HashedPrefix::default(), chunks, length);
         let reply = self
             .service()?
             .take_snapshot(

@@ -97,7 +97,8 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
         mut self,
     ) -> (Self, Result<Option<AppendFrame<C>>, CodecError>) {
         offload(move || {
-            let frame = self.log.clone().in_turn(|| self.next_frame());
+            let log = self.log.clone();
+            let frame = log.exclusively(|| self.next_frame());
             (self, frame)
         })
         .await
@@ -110,9 +111,8 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
     }
 
     /// Limits subsequent frames to `entries_max` entries each. A limit of 0 is treated as 1.
-    pub(crate) fn at_most(&mut self, entries_max: usize) -> &mut Self {
+    pub(crate) fn set_entries_max(&mut self, entries_max: usize) {
         self.entries_max = entries_max.max(1);
-        self
     }
 
     /// Returns the next frame, or `None` after the last one.
@@ -124,10 +124,13 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
         if self.done {
             return Ok(None);
         }
+
         let mut body = BytesMut::with_capacity(256);
         encode_with_length(&self.head, &mut body)?;
-        let limit = self.limits.entry_bytes_behind(body.len());
-        let (prev, mut count) = (self.head.prev_log_id.clone(), 0);
+        let limit = self.limits.entry_bytes_after(body.len());
+        let prev = self.head.prev_log_id.clone();
+        let mut count = 0;
+
         loop {
             let start = body.len();
             let (log_id, encoded) = if let Some((log_id, bytes)) = self.carried.take() {
@@ -140,6 +143,7 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
                 self.done = true;
                 break;
             };
+
             if let Some(entry) = UnsendableEntry::find(log_id.index(), encoded, limit) {
                 self.unsendable = Some(entry);
                 body.truncate(start);
@@ -149,11 +153,14 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
                 }
                 break;
             }
+
+            // The first entry stays in the frame even if it exceeds the frame limit.
             let is_full = body.len() > self.limits.frame_bytes;
-            if is_full && count > 0 || count == self.entries_max {
+            if (is_full && count > 0) || count == self.entries_max {
                 self.carried = Some((log_id, body.split_off(start)));
                 break;
             }
+
             self.head.prev_log_id = Some(log_id);
             count += 1;
             if is_full {
@@ -161,6 +168,7 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
                 break;
             }
         }
+
         Ok(Some(AppendFrame {
             body: body.freeze(),
             prev,
@@ -173,8 +181,10 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
 /// Returns the log ID at which `request` ends. This is the ID of its last entry, or its
 /// `prev_log_id` if it has no entries.
 pub(crate) fn end_of<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Option<LogIdOf<C>> {
-    let last = request.entries.last().map(RaftEntry::log_id);
-    last.or_else(|| request.prev_log_id.clone())
+    match request.entries.last() {
+        Some(entry) => Some(entry.log_id()),
+        None => request.prev_log_id.clone(),
+    }
 }
 
 /// Decodes the request in a frame and checks that a correct leader could have sent it.
@@ -184,13 +194,17 @@ pub(crate) fn decode_append<C: RaftTypeConfig>(
 ) -> Result<AppendEntriesRequest<C>, WireError> {
     let (head, entries) = decode_head::<C>(body)?;
     let prev_index = head.prev_log_id.as_ref().map(|prev| prev.index());
-    let read = |entry: &[u8]| decode_entry::<C>(decoder, entry);
-    let entries = decode_entries(entries, prev_index, read, |entry: &C::Entry| {
-        if let Some(membership) = entry.get_membership() {
-            check_membership::<C>(&membership)?;
-        }
-        Ok(entry.index())
-    })?;
+    let entries = decode_entries(
+        entries,
+        prev_index,
+        |bytes| decode_entry::<C>(decoder, bytes),
+        |entry: &C::Entry| {
+            if let Some(membership) = entry.get_membership() {
+                check_membership::<C>(&membership)?;
+            }
+            Ok(entry.index())
+        },
+    )?;
     Ok(AppendEntriesRequest {
         vote: head.vote,
         prev_log_id: head.prev_log_id,
@@ -305,27 +319,33 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         prev: Option<&LogIdOf<C>>,
         last: Option<&LogIdOf<C>>,
     ) -> Result<AppendOutcome<C>, WireError> {
-        match self {
-            Self::Matched(log_id) | Self::MatchedWithDelay(log_id, _)
-                if (prev..=last).contains(&log_id.as_ref()) =>
-            {
-                Ok(Ok(log_id))
+        let (conflict_at, hint) = match self {
+            Self::Matched(log_id) | Self::MatchedWithDelay(log_id, _) => {
+                if !(prev..=last).contains(&log_id.as_ref()) {
+                    return Err(WireError::Implausible(
+                        "an acknowledgement of unsent entries",
+                    ));
+                }
+                return Ok(Ok(log_id));
             }
-            Self::Matched(_) | Self::MatchedWithDelay(..) => Err(WireError::Implausible(
-                "an acknowledgement of unsent entries",
-            )),
-            Self::Conflict(log_id) if Some(&log_id) == prev => Ok(Err(conflict::<C>(log_id, None))),
-            Self::HintedConflict(_, hint) if !is_valid_hint::<C>(&hint) => Err(
-                WireError::Implausible("the conflict hint is too long or out of order"),
-            ),
-            Self::HintedConflict(log_id, hint) if Some(&log_id) == prev => {
-                Ok(Err(conflict::<C>(log_id, Some(hint))))
-            }
-            Self::Conflict(_) | Self::HintedConflict(..) => Err(WireError::Implausible(
-                "a conflict at a log ID that was not sent",
-            )),
-            Self::HigherVote(vote) => Ok(Err(higher_vote::<C>(vote))),
+            Self::HigherVote(vote) => return Ok(Err(higher_vote::<C>(vote))),
+            Self::Conflict(log_id) => (log_id, None),
+            Self::HintedConflict(log_id, hint) => (log_id, Some(hint)),
+        };
+
+        if let Some(hint) = &hint
+            && !is_valid_hint::<C>(hint)
+        {
+            return Err(WireError::Implausible(
+                "the conflict hint is too long or out of order",
+            ));
         }
+        if Some(&conflict_at) != prev {
+            return Err(WireError::Implausible(
+                "a conflict at a log ID that was not sent",
+            ));
+        }
+        Ok(Err(conflict::<C>(conflict_at, hint)))
     }
 }
 

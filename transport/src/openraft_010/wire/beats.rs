@@ -55,7 +55,8 @@ pub(crate) fn heartbeats(frame: &[u8]) -> Result<Vec<(GroupId, &[u8])>, WireErro
             return Err(WireError::Malformed("too many heartbeats in a frame"));
         }
         let group = GroupId::new(varint::take(&mut rest)?);
-        heartbeats.push((group, varint::take_part(&mut rest)?));
+        let body = varint::take_part(&mut rest)?;
+        heartbeats.push((group, body));
     }
     Ok(heartbeats)
 }
@@ -63,7 +64,9 @@ pub(crate) fn heartbeats(frame: &[u8]) -> Result<Vec<(GroupId, &[u8])>, WireErro
 /// The response to one heartbeat in a frame.
 pub(crate) type BeatAnswer = Result<Bytes, Refusal>;
 
+/// The number of low bits that hold the kind of a response in its first varint.
 const KIND_BITS: u32 = 2;
+const KIND_MASK: u64 = (1 << KIND_BITS) - 1;
 /// Marks the most common response, which says that the follower's log matches. This kind of
 /// response has no payload.
 const KIND_MATCHED: u64 = 0;
@@ -78,7 +81,7 @@ const KIND_REFUSAL: u64 = 2;
 pub(crate) struct AnswerFrame {
     body: BytesMut,
     limit: usize,
-    next_place: u64,
+    next_index: u64,
 }
 
 impl AnswerFrame {
@@ -94,41 +97,43 @@ impl AnswerFrame {
         Self {
             body,
             limit,
-            next_place: 0,
+            next_index: 0,
         }
     }
 
-    /// Appends the response to the heartbeat at index `place` in the request frame. The index must
+    /// Appends the response to the heartbeat at `index` in the request frame. The index must
     /// be higher than in all earlier calls. Returns `false` if the response does not fit in this
     /// frame.
-    pub(crate) fn put(&mut self, place: u32, answer: &BeatAnswer) -> bool {
-        let before = self.body.len();
-        let passed = u64::from(place).saturating_sub(self.next_place) << KIND_BITS;
-        match answer {
+    pub(crate) fn put(&mut self, index: u32, response: &BeatAnswer) -> bool {
+        let start = self.body.len();
+        let skipped = u64::from(index).saturating_sub(self.next_index);
+        let head = skipped << KIND_BITS;
+        match response {
             Ok(reply) if **reply == [HEARTBEAT_MATCHED] => {
-                varint::put(&mut self.body, passed | KIND_MATCHED);
+                varint::put(&mut self.body, head | KIND_MATCHED);
             }
             Ok(reply) => {
-                varint::put(&mut self.body, passed | KIND_REPLY);
+                varint::put(&mut self.body, head | KIND_REPLY);
                 self.put_part(reply);
             }
             Err(refusal) => {
-                varint::put(&mut self.body, passed | KIND_REFUSAL);
+                varint::put(&mut self.body, head | KIND_REFUSAL);
                 varint::put(&mut self.body, u64::from(refusal.code.to_wire()));
                 self.put_part(refusal.text.as_bytes());
             }
         }
+
         if self.body.len() > self.limit {
-            self.body.truncate(before);
+            self.body.truncate(start);
             return false;
         }
-        self.next_place = u64::from(place) + 1;
+        self.next_index = u64::from(index) + 1;
         true
     }
 
     /// Returns whether the frame contains no responses.
     pub(crate) const fn is_empty(&self) -> bool {
-        self.next_place == 0
+        self.next_index == 0
     }
 
     fn put_part(&mut self, part: &[u8]) {
@@ -145,28 +150,31 @@ impl AnswerFrame {
 /// Reads the next response from a response frame. Returns the index of the heartbeat that the
 /// response belongs to, and the response itself.
 ///
-/// `whole` is the entire frame, and `rest` is its unread part. `next_place` tracks the index
+/// `frame` is the entire frame, and `rest` is its unread part. `next_index` tracks the index
 /// between calls and must be 0 for the first call.
 pub(crate) fn take_answer(
-    whole: &Bytes,
+    frame: &Bytes,
     rest: &mut &[u8],
-    next_place: &mut u64,
+    next_index: &mut u64,
 ) -> Result<(usize, BeatAnswer), WireError> {
     let head = varint::take(rest)?;
-    let place = next_place.checked_add(head >> KIND_BITS);
-    let place = place
-        .filter(|place| *place < HEARTBEATS_PER_FRAME_MAX as u64)
+    let skipped = head >> KIND_BITS;
+    let index = next_index
+        .checked_add(skipped)
+        .filter(|index| *index < HEARTBEATS_PER_FRAME_MAX as u64)
         .ok_or(WireError::Malformed("a response to an unknown heartbeat"))?;
-    let answer = match head & ((1 << KIND_BITS) - 1) {
+
+    let response = match head & KIND_MASK {
         KIND_MATCHED => Ok(Bytes::from_static(&[HEARTBEAT_MATCHED])),
-        KIND_REPLY => Ok(whole.slice_ref(varint::take_part(rest)?)),
+        KIND_REPLY => Ok(frame.slice_ref(varint::take_part(rest)?)),
         KIND_REFUSAL => {
             let code = varint::take_as(rest)?;
             Err(Refusal::from_wire(code, varint::take_part(rest)?))
         }
         _ => return Err(WireError::Malformed("unknown kind of heartbeat response")),
     };
-    *next_place = place + 1;
-    let place = usize::try_from(place).unwrap_or(usize::MAX);
-    Ok((place, answer))
+
+    *next_index = index + 1;
+    let index = usize::try_from(index).unwrap_or(usize::MAX);
+    Ok((index, response))
 }

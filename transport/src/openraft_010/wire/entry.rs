@@ -30,24 +30,29 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
     body: &mut BytesMut,
 ) -> Result<usize, CodecError> {
     let index = entry.index();
-    let parts = parts::<C>(entry).filter(|_| limits.encoder.form() == ValueForm::Named);
-    let Some((log_id, command)) = parts else {
-        return wire::encode_entry((index, entry), limits, log, body);
+    let parts = match limits.encoder.form() {
+        ValueForm::Named => parts::<C>(entry),
+        ValueForm::Positional => None,
     };
+    let Some((log_id, command)) = parts else {
+        return wire::encode_entry(index, entry, limits, log, body);
+    };
+
     with_length(body, |body| {
         let start = body.len();
+        // The second byte is a placeholder for the length of the log ID.
         body.put_slice(&[COMMAND, 0]);
         let log_id_start = body.len();
         RaftCodec::encode(log_id, body)?;
         match u8::try_from(body.len() - log_id_start) {
             Ok(length) => {
                 body[log_id_start - 1] = length;
-                limits.encode_value(log, (index, command), body)?;
+                limits.encode_value(log, index, command, body)?;
             }
             // The application uses a custom leader ID that is too long for the one-byte length.
             Err(_) => {
                 body.truncate(start);
-                limits.encode_value(log, (index, entry), body)?;
+                limits.encode_value(log, index, entry, body)?;
             }
         }
         Ok(body.len() - start)
@@ -59,9 +64,13 @@ pub(super) fn decode_entry<C: RaftTypeConfig>(
     decoder: EntryDecoder,
     bytes: &[u8],
 ) -> Result<C::Entry, CodecError> {
-    let (ValueForm::Named, [COMMAND, length, rest @ ..]) = (decoder.form, bytes) else {
+    if decoder.form != ValueForm::Named {
+        return decoder.decode(bytes);
+    }
+    let [COMMAND, length, rest @ ..] = bytes else {
         return decoder.decode(bytes);
     };
+
     let (log_id, command) = rest
         .split_at_checked(usize::from(*length))
         .ok_or_else(|| CodecError::Decode("the entry's log ID is truncated".into()))?;

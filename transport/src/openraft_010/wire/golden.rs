@@ -148,9 +148,10 @@ fn conflict_hint_is_sent_only_if_both_ends_support_it() {
         AppendReply::<TestConfig>::new(Err(rejection), version)
     };
     assert_eq!(reply(4), AppendReply::Conflict(rejected));
-    let expected = match is_alpha::<TestConfig>() {
-        true => AppendReply::Conflict(rejected),
-        false => AppendReply::HintedConflict(rejected, hint.clone()),
+    let expected = if is_alpha::<TestConfig>() {
+        AppendReply::Conflict(rejected)
+    } else {
+        AppendReply::HintedConflict(rejected, hint.clone())
     };
     assert_eq!(reply(5), expected);
 }

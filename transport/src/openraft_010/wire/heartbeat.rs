@@ -19,7 +19,7 @@ use crate::raft_common::wire::{
 };
 
 /// The first byte of a heartbeat in the full encoding, which includes every field.
-const WHOLE: u8 = 0;
+const FULL: u8 = 0;
 /// The first byte of a heartbeat in the short encoding. This encoding contains only the term of the
 /// vote and the indexes of the log IDs. The receiver fills in the sender as the leader of that
 /// term.
@@ -44,13 +44,16 @@ pub(crate) fn encode_heartbeat<C: RaftTypeConfig>(
     own: Option<&C::NodeId>,
     into: &mut BytesMut,
 ) -> Result<(), CodecError> {
-    if let Some((prev, commit)) = own.and_then(|own| short_form(&request, own)) {
+    if let Some(own) = own
+        && let Some(short) = short_form(&request, own)
+    {
         into.put_u8(SHORT);
-        varint::put(into, prev);
-        varint::put(into, commit);
+        varint::put(into, short.prev);
+        varint::put(into, short.commit);
         return RaftCodec::encode(&request.vote.leader_id().term(), into);
     }
-    into.put_u8(WHOLE);
+
+    into.put_u8(FULL);
     let head = AppendHead::<C> {
         vote: request.vote,
         prev_log_id: request.prev_log_id,
@@ -59,31 +62,39 @@ pub(crate) fn encode_heartbeat<C: RaftTypeConfig>(
     RaftCodec::encode(&head, into)
 }
 
-/// Returns the two integers that represent `prev_log_id` and `leader_commit` in the short heartbeat
-/// encoding. Returns `None` if the heartbeat needs the full encoding.
+/// The integers that represent `prev_log_id` and `leader_commit` in the short heartbeat encoding.
+struct ShortForm {
+    prev: u64,
+    commit: u64,
+}
+
+/// Returns the short form of the log IDs in `request`, or `None` if the heartbeat needs the full
+/// encoding.
 fn short_form<C: RaftTypeConfig>(
     request: &AppendEntriesRequest<C>,
     own: &C::NodeId,
-) -> Option<(u64, u64)> {
+) -> Option<ShortForm> {
     let (vote, leader) = vote_of::<C>(request.vote.leader_id().term(), own.clone());
     if request.vote != vote {
         return None;
     }
-    let number = |id: &LogIdOf<C>, behind: u64| {
-        let own = *id.committed_leader_id() == leader;
-        own.then(|| id.index().checked_add(behind)).flatten()
+
+    let index_plus = |log_id: &LogIdOf<C>, offset: u64| {
+        if *log_id.committed_leader_id() != leader {
+            return None;
+        }
+        log_id.index().checked_add(offset)
     };
-    let (prev, commit) = (&request.prev_log_id, &request.leader_commit);
-    let before = match prev {
-        Some(prev) => number(prev, PREV_SOME)?,
+    let prev = match &request.prev_log_id {
+        Some(log_id) => index_plus(log_id, PREV_SOME)?,
         None => 0,
     };
-    let committed = match commit {
-        Some(_) if commit == prev => COMMIT_IS_PREV,
-        Some(commit) => number(commit, COMMIT_SOME)?,
+    let commit = match &request.leader_commit {
+        Some(_) if request.leader_commit == request.prev_log_id => COMMIT_IS_PREV,
+        Some(log_id) => index_plus(log_id, COMMIT_SOME)?,
         None => 0,
     };
-    Some((before, committed))
+    Some(ShortForm { prev, commit })
 }
 
 /// Returns the committed vote of `node` as the leader of `term`, and the leader ID that appears in
@@ -102,35 +113,47 @@ pub(crate) fn decode_heartbeat<C: RaftTypeConfig>(
     bytes: &[u8],
     from: Option<C::NodeId>,
 ) -> Result<AppendEntriesRequest<C>, WireError> {
-    let (vote, prev_log_id, leader_commit) = match split_tag(bytes)? {
-        (WHOLE, rest) => {
+    let head = match split_tag(bytes)? {
+        (FULL, rest) => {
             let head: AppendHead<C> = decode(rest)?;
             check_leader_vote::<C>(&head.vote)?;
-            (head.vote, head.prev_log_id, head.leader_commit)
+            head
         }
-        (SHORT, mut rest) => {
-            let before = varint::take(&mut rest)?;
-            let committed = varint::take(&mut rest)?;
-            let from = from.ok_or(WireError::Implausible("the sender has no known Raft ID"))?;
-            let (vote, leader) = vote_of::<C>(decode(rest)?, from);
-            let id = |index| LogIdOf::<C>::new(leader.clone(), index);
-            let prev = before.checked_sub(PREV_SOME).map(id);
-            let commit = match committed {
-                0 => None,
-                COMMIT_IS_PREV if prev.is_none() => {
-                    return Err(WireError::Malformed("commit refers to a missing log ID"));
-                }
-                COMMIT_IS_PREV => prev.clone(),
-                number => Some(id(number - COMMIT_SOME)),
-            };
-            (vote, prev, commit)
-        }
+        (SHORT, rest) => decode_short(rest, from)?,
         _ => return Err(WireError::Malformed("unknown heartbeat tag")),
     };
     Ok(AppendEntriesRequest {
+        vote: head.vote,
+        prev_log_id: head.prev_log_id,
+        entries: Vec::new(),
+        leader_commit: head.leader_commit,
+    })
+}
+
+/// Decodes the `bytes` after the tag of a heartbeat in the short encoding.
+fn decode_short<C: RaftTypeConfig>(
+    mut bytes: &[u8],
+    from: Option<C::NodeId>,
+) -> Result<AppendHead<C>, WireError> {
+    let prev = varint::take(&mut bytes)?;
+    let commit = varint::take(&mut bytes)?;
+    let from = from.ok_or(WireError::Implausible("the sender has no known Raft ID"))?;
+    let term = decode(bytes)?;
+    let (vote, leader) = vote_of::<C>(term, from);
+
+    let log_id_at = |index| LogIdOf::<C>::new(leader.clone(), index);
+    let prev_log_id = prev.checked_sub(PREV_SOME).map(log_id_at);
+    let leader_commit = match commit {
+        0 => None,
+        COMMIT_IS_PREV if prev_log_id.is_none() => {
+            return Err(WireError::Malformed("commit refers to a missing log ID"));
+        }
+        COMMIT_IS_PREV => prev_log_id.clone(),
+        _ => Some(log_id_at(commit - COMMIT_SOME)),
+    };
+    Ok(AppendHead {
         vote,
         prev_log_id,
-        entries: Vec::new(),
         leader_commit,
     })
 }

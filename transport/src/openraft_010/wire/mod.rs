@@ -91,13 +91,14 @@ impl<C: RaftTypeConfig> RaftTypes for C {
     type LogId = LogIdOf<C>;
 
     const SNAPSHOT_OFFER: u16 = method::SNAPSHOT_OFFER;
-    const SNAPSHOT: (u16, u16) = (method::SNAPSHOT, method::SNAPSHOT_NAMED);
+    const SNAPSHOT: u16 = method::SNAPSHOT;
+    const SNAPSHOT_NAMED: u16 = method::SNAPSHOT_NAMED;
 
     fn is_leader(vote: &VoteOf<C>) -> bool {
         vote.is_committed()
     }
 
-    fn named(vote: &VoteOf<C>, ids: &NodeIds<C::NodeId>) -> u64 {
+    fn certificate_id(vote: &VoteOf<C>, ids: &NodeIds<C::NodeId>) -> u64 {
         ids.number(vote.leader_id().node_id())
     }
 
@@ -105,8 +106,8 @@ impl<C: RaftTypeConfig> RaftTypes for C {
         vote.leader_id().to_committed()
     }
 
-    fn is_later(entry: &LogIdOf<C>, than: &CommittedLeaderIdOf<C>) -> bool {
-        entry.committed_leader_id() > than
+    fn is_later(entry: &LogIdOf<C>, leader: &CommittedLeaderIdOf<C>) -> bool {
+        entry.committed_leader_id() > leader
     }
 }
 

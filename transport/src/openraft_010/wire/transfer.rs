@@ -34,12 +34,9 @@ impl<C: RaftTypeConfig> TransferRequest<C> {
     pub(crate) fn decode(bytes: &[u8]) -> Result<TransferLeaderRequest<C>, WireError> {
         let request: Self = decode(bytes)?;
         check_leader_vote::<C>(&request.from_leader)?;
-        let Self {
-            from_leader, to, ..
-        } = request;
         Ok(TransferLeaderRequest::new(
-            from_leader,
-            to,
+            request.from_leader,
+            request.to,
             request.last_log_id,
         ))
     }

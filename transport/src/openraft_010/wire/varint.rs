@@ -22,24 +22,28 @@ pub(crate) fn put(into: &mut BytesMut, mut number: u64) {
 /// Returns the encoded size of `number` in bytes.
 pub(crate) const fn length(number: u64) -> usize {
     // Zero also takes one byte.
-    (64 - (number | 1).leading_zeros() as usize).div_ceil(7)
+    let significant_bits = u64::BITS - (number | 1).leading_zeros();
+    (significant_bits as usize).div_ceil(7)
 }
 
 /// Reads a varint from the front of `bytes`.
 pub(crate) fn take(bytes: &mut &[u8]) -> Result<u64, WireError> {
     let mut number = 0_u64;
-    for (place, byte) in bytes.iter().enumerate().take(VARINT_BYTES_MAX) {
+    for (index, byte) in bytes.iter().enumerate().take(VARINT_BYTES_MAX) {
         let bits = u64::from(byte & 0x7f);
-        let shift = 7 * place;
-        if bits << shift >> shift != bits {
+        let shift = 7 * index;
+        let shifted = bits << shift;
+        if shifted >> shift != bits {
             return Err(WireError::Malformed("varint exceeds 64 bits"));
         }
-        number |= bits << shift;
-        if byte & 0x80 == 0 {
-            if *byte == 0 && place > 0 {
+        number |= shifted;
+
+        let is_last = byte & 0x80 == 0;
+        if is_last {
+            if *byte == 0 && index > 0 {
                 return Err(WireError::Malformed("overlong varint"));
             }
-            *bytes = &bytes[place + 1..];
+            *bytes = &bytes[index + 1..];
             return Ok(number);
         }
     }

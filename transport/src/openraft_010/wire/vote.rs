@@ -43,7 +43,9 @@ pub(crate) fn encode_vote<C: RaftTypeConfig>(
     claim: TransferClaim<C>,
     version: Option<u16>,
 ) -> (u16, Result<Bytes, CodecError>) {
-    let (vote, last_log_id) = (request.vote, request.last_log_id);
+    let VoteRequest {
+        vote, last_log_id, ..
+    } = request;
     match claim {
         TransferClaim::From(leader) if version >= Some(HINTS_AND_TRANSFER_VOTES_SINCE) => {
             let body: TransferVoteBody<C> = (vote, last_log_id, leader);
@@ -74,12 +76,14 @@ pub(crate) fn decode_vote<C: RaftTypeConfig>(
         (vote, last_log_id, TransferClaim::From(leader))
     } else {
         let body: VoteRequestBody<C> = decode(bytes)?;
-        let claim = match body.leadership_transfer {
-            true => TransferClaim::Anonymous,
-            false => TransferClaim::None,
+        let claim = if body.leadership_transfer {
+            TransferClaim::Anonymous
+        } else {
+            TransferClaim::None
         };
         (body.vote, body.last_log_id, claim)
     };
+
     if vote.is_committed() {
         // openraft would store this vote and follow the sender without an election.
         return Err(WireError::Implausible(

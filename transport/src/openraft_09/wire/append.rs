@@ -49,22 +49,24 @@ pub(crate) fn encode_append<C: RaftTypeConfig>(
     log: &LeaderLog,
 ) -> Result<AppendFrame, CodecError> {
     let mut body = encode_head(request)?;
-    let limit = limits.entry_bytes_behind(body.len());
-    for (before, entry) in request.entries.iter().enumerate() {
-        if body.len() > limits.frame_bytes || before == APPEND_ENTRIES_MAX {
-            return Ok(AppendFrame::TooMany(before as u64));
+    let limit = limits.entry_bytes_after(body.len());
+
+    // `count` is the number of entries that are already in the frame.
+    for (count, entry) in request.entries.iter().enumerate() {
+        if body.len() > limits.frame_bytes || count == APPEND_ENTRIES_MAX {
+            return Ok(AppendFrame::TooMany(count as u64));
         }
+
         let index = entry.get_log_id().index;
-        let encoded = encode_entry((index, entry), limits, log, &mut body);
+        let encoded = encode_entry(index, entry, limits, log, &mut body);
         let unsendable = UnsendableEntry::find(index, encoded, limit);
-        let full = before > 0 && body.len() > limits.frame_bytes;
-        match unsendable {
-            Some(entry) if before == 0 => return Ok(AppendFrame::Unsendable(entry)),
-            // This entry will be the first of a later request.
-            unsendable if full || unsendable.is_some() => {
-                return Ok(AppendFrame::TooMany(before as u64));
+        if count == 0 {
+            if let Some(entry) = unsendable {
+                return Ok(AppendFrame::Unsendable(entry));
             }
-            _ => {}
+        } else if unsendable.is_some() || body.len() > limits.frame_bytes {
+            // This entry will be the first of a later request.
+            return Ok(AppendFrame::TooMany(count as u64));
         }
     }
     Ok(AppendFrame::Whole(body.freeze()))
@@ -77,14 +79,19 @@ pub(crate) fn decode_append<C: RaftTypeConfig>(
 ) -> Result<AppendEntriesRequest<C>, WireError> {
     let (head, entries) = decode_head::<Ids<C::NodeId>>(body)?;
     let prev_index = head.prev_log_id.as_ref().map(|prev| prev.index);
-    let read = |entry: &[u8]| decoder.decode(entry);
-    let entries = decode_entries(entries, prev_index, read, |entry: &C::Entry| {
-        if let Some(membership) = entry.get_membership() {
-            let has_node = |id: &C::NodeId| membership.get_node(id).is_some();
-            check_voters(membership.get_joint_config(), has_node)?;
-        }
-        Ok(entry.get_log_id().index)
-    })?;
+    let entries = decode_entries(
+        entries,
+        prev_index,
+        |bytes| decoder.decode(bytes),
+        |entry: &C::Entry| {
+            if let Some(membership) = entry.get_membership() {
+                check_voters(membership.get_joint_config(), |id| {
+                    membership.get_node(id).is_some()
+                })?;
+            }
+            Ok(entry.get_log_id().index)
+        },
+    )?;
     Ok(AppendEntriesRequest {
         vote: head.vote,
         prev_log_id: head.prev_log_id,
@@ -197,12 +204,15 @@ impl<I: NodeId> AppendReply<I> {
     }
 }
 
-/// Returns whether `vote` is higher than the vote `than`.
+/// Returns whether `vote` is higher than `other`.
 ///
 /// With openraft's `single-term-leader` feature, two leader IDs can be incomparable, and comparing
 /// their committed votes would panic. This function returns `false` in that case, because no
 /// correct node ever sees two such votes.
-fn is_higher<I: NodeId>(vote: &Vote<I>, than: &Vote<I>) -> bool {
-    let compares = vote.leader_id().partial_cmp(than.leader_id()).is_some();
-    (compares || !(vote.is_committed() && than.is_committed())) && vote > than
+fn is_higher<I: NodeId>(vote: &Vote<I>, other: &Vote<I>) -> bool {
+    let are_comparable = vote.leader_id().partial_cmp(other.leader_id()).is_some();
+    if !are_comparable && vote.is_committed() && other.is_committed() {
+        return false;
+    }
+    vote > other
 }

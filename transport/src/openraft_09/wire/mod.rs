@@ -52,31 +52,43 @@ pub(super) mod method {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ids<I>(PhantomData<I>);
 
+/// Identifies a leader. Leaders are ordered by their term first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd)]
+pub(crate) struct Leader<I> {
+    term: u64,
+    node: Option<I>,
+}
+
 impl<I: NodeId> RaftTypes for Ids<I> {
     type NodeId = I;
     type Vote = Vote<I>;
-    /// The leader's term and node ID.
-    type Leader = (u64, Option<I>);
+    type Leader = Leader<I>;
     type LogId = LogId<I>;
 
     const SNAPSHOT_OFFER: u16 = method::SNAPSHOT_OFFER;
-    const SNAPSHOT: (u16, u16) = (method::SNAPSHOT, method::SNAPSHOT_NAMED);
+    const SNAPSHOT: u16 = method::SNAPSHOT;
+    const SNAPSHOT_NAMED: u16 = method::SNAPSHOT_NAMED;
 
     fn is_leader(vote: &Vote<I>) -> bool {
         vote.is_committed()
     }
 
-    fn named(vote: &Vote<I>, ids: &NodeIds<I>) -> u64 {
-        let node = vote.leader_id().voted_for();
-        node.map_or(0, |node| ids.number(&node))
+    fn certificate_id(vote: &Vote<I>, ids: &NodeIds<I>) -> u64 {
+        match vote.leader_id().voted_for() {
+            Some(node) => ids.number(&node),
+            None => 0,
+        }
     }
 
-    fn leader(vote: &Vote<I>) -> (u64, Option<I>) {
-        let leader = vote.leader_id();
-        (leader.get_term(), leader.voted_for())
+    fn leader(vote: &Vote<I>) -> Leader<I> {
+        let leader_id = vote.leader_id();
+        Leader {
+            term: leader_id.get_term(),
+            node: leader_id.voted_for(),
+        }
     }
 
-    fn is_later(entry: &LogId<I>, than: &(u64, Option<I>)) -> bool {
-        entry.leader_id.term > than.0
+    fn is_later(entry: &LogId<I>, leader: &Leader<I>) -> bool {
+        entry.leader_id.term > leader.term
     }
 }

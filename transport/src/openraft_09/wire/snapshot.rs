@@ -45,8 +45,9 @@ impl<I: NodeId, N: Node> SnapshotHead<I, N> {
         let head: Self = decode_value(form, bytes)?;
         check_snapshot::<Ids<I>>(&head.vote, head.last_log_id.as_ref())?;
         let membership = head.last_membership.membership();
-        let has_node = |id: &I| membership.get_node(id).is_some();
-        check_voters(membership.get_joint_config(), has_node)?;
+        check_voters(membership.get_joint_config(), |id| {
+            membership.get_node(id).is_some()
+        })?;
         if head.offset > head.length {
             return Err(WireError::Implausible("a snapshot offset past the end"));
         }

@@ -120,16 +120,21 @@ pub(crate) struct Route {
 impl Route {
     /// Creates the error for a message that could not be encoded or decoded.
     pub(crate) fn wire(self, source: impl Into<WireError>) -> RaftCallError {
-        RaftCallError::Wire(self, source.into())
+        RaftCallError::Wire {
+            route: self,
+            source: source.into(),
+        }
     }
 
     /// Creates the error for an entry that cannot be sent.
     pub(crate) fn unsendable(self, entry: UnsendableEntry) -> RaftCallError {
         match entry {
-            UnsendableEntry::TooLarge(entry) => RaftCallError::EntryTooLarge(self, entry),
-            UnsendableEntry::Undecodable { index, reason } => {
-                RaftCallError::EntryUndecodable(self, index, reason)
-            }
+            UnsendableEntry::TooLarge(entry) => RaftCallError::EntryTooLarge { route: self, entry },
+            UnsendableEntry::Undecodable { index, reason } => RaftCallError::EntryUndecodable {
+                route: self,
+                index,
+                reason,
+            },
         }
     }
 }
@@ -146,41 +151,56 @@ pub(crate) enum RaftCallError {
     /// entry.
     #[error(
         "entry {} of group {} has {} bytes, but node {} accepts at most {}",
-        .1.index, .0.group, .1.size, .0.target, .1.limit
+        .entry.index, .route.group, .entry.size, .route.target, .entry.limit
     )]
-    EntryTooLarge(Route, OversizedEntry),
+    EntryTooLarge { route: Route, entry: OversizedEntry },
     /// The peer would fail to decode a log entry, or would decode it incorrectly. Replication to
-    /// that peer is blocked at this entry. The fields hold the route, the log index and the reason.
-    #[error("entry {} of group {} cannot be sent to node {}: {}", .1, .0.group, .0.target, .2)]
-    EntryUndecodable(Route, u64, String),
-    /// A request could not be encoded, or a response could not be decoded.
-    #[error("failed to encode or decode a message of group {} for node {}", .0.group, .0.target)]
-    Wire(Route, #[source] WireError),
-    /// The part of the snapshot that the peer had stored differs from the snapshot on this node, so
-    /// the peer was told to discard it. The number is the length of that part in bytes.
+    /// that peer is blocked at this entry.
     #[error(
-        "node {} had a different partial snapshot of group {}: the first {} bytes do not match",
-        .0.target, .0.group, .1
+        "entry {index} of group {} cannot be sent to node {}: {reason}",
+        .route.group, .route.target
     )]
-    OtherBytes(Route, u64),
+    EntryUndecodable {
+        route: Route,
+        index: u64,
+        reason: String,
+    },
+    /// A request could not be encoded, or a response could not be decoded.
+    #[error(
+        "failed to encode or decode a message of group {} for node {}",
+        .route.group, .route.target
+    )]
+    Wire { route: Route, source: WireError },
+    /// The part of the snapshot that the peer had stored differs from the snapshot on this node, so
+    /// the peer was told to discard it. `length` is the length of that part in bytes.
+    #[error(
+        "node {} had a different partial snapshot of group {}: the first {length} bytes do not match",
+        .route.target, .route.group
+    )]
+    PrefixMismatch { route: Route, length: u64 },
     /// A snapshot transfer could not resume, because the peer's partial snapshot changed while this
     /// node was hashing the corresponding part of its own snapshot.
     #[error(
-        "node {} no longer offers the same first {} bytes of the snapshot of group {}",
-        .0.target, .1, .0.group
+        "node {} no longer offers the same first {length} bytes of the snapshot of group {}",
+        .route.target, .route.group
     )]
-    OtherPart(Route, u64),
+    OfferChanged { route: Route, length: u64 },
     /// The local snapshot could not be read, and the state machine is replacing it.
-    #[error("cannot read the snapshot of group {} for node {}: {}", .0.group, .0.target, .1)]
-    SnapshotUnreadable(Route, String),
-    /// A request waited for a link to the peer, but the peer is still unreachable. The `Duration`
-    /// is how long the request waited.
+    #[error(
+        "cannot read the snapshot of group {} for node {}: {reason}",
+        .route.group, .route.target
+    )]
+    SnapshotUnreadable { route: Route, reason: String },
+    /// A request waited for a link to the peer, but the peer is still unreachable.
     #[cfg_attr(
         not(feature = "openraft-010"),
         allow(dead_code, reason = "openraft 0.9 requests are never held")
     )]
-    #[error("node {} of group {} is still unreachable after {:?}", .0.target, .0.group, .1)]
-    StillAway(Route, Duration),
+    #[error(
+        "node {} of group {} is still unreachable after {waited:?}",
+        .route.target, .route.group
+    )]
+    StillUnreachable { route: Route, waited: Duration },
     /// The response stream ended before all requests were answered.
     #[error(
         "node {} ended an append session of group {} with requests unanswered",
@@ -194,14 +214,16 @@ impl RaftCallError {
     pub(crate) const fn verdict(&self) -> Verdict {
         match self {
             Self::NoPeer(..)
-            | Self::EntryTooLarge(..)
-            | Self::EntryUndecodable(..)
-            | Self::Wire(..)
-            | Self::SnapshotUnreadable(..)
-            | Self::StillAway(..) => Verdict::Unreachable,
+            | Self::EntryTooLarge { .. }
+            | Self::EntryUndecodable { .. }
+            | Self::Wire { .. }
+            | Self::SnapshotUnreadable { .. }
+            | Self::StillUnreachable { .. } => Verdict::Unreachable,
             // A snapshot source can be read only once, so openraft must retry. The retry starts by
             // asking what the peer has.
-            Self::OtherBytes(..) | Self::OtherPart(..) | Self::SessionEnded(..) => Verdict::Network,
+            Self::PrefixMismatch { .. } | Self::OfferChanged { .. } | Self::SessionEnded(..) => {
+                Verdict::Network
+            }
         }
     }
 }

@@ -165,7 +165,13 @@ pub(crate) fn own_errors() -> [(RaftCallError, Verdict); 8] {
             Verdict::Unreachable,
         ),
         (RaftCallError::NoPeer(ROUTE), Verdict::Unreachable),
-        (RaftCallError::StillAway(ROUTE, limit), Verdict::Unreachable),
+        (
+            RaftCallError::StillUnreachable {
+                route: ROUTE,
+                waited: limit,
+            },
+            Verdict::Unreachable,
+        ),
         (
             ROUTE.wire(WireError::Malformed("no tag")),
             Verdict::Unreachable,
@@ -174,8 +180,20 @@ pub(crate) fn own_errors() -> [(RaftCallError, Verdict); 8] {
             ROUTE.wire(CodecError::Trailing { rest: 1 }),
             Verdict::Unreachable,
         ),
-        (RaftCallError::OtherBytes(ROUTE, 9), Verdict::Network),
-        (RaftCallError::OtherPart(ROUTE, 9), Verdict::Network),
+        (
+            RaftCallError::PrefixMismatch {
+                route: ROUTE,
+                length: 9,
+            },
+            Verdict::Network,
+        ),
+        (
+            RaftCallError::OfferChanged {
+                route: ROUTE,
+                length: 9,
+            },
+            Verdict::Network,
+        ),
         (RaftCallError::SessionEnded(ROUTE), Verdict::Network),
     ]
 }

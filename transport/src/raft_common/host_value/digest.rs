@@ -23,8 +23,12 @@ use crate::raft_limits::SERIALIZE_DEPTH_MAX;
 
 /// The seeds for digests within a process. Each process chooses them randomly, so that an attacker
 /// cannot construct two different values with the same digest.
-static SEEDS: LazyLock<[u64; 2]> =
-    LazyLock::new(|| [0_u8, 1].map(|index| RandomState::new().hash_one(index)));
+static SEEDS: LazyLock<[u64; 2]> = LazyLock::new(|| {
+    [
+        RandomState::new().hash_one(0_u8),
+        RandomState::new().hash_one(1_u8),
+    ]
+});
 
 /// The seeds for portable digests, which are the first digits of the fraction of pi.
 const PORTABLE_SEEDS: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
@@ -44,8 +48,9 @@ const PORTABLE_SEEDS: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
 /// Returns [`CodecError::Encode`] if serialization fails, and [`CodecError::TooDeep`] if it could
 /// overflow the stack.
 pub fn portable_digest<T: Serialize + ?Sized>(value: &T) -> Result<u64, CodecError> {
-    let digested = value.serialize(Digester::<true>::new(SERIALIZE_DEPTH_MAX));
-    digested.map_err(|error| named::with_depth_limit(error.into_codec_error(SERIALIZE_DEPTH_MAX)))
+    value
+        .serialize(Digester::<true>::new(SERIALIZE_DEPTH_MAX))
+        .map_err(|error| named::with_depth_limit(error.into_codec_error(SERIALIZE_DEPTH_MAX)))
 }
 
 /// Computes a hash of `bytes` that is valid within this process.
@@ -62,7 +67,9 @@ fn is_ordered<C>() -> bool {
         "&alloc::collections::vec_deque::VecDeque<",
         "&alloc::collections::linked_list::LinkedList<",
     ];
-    ordered.iter().any(|it| type_name::<C>().starts_with(it))
+    ordered
+        .iter()
+        .any(|prefix| type_name::<C>().starts_with(prefix))
 }
 
 /// Computes a hash of everything that `value` serializes, which allows comparing values that do not
@@ -72,8 +79,9 @@ pub(super) fn digest<T: Serialize + ?Sized>(
     value: &T,
     depth_max: usize,
 ) -> Result<u64, CodecError> {
-    let digested = value.serialize(Digester::<false>::new(depth_max));
-    digested.map_err(|error| error.into_codec_error(depth_max))
+    value
+        .serialize(Digester::<false>::new(depth_max))
+        .map_err(|error| error.into_codec_error(depth_max))
 }
 
 /// Returns whether `value`, which has just been decoded, has the digest `expected`.
@@ -167,7 +175,8 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
     #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
     fn mix(self, one: u64, other: u64) -> u64 {
         if PORTABLE {
-            return self.sip_hash([one, other].map(u64::to_le_bytes).as_flattened());
+            let words = [one.to_le_bytes(), other.to_le_bytes()];
+            return self.sip_hash(words.as_flattened());
         }
         let product = (one ^ self.seeds[0]) as u128 * (other ^ self.seeds[1]) as u128;
         (product as u64) ^ ((product >> 64) as u64)
@@ -182,10 +191,12 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
 
     #[inline]
     fn leaf(self, kind: Kind, value: u64) -> u64 {
-        match PORTABLE {
-            false => self.mix(kind as u64, value),
-            true if value == 0 => 0,
-            true => self.mix(0, value),
+        if !PORTABLE {
+            self.mix(kind as u64, value)
+        } else if value == 0 {
+            0
+        } else {
+            self.mix(0, value)
         }
     }
 
@@ -198,29 +209,34 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
                 self.sip_hash(value)
             };
         }
+
+        // Mix in 16 bytes at a time. That leaves at most one word of 8 bytes, and up to 7 bytes.
         let mut hash = self.leaf(kind, value.len() as u64);
         let (words, rest) = value.as_chunks();
         let (pairs, odd) = words.as_chunks();
         for &[one, other] in pairs {
             hash = self.mix(hash ^ u64::from_le_bytes(one), u64::from_le_bytes(other));
         }
-        let odd = odd.first().map_or(0, |&word| u64::from_le_bytes(word));
-        let rest = rest
+        let odd_word = odd.first().map_or(0, |&word| u64::from_le_bytes(word));
+        let partial_word = rest
             .iter()
-            .fold(0, |word, &byte| word << 8 | u64::from(byte));
-        self.mix(hash ^ odd, rest)
+            .fold(0, |word, &byte| (word << 8) | u64::from(byte));
+        self.mix(hash ^ odd_word, partial_word)
     }
 
     /// Returns the digest of a list of `u8`. Hashing them in blocks is many times faster than one by one.
     #[inline]
     fn byte_list(self, mut bytes: impl Iterator<Item: Serialize>) -> Result<u64, Error> {
-        let (mut block, mut hash) = ([0; 256], self.leaf(Kind::Sequence, 0));
+        let mut block = [0; 256];
+        let mut hash = self.leaf(Kind::Sequence, 0);
         loop {
-            let length = bytes.size_hint().0.min(block.len());
+            let (remaining, _) = bytes.size_hint();
+            let length = remaining.min(block.len());
             if length == 0 {
                 return Ok(hash);
             }
             for (slot, byte) in block[..length].iter_mut().zip(&mut bytes) {
+                // The lowest byte of the digest of a `u8` identifies its value.
                 *slot = byte.serialize(self)?.to_le_bytes()[0];
             }
             hash = self.mix(hash, self.bytes(Kind::U8, &block[..length]));
@@ -230,9 +246,10 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
     /// Returns the digest of a type's name.
     #[inline]
     fn name(self, name: &str) -> u64 {
-        match PORTABLE {
-            false => self.bytes(Kind::Struct, name.as_bytes()),
-            true => 0,
+        if PORTABLE {
+            0
+        } else {
+            self.bytes(Kind::Struct, name.as_bytes())
         }
     }
 
@@ -326,10 +343,11 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
     /// Within a process, the low bits of this digest identify the byte, which `byte_list` relies on.
     #[inline]
     fn serialize_u8(self, value: u8) -> Result<u64, Error> {
-        Ok(match PORTABLE {
-            false => self.seeds[0].rotate_left(32) ^ u64::from(value),
-            true => self.leaf(Kind::U8, value.into()),
-        })
+        if PORTABLE {
+            Ok(self.leaf(Kind::U8, value.into()))
+        } else {
+            Ok(self.seeds[0].rotate_left(32) ^ u64::from(value))
+        }
     }
 
     fn serialize_i128(self, value: i128) -> Result<u64, Error> {
@@ -374,9 +392,10 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
         name: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        match PORTABLE {
-            false => Ok(self.mix(self.name(name), self.nested(value)?)),
-            true => self.nested(value),
+        if PORTABLE {
+            self.nested(value)
+        } else {
+            Ok(self.mix(self.name(name), self.nested(value)?))
         }
     }
 
@@ -401,7 +420,9 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
         }
         let ordered = PORTABLE && is_ordered::<C>();
         let mut parts = self.parts(self.leaf(Kind::Sequence, 0), ordered);
-        elements.into_iter().try_for_each(|it| parts.add(&it))?;
+        elements
+            .into_iter()
+            .try_for_each(|element| parts.add(&element))?;
         Ok(parts.hash)
     }
 

@@ -72,20 +72,32 @@ impl Encoding {
         into: &mut BytesMut,
     ) -> Encoded<T> {
         let start = into.len();
-        let encoded = self.encode(value, into).and_then(|()| {
-            let bytes = &into[start..];
-            let reason = match self.decode::<T>(bytes, input_max) {
-                Ok(read) if has_digest(&read, original) => {
-                    return Ok((bytes.len(), read));
-                }
-                Ok(_) => "it decodes to a different value".to_owned(),
-                Err(error @ CodecError::TooLong { .. }) => return Err(error),
-                Err(error) if named::is_too_deep(&error) => return Err(named::TOO_DEEP),
-                Err(error) => error.in_full(),
-            };
-            Err(CodecError::Misread { reason })
-        });
-        encoded.inspect_err(|_| into.truncate(start))
+        let encoded = self
+            .encode(value, into)
+            .and_then(|()| self.verify(&into[start..], original, input_max));
+        if encoded.is_err() {
+            into.truncate(start);
+        }
+        encoded
+    }
+
+    /// Checks that `bytes` decode to a value with the digest `original`. Returns the number of bytes
+    /// and that value.
+    #[inline]
+    fn verify<T: Serialize + DeserializeOwned>(
+        self,
+        bytes: &[u8],
+        original: u64,
+        input_max: usize,
+    ) -> Encoded<T> {
+        let reason = match self.decode::<T>(bytes, input_max) {
+            Ok(decoded) if has_digest(&decoded, original) => return Ok((bytes.len(), decoded)),
+            Ok(_) => "it decodes to a different value".to_owned(),
+            Err(error @ CodecError::TooLong { .. }) => return Err(error),
+            Err(error) if named::is_too_deep(&error) => return Err(named::TOO_DEEP),
+            Err(error) => error.in_full(),
+        };
+        Err(CodecError::Misread { reason })
     }
 
     /// Appends the encoding of `value` to `into`. On failure, `into` may contain a partly encoded
@@ -112,8 +124,10 @@ impl Encoding {
         limit: usize,
     ) -> Result<T, CodecError> {
         if bytes.len() > limit {
-            let size = bytes.len();
-            return Err(CodecError::TooLong { size, limit });
+            return Err(CodecError::TooLong {
+                size: bytes.len(),
+                limit,
+            });
         }
         match self {
             Self::MessagePack | Self::PackedMessagePack => named::decode(bytes),

@@ -43,14 +43,16 @@ impl ValueEncoder {
             let original = digest(value, usize::MAX)?;
             if let Some(size) = self.write_entry_as(EntryEncoding::Lists, value, bytes_max, into)
                 && decode_entry_value::<T>(self.form, &into[start..])
-                    .is_ok_and(|read| has_digest(&read, original))
+                    .is_ok_and(|decoded| has_digest(&decoded, original))
             {
                 return Ok((size, EntryEncoding::Lists));
             }
             into.truncate(start);
         }
+
         let (encoded, encoding) = self.choose(value, bytes_max, into);
-        Ok((encoded?.0, EntryEncoding::General(encoding)))
+        let (size, _) = encoded?;
+        Ok((size, EntryEncoding::General(encoding)))
     }
 
     /// Works like [`Self::write_as`] for an entry.
@@ -64,6 +66,7 @@ impl ValueEncoder {
         if let EntryEncoding::General(encoding) = encoding {
             return self.write_as(encoding, value, bytes_max, into);
         }
+
         let start = into.len();
         into.put_u8(PLAIN);
         let written = lists::encode(value, into);
@@ -98,6 +101,7 @@ pub fn encode_stored_entry<T: Serialize + DeserializeOwned>(
     if is_verbatim(value) && encoder.write_as(plain, value, bytes_max, into).is_some() {
         return Ok(());
     }
+
     let original = digest(value, usize::MAX)?;
     match encode_tagged(plain, value, original, CODEC_INPUT_BYTES_MAX, into) {
         Ok(_) => Ok(()),
@@ -148,12 +152,16 @@ impl EntryDecoder {
         bytes: &[u8],
     ) -> Result<T, CodecError> {
         let value = decode_entry_value(self.form, bytes)?;
-        if self.refuses_ambiguous_bytes
-            && let (ValueForm::Named, [PLAIN, plain @ ..]) = (self.form, bytes)
+        if !self.refuses_ambiguous_bytes || self.form != ValueForm::Named {
+            return Ok(value);
+        }
+
+        // Decode the entry again as if its byte strings were lists, and compare the results.
+        if let [PLAIN, plain @ ..] = bytes
             && !is_verbatim(&value)
             && named::has_byte_string(plain)
-            && let Ok(other) = lists::decode_byte_strings_as_lists::<T>(plain)
-            && !has_digest(&other, digest(&value, usize::MAX)?)
+            && let Ok(with_lists) = lists::decode_byte_strings_as_lists::<T>(plain)
+            && !has_digest(&with_lists, digest(&value, usize::MAX)?)
         {
             return Err(CodecError::Decode(Box::new(AmbiguousBytes)));
         }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rmp::Marker;
 
 use super::digest::digest_bytes;
-use super::named::{ShapeError, follows, take};
+use super::named::{ShapeError, read_lengths, take};
 use crate::raft_common::codec::CodecError;
 use crate::raft_limits::VALUE_DEPTH_MAX;
 
@@ -22,42 +22,67 @@ struct Field<'a> {
     data: u64,
 }
 
+/// What the fields with one name have lost, which is their total in the stored value minus their
+/// total in the kept value.
+struct Loss {
+    /// The number of fields that were lost. It is negative if fields were gained.
+    count: i64,
+    /// The sum of the digests of the lost data.
+    data: i64,
+    /// The lowest depth at which the name occurs.
+    depth: usize,
+}
+
 /// Checks that `kept` has the data of every field in `stored`, under the same name or a new one.
 pub(super) fn check(
     stored: &[u8],
     kept: &[u8],
     may_ignore: fn(&str) -> bool,
 ) -> Result<(), CodecError> {
-    let sum_of_names = |bytes| {
-        let mut sum = 0_u64;
-        let add = |field: Field<'_>| sum = sum.wrapping_add(digest_bytes(field.name));
-        fields(bytes, may_ignore, add).map(|()| sum)
-    };
     // Counting needs memory for every distinct key, and is necessary only if the type has changed.
-    if stored == kept || sum_of_names(stored)? == sum_of_names(kept)? {
+    if stored == kept || sum_of_names(stored, may_ignore)? == sum_of_names(kept, may_ignore)? {
         return Ok(());
     }
-    // For each name: the number and the data of the fields that were lost, and their lowest depth.
-    let mut lost = BTreeMap::new();
+
+    let mut losses = BTreeMap::new();
     for (bytes, sign) in [(stored, 1_i64), (kept, -1)] {
         fields(bytes, may_ignore, |field| {
-            let (count, data, depth) = lost.entry(field.name).or_insert((0, 0_i64, field.depth));
-            *count += sign;
-            *data = data.wrapping_add(field.data.cast_signed().wrapping_mul(sign));
-            *depth = field.depth.min(*depth);
+            let loss = losses.entry(field.name).or_insert(Loss {
+                count: 0,
+                data: 0,
+                depth: field.depth,
+            });
+            let data = field.data.cast_signed().wrapping_mul(sign);
+            loss.count += sign;
+            loss.data = loss.data.wrapping_add(data);
+            loss.depth = loss.depth.min(field.depth);
         })?;
     }
-    let gained = lost.values().filter(|&&(count, ..)| count < 0);
-    let gained = gained.map(|&(count, data, _)| (-count, data.wrapping_neg()));
-    let gained: BTreeSet<_> = gained.collect();
-    lost.retain(|_, &mut (count, data, _)| count > 0 && !gained.contains(&(count, data)));
+
+    // A field has only been renamed if another name has gained exactly what it has lost.
+    let gains: BTreeSet<_> = losses
+        .values()
+        .filter(|loss| loss.count < 0)
+        .map(|loss| (-loss.count, loss.data.wrapping_neg()))
+        .collect();
+    losses.retain(|_, loss| loss.count > 0 && !gains.contains(&(loss.count, loss.data)));
+
     // Deeper names may be the keys of a map, which are the application's data.
-    match lost.iter().min_by_key(|&(_, &(_, _, depth))| depth) {
+    match losses.iter().min_by_key(|(_, loss)| loss.depth) {
         Some((name, _)) => Err(CodecError::IgnoredField {
             field: String::from_utf8_lossy(name).into_owned(),
         }),
         None => Ok(()),
     }
+}
+
+/// Returns the sum of the digests of the names of all fields in `bytes`.
+fn sum_of_names(bytes: &[u8], may_ignore: fn(&str) -> bool) -> Result<u64, ShapeError> {
+    let mut sum = 0_u64;
+    fields(bytes, may_ignore, |field| {
+        sum = sum.wrapping_add(digest_bytes(field.name));
+    })?;
+    Ok(sum)
 }
 
 /// Calls `visit` for each field in `bytes`, except for ignorable fields and those nested in them.
@@ -70,7 +95,8 @@ fn fields<'a>(
         rest: bytes,
         may_ignore,
     };
-    reader.value(0, &mut visit).map(drop)
+    reader.value(0, &mut visit)?;
+    Ok(())
 }
 
 struct Reader<'a> {
@@ -95,11 +121,14 @@ impl<'a> Reader<'a> {
         if depth > VALUE_DEPTH_MAX {
             return Err(ShapeError::Deep);
         }
+
         let head = take::<1>(&mut self.rest)?;
         let marker = Marker::from_u8(head[0]);
-        let (length, elements) = follows(marker, &mut self.rest)?;
+        let (length, elements) = read_lengths(marker, &mut self.rest)?;
         let contents = self.rest.split_off(..length).ok_or(ShapeError::Short)?;
-        let (mut text, mut data) = (None, 0_u64);
+
+        let mut text = None;
+        let mut data = 0_u64;
         match marker {
             Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => {
                 for _ in 0..elements / 2 {
@@ -112,11 +141,13 @@ impl<'a> Reader<'a> {
                     data = data.wrapping_add(self.value(depth + 1, visit)?.data);
                 }
             }
+            // Empty and zero values have no data.
             Marker::Null | Marker::False | Marker::FixPos(0) | Marker::FixStr(0) => {}
             Marker::Bin8 if contents.is_empty() => {}
             Marker::F32 | Marker::F64 if contents.iter().all(|&byte| byte == 0) => {}
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
-                (text, data) = (Some(contents), digest_bytes(contents));
+                text = Some(contents);
+                data = digest_bytes(contents);
             }
             _ => data = digest_bytes(head) ^ digest_bytes(contents),
         }
@@ -130,8 +161,11 @@ impl<'a> Reader<'a> {
             return Ok(self.value(depth, visit)?.data.wrapping_add(1));
         };
         if str::from_utf8(name).is_ok_and(self.may_ignore) {
-            return self.value(depth, &mut |_| {}).map(|_| 0);
+            // Skip the value without visiting the fields in it.
+            self.value(depth, &mut |_| {})?;
+            return Ok(0);
         }
+
         let data = self.value(depth, visit)?.data;
         if data != 0 {
             visit(Field { name, depth, data });

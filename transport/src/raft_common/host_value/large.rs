@@ -103,13 +103,16 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     /// [`LargeValue::decode`].
     pub fn decode_all(bytes: &[u8], may_ignore: fn(&str) -> bool) -> Result<T, CodecError> {
         let value = Self::decode(bytes)?;
-        ignored::check(bytes, &encode(&value)?, may_ignore).map(|()| value)
+        let kept = encode(&value)?;
+        ignored::check(bytes, &kept, may_ignore)?;
+        Ok(value)
     }
 }
 
 fn encode<T: Serialize>(value: &T) -> Result<LargeBuffer, CodecError> {
     let mut bytes = LargeBuffer::default();
-    named::write(value, BytesMode::Normal, &mut bytes).map(|()| bytes)
+    named::write(value, BytesMode::Normal, &mut bytes)?;
+    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -96,16 +96,17 @@ struct Counted {
 impl io::Write for Counted {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write_all(bytes).map(|()| bytes.len())
+        self.write_all(bytes)?;
+        Ok(bytes.len())
     }
 
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.size += bytes.len();
-        match self.size > self.limit {
-            true => Err(io::ErrorKind::StorageFull.into()),
-            false => Ok(()),
+        if self.size > self.limit {
+            return Err(io::ErrorKind::StorageFull.into());
         }
+        Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -163,7 +164,7 @@ pub(super) fn with_depth_limit(error: CodecError) -> CodecError {
 /// input's length.
 pub(super) fn check_shape(bytes: &[u8]) -> Result<(), CodecError> {
     let mut rest = bytes;
-    pass_value(&mut rest, 0)?;
+    skip_value(&mut rest, 0)?;
     match rest.len() {
         0 => Ok(()),
         rest => Err(CodecError::Trailing { rest }),
@@ -177,25 +178,26 @@ pub(super) fn has_byte_string(mut bytes: &[u8]) -> bool {
         if matches!(marker, Marker::Bin8 | Marker::Bin16 | Marker::Bin32) {
             return true;
         }
-        let (data, _) = follows(marker, &mut bytes).unwrap_or_default();
-        bytes = bytes.get(data..).unwrap_or_default();
+        let (data_length, _) = read_lengths(marker, &mut bytes).unwrap_or_default();
+        bytes = bytes.get(data_length..).unwrap_or_default();
     }
     false
 }
 
 /// Skips one value at nesting level `depth`.
-pub(super) fn pass_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeError> {
-    let marker = Marker::from_u8(take::<1>(rest)?[0]);
-    let (data, elements) = follows(marker, rest)?;
-    *rest = rest.get(data..).ok_or(ShapeError::Short)?;
+pub(super) fn skip_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeError> {
+    let &[marker] = take(rest)?;
+    let (data_length, elements) = read_lengths(Marker::from_u8(marker), rest)?;
+    *rest = rest.get(data_length..).ok_or(ShapeError::Short)?;
     if elements > rest.len() {
         return Err(ShapeError::Short);
     }
     if elements > 0 && depth == VALUE_DEPTH_MAX {
         return Err(ShapeError::Deep);
     }
+
     for _ in 0..elements {
-        pass_value(rest, depth + 1)?;
+        skip_value(rest, depth + 1)?;
     }
     Ok(())
 }
@@ -203,7 +205,7 @@ pub(super) fn pass_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeErro
 /// Returns what follows a MessagePack `marker`, as the number of data bytes and the number of
 /// nested values. If the marker has a length field, this consumes that field from `rest`.
 #[inline(always)]
-pub(super) fn follows(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeError> {
+pub(super) fn read_lengths(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeError> {
     Ok(match marker {
         Marker::Null | Marker::True | Marker::False | Marker::FixPos(_) | Marker::FixNeg(_) => {
             (0, 0)
@@ -240,11 +242,12 @@ fn length<const N: usize>(rest: &mut &[u8]) -> Result<usize, ShapeError> {
     let bytes = take::<N>(rest)?;
     Ok(bytes
         .iter()
-        .fold(0, |length, &byte| length << 8 | usize::from(byte)))
+        .fold(0, |length, &byte| (length << 8) | usize::from(byte)))
 }
 
+/// Splits the first `N` bytes off `rest`.
 pub(super) fn take<'a, const N: usize>(rest: &mut &'a [u8]) -> Result<&'a [u8; N], ShapeError> {
-    let (taken, behind) = rest.split_first_chunk().ok_or(ShapeError::Short)?;
-    *rest = behind;
+    let (taken, remaining) = rest.split_first_chunk().ok_or(ShapeError::Short)?;
+    *rest = remaining;
     Ok(taken)
 }

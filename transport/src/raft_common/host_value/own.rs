@@ -12,7 +12,7 @@ use serde::de::value::Error;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Error as _, Expected, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 
-use super::named::{ShapeError, check_shape, follows, pass_value, take};
+use super::named::{ShapeError, check_shape, read_lengths, skip_value, take};
 use crate::raft_common::codec::CodecError;
 
 /// Decodes one of Quicraft's own types from MessagePack that occupies all of `bytes`. This function
@@ -75,29 +75,32 @@ impl<'a> Reader<'a> {
         if let Some(&byte) = self.packed.split_off_first() {
             return Ok(Token::Unsigned(byte.into()));
         }
-        let marker = Marker::from_u8(take::<1>(&mut self.rest).map_err(Error::custom)?[0]);
-        let (length, elements) = follows(marker, &mut self.rest).map_err(Error::custom)?;
-        let data = self.rest.split_off(..length);
-        let data = data.ok_or_else(|| Error::custom(ShapeError::Short))?;
-        let number = |start| {
-            data.iter()
-                .fold(start, |high: u64, &low| high << 8 | u64::from(low))
-        };
+
+        let &[marker] = take(&mut self.rest).map_err(Error::custom)?;
+        let marker = Marker::from_u8(marker);
+        let (length, elements) = read_lengths(marker, &mut self.rest).map_err(Error::custom)?;
+        let data = self
+            .rest
+            .split_off(..length)
+            .ok_or_else(|| Error::custom(ShapeError::Short))?;
+
         Ok(match marker {
             Marker::Null => Token::Nil,
             Marker::True | Marker::False => Token::Bool(marker == Marker::True),
             Marker::FixPos(value) => Token::Unsigned(value.into()),
-            Marker::U8 | Marker::U16 | Marker::U32 | Marker::U64 => Token::Unsigned(number(0)),
+            Marker::U8 | Marker::U16 | Marker::U32 | Marker::U64 => {
+                Token::Unsigned(big_endian(data, 0))
+            }
             Marker::FixNeg(value) => Token::Signed(value.into()),
             Marker::I8 | Marker::I16 | Marker::I32 | Marker::I64 => {
-                let sign = if data[0] < 0x80 { 0 } else { u64::MAX };
-                Token::Signed(number(sign).cast_signed())
+                let sign_extension = if data[0] < 0x80 { 0 } else { u64::MAX };
+                Token::Signed(big_endian(data, sign_extension).cast_signed())
             }
             Marker::F32 => {
-                let [_, _, _, _, bits @ ..] = number(0).to_be_bytes();
+                let [_, _, _, _, bits @ ..] = big_endian(data, 0).to_be_bytes();
                 Token::Float(f32::from_be_bytes(bits).into())
             }
-            Marker::F64 => Token::Float(f64::from_bits(number(0))),
+            Marker::F64 => Token::Float(f64::from_bits(big_endian(data, 0))),
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 Token::Str(str::from_utf8(data).map_err(Error::custom)?)
             }
@@ -112,15 +115,17 @@ impl<'a> Reader<'a> {
     pub(super) fn skip(&mut self) -> Result<&'a [u8], Error> {
         let before = self.rest;
         if self.packed.split_off_first().is_none() {
-            pass_value(&mut self.rest, 0).map_err(Error::custom)?;
+            skip_value(&mut self.rest, 0).map_err(Error::custom)?;
         }
         Ok(&before[..before.len() - self.rest.len()])
     }
 
     /// Reads the next token if it is nil, and returns whether it was.
-    fn nil(&mut self) -> bool {
+    fn skip_nil(&mut self) -> bool {
         let is_nil = self.packed.is_empty() && self.rest.first() == Some(&Marker::Null.to_u8());
-        self.rest = &self.rest[usize::from(is_nil)..];
+        if is_nil {
+            self.rest = &self.rest[1..];
+        }
         is_nil
     }
 
@@ -181,6 +186,13 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Reads up to 8 `bytes` as a big-endian integer, whose remaining high bits come from `padding`.
+fn big_endian(bytes: &[u8], padding: u64) -> u64 {
+    bytes
+        .iter()
+        .fold(padding, |high, &low| (high << 8) | u64::from(low))
+}
+
 /// Implements methods of a deserializer by calling another of its methods.
 macro_rules! forward {
     ($($method:ident($($ignored:ty),*))* => $to:ident) => {$(
@@ -223,9 +235,10 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.nil() {
-            true => visitor.visit_none(),
-            false => visitor.visit_some(self),
+        if self.skip_nil() {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
         }
     }
 
@@ -334,13 +347,13 @@ struct Variant<'r, 'de> {
 
 impl<'r, 'de> Variant<'r, 'de> {
     fn value(self) -> Result<&'r mut Reader<'de>, Error> {
-        match self.has_value {
-            true => Ok(self.reader),
-            false => Err(Error::invalid_type(
+        if !self.has_value {
+            return Err(Error::invalid_type(
                 de::Unexpected::UnitVariant,
                 &"a variant with a value",
-            )),
+            ));
         }
+        Ok(self.reader)
     }
 }
 
@@ -349,7 +362,8 @@ impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
     type Variant = Self;
 
     fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), Error> {
-        Ok((seed.deserialize(&mut *self.reader)?, self))
+        let variant = seed.deserialize(&mut *self.reader)?;
+        Ok((variant, self))
     }
 }
 
@@ -357,10 +371,10 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
-        match !self.has_value || self.reader.nil() {
-            true => Ok(()),
-            false => Err(Error::custom("a unit variant has a value")),
+        if self.has_value && !self.reader.skip_nil() {
+            return Err(Error::custom("a unit variant has a value"));
         }
+        Ok(())
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Error> {

@@ -28,10 +28,12 @@ impl Verbatim<'_> {
     /// Returns the bytes, which are copied unless they are part of the input of [`sharing`].
     pub fn to_bytes(self) -> Bytes {
         INPUT.with_borrow(|input| {
-            let (outer, inner) = (input.as_ptr_range(), self.0.as_ptr_range());
-            match outer.start <= inner.start && inner.end <= outer.end {
-                true => input.slice_ref(self.0),
-                false => Bytes::copy_from_slice(self.0),
+            let outer = input.as_ptr_range();
+            let inner = self.0.as_ptr_range();
+            if outer.start <= inner.start && inner.end <= outer.end {
+                input.slice_ref(self.0)
+            } else {
+                Bytes::copy_from_slice(self.0)
             }
         })
     }
@@ -81,7 +83,7 @@ mod tests {
             assert_eq!(owned, [2, 3][..]);
             owned.as_ptr() == bytes.as_ptr()
         };
-        let inside = sharing(&input, |it| [&it[1..], &other].map(is_shared));
+        let inside = sharing(&input, |bytes| [&bytes[1..], &other].map(is_shared));
         assert_eq!((inside, is_shared(&input[1..])), ([true, false], false));
     }
 }

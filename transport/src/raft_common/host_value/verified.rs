@@ -23,13 +23,15 @@ use crate::raft_common::codec::CodecError;
 #[derive(Debug, Default)]
 pub(crate) struct Verified {
     run: Mutex<Option<Run>>,
-    turn: Mutex<()>,
+    /// Held while a large entry is being encoded.
+    encoding_lock: Mutex<()>,
 }
 
 /// Consecutive entries that one encoding is known to preserve.
 #[derive(Debug)]
 struct Run {
-    leader: u64,
+    /// The digest of the vote of the leader whose log has the entries.
+    vote: u64,
     encoder: ValueEncoder,
     encoding: EntryEncoding,
     indexes: Range<u64>,
@@ -37,18 +39,33 @@ struct Run {
 
 /// The verified entries of the leader with one vote. The default remembers nothing.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LeaderLog(Option<(Arc<Verified>, u64)>);
+pub(crate) struct LeaderLog(Option<Leader>);
+
+#[derive(Clone, Debug)]
+struct Leader {
+    verified: Arc<Verified>,
+    /// The digest of the leader's vote.
+    vote: u64,
+}
 
 impl LeaderLog {
     pub(crate) fn new(verified: &Arc<Verified>, vote: &impl Serialize) -> Self {
-        let leader = digest(vote, usize::MAX).ok();
-        Self(leader.map(|leader| (Arc::clone(verified), leader)))
+        let Ok(vote) = digest(vote, usize::MAX) else {
+            return Self(None);
+        };
+        Self(Some(Leader {
+            verified: Arc::clone(verified),
+            vote,
+        }))
     }
 
     /// Runs `encode` while no other call of this method does. Streams that start on a large entry at the
     /// same time would otherwise all verify it. This blocks, so it must not run on an async worker.
-    pub(crate) fn in_turn<T>(&self, encode: impl FnOnce() -> T) -> T {
-        let _turn = self.0.as_ref().map(|(verified, _)| lock(&verified.turn));
+    pub(crate) fn exclusively<T>(&self, encode: impl FnOnce() -> T) -> T {
+        let _guard = self
+            .0
+            .as_ref()
+            .map(|leader| lock(&leader.verified.encoding_lock));
         encode()
     }
 
@@ -57,7 +74,8 @@ impl LeaderLog {
     pub(crate) fn write<T: Serialize + DeserializeOwned>(
         &self,
         encoder: ValueEncoder,
-        (index, value): (u64, &T),
+        index: u64,
+        value: &T,
         bytes_max: usize,
         into: &mut BytesMut,
     ) -> Result<usize, CodecError> {
@@ -71,39 +89,48 @@ impl LeaderLog {
         {
             return Ok(size);
         }
+
         let (size, encoding) = encoder.choose_for_entry(value, bytes_max, into)?;
         self.record(encoder, index, encoding);
         Ok(size)
     }
 
     fn encoding_of(&self, encoder: ValueEncoder, index: u64) -> Option<EntryEncoding> {
-        let (verified, leader) = self.0.as_ref()?;
-        let run = lock(&verified.run);
-        let run = run.as_ref().filter(|it| it.indexes.contains(&index))?;
-        ((run.leader, run.encoder) == (*leader, encoder)).then_some(run.encoding)
+        let leader = self.0.as_ref()?;
+        let latest = lock(&leader.verified.run);
+        let run = latest.as_ref()?;
+        if run.indexes.contains(&index) && run.vote == leader.vote && run.encoder == encoder {
+            Some(run.encoding)
+        } else {
+            None
+        }
     }
 
     fn record(&self, encoder: ValueEncoder, index: u64, encoding: EntryEncoding) {
-        let Some(&(ref verified, leader)) = self.0.as_ref() else {
+        let Some(leader) = &self.0 else {
             return;
         };
-        let (mut latest, end) = (lock(&verified.run), index.saturating_add(1));
-        match latest.as_mut().filter(|it| it.leader == leader) {
-            Some(run) if index < run.indexes.end => {}
-            Some(run)
-                if (run.indexes.end, run.encoder, run.encoding) == (index, encoder, encoding) =>
-            {
-                run.indexes.end = end;
+        let end = index.saturating_add(1);
+
+        let mut latest = lock(&leader.verified.run);
+        if let Some(run) = latest.as_mut()
+            && run.vote == leader.vote
+        {
+            // A follower that lags behind must not replace the run of the other followers.
+            if index < run.indexes.end {
+                return;
             }
-            _ => {
-                *latest = Some(Run {
-                    leader,
-                    encoder,
-                    encoding,
-                    indexes: index..end,
-                });
+            if index == run.indexes.end && run.encoder == encoder && run.encoding == encoding {
+                run.indexes.end = end;
+                return;
             }
         }
+        *latest = Some(Run {
+            vote: leader.vote,
+            encoder,
+            encoding,
+            indexes: index..end,
+        });
     }
 }
 
@@ -129,7 +156,7 @@ mod tests {
             DECODED.set(DECODED.get() + 1);
             #[derive(Deserialize)]
             struct Plain(u8);
-            Plain::deserialize(from).map(|it| Self(it.0))
+            Plain::deserialize(from).map(|Plain(byte)| Self(byte))
         }
     }
 
@@ -139,7 +166,7 @@ mod tests {
     fn verifications(verified: &Arc<Verified>, term: u64, indexes: Range<u64>) -> u32 {
         let log = LeaderLog::new(verified, &term);
         for index in indexes {
-            let written = log.write(ENCODER, (index, &Counted(7)), 100, &mut BytesMut::new());
+            let written = log.write(ENCODER, index, &Counted(7), 100, &mut BytesMut::new());
             assert_eq!(written.unwrap(), 1);
         }
         DECODED.take()
@@ -161,7 +188,7 @@ mod tests {
         let values = [Some(Some(1)), Some(None), Some(None), None::<Option<u8>>];
         for index in [0_u8, 1, 2, 1, 2, 3, 0, 1] {
             let (value, mut bytes) = (values[usize::from(index)], BytesMut::new());
-            log.write(ENCODER, (index.into(), &value), 100, &mut bytes)
+            log.write(ENCODER, index.into(), &value, 100, &mut bytes)
                 .unwrap();
             let decoded = decode_entry_value::<Option<Option<u8>>>(ValueForm::Named, &bytes);
             assert_eq!(decoded.unwrap(), value);

@@ -59,21 +59,22 @@ impl HashedPrefix {
         marks: &[SnapshotMark],
         distance: u64,
     ) -> io::Result<Self> {
-        let (mut right, mut read) = (Self::default(), Self::default());
+        let mut verified = Self::default();
+        let mut hashed = Self::default();
         let mut chunk = vec![0; SNAPSHOT_CHUNK_BYTES];
         for mark in marks {
-            let end = right.length + distance;
-            while read.length < end {
-                if read.read(source, &mut chunk, end).await? == 0 {
-                    return Ok(right);
+            let end = verified.length + distance;
+            while hashed.length < end {
+                if hashed.read(source, &mut chunk, end).await? == 0 {
+                    return Ok(verified);
                 }
             }
-            if read.hash() != *mark {
-                return Ok(right);
+            if hashed.hash() != *mark {
+                return Ok(verified);
             }
-            right.clone_from(&read);
+            verified.clone_from(&hashed);
         }
-        Ok(right)
+        Ok(verified)
     }
 
     /// Reads and hashes one chunk, without extending the prefix past `end`. Returns the number of
@@ -112,7 +113,7 @@ impl HashedPrefix {
 
     /// Returns how many more bytes must be hashed before the next checkpoint hash is due. The
     /// result is never 0.
-    pub(super) fn to_mark(&self) -> usize {
+    pub(super) fn bytes_to_next_mark(&self) -> usize {
         let left = SNAPSHOT_MARK_BYTES - self.length % SNAPSHOT_MARK_BYTES;
         usize::try_from(left).unwrap_or(usize::MAX)
     }
@@ -134,7 +135,8 @@ pub(crate) async fn hash_prefix(
     length: u64,
     stall_limit: Duration,
 ) -> Result<io::Result<HashedPrefix>, Elapsed> {
-    let (mut prefix, mut chunk) = (HashedPrefix::default(), vec![0; SNAPSHOT_CHUNK_BYTES]);
+    let mut prefix = HashedPrefix::default();
+    let mut chunk = vec![0; SNAPSHOT_CHUNK_BYTES];
     while prefix.length < length {
         match timeout(stall_limit, prefix.read(source, &mut chunk, length)).await? {
             Ok(0) => {
@@ -159,18 +161,18 @@ pub(crate) struct HashedChunks<S> {
     length: u64,
     /// The length and hash of the data so far.
     read: HashedPrefix,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl<S> HashedChunks<S> {
     /// Creates the stream for a snapshot of `length` bytes. `read` describes the prefix that has
     /// already been hashed, and `chunks` yields the data after that prefix.
-    pub(crate) const fn behind(read: HashedPrefix, chunks: S, length: u64) -> Self {
+    pub(crate) const fn after(read: HashedPrefix, chunks: S, length: u64) -> Self {
         Self {
             chunks,
             length,
             read,
-            is_over: false,
+            is_finished: false,
         }
     }
 }
@@ -182,20 +184,29 @@ impl<S: Stream<Item = io::Result<Bytes>> + Unpin> Stream for HashedChunks<S> {
         let this = self.get_mut();
         let left = this.length.saturating_sub(this.read.length);
         if left == 0 {
-            let is_over = std::mem::replace(&mut this.is_over, true);
-            let hash = || Ok(Bytes::copy_from_slice(this.read.hash().as_bytes()));
-            return Poll::Ready((!is_over).then(hash));
+            if this.is_finished {
+                return Poll::Ready(None);
+            }
+            this.is_finished = true;
+            let hash = Bytes::copy_from_slice(this.read.hash().as_bytes());
+            return Poll::Ready(Some(Ok(hash)));
         }
-        let Some(chunk) = ready!(Pin::new(&mut this.chunks).poll_next(cx)) else {
-            let (read, length) = (this.read.length, this.length);
-            let text = format!("the snapshot ended after {read} of {length} bytes");
-            let ended = io::Error::new(io::ErrorKind::UnexpectedEof, text);
-            return Poll::Ready(Some(Err(ended)));
+
+        let item = match ready!(Pin::new(&mut this.chunks).poll_next(cx)) {
+            Some(Ok(mut chunk)) => {
+                chunk.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+                this.read.add(&chunk);
+                Ok(chunk)
+            }
+            Some(Err(error)) => Err(error),
+            None => {
+                let text = format!(
+                    "the snapshot ended after {} of {} bytes",
+                    this.read.length, this.length
+                );
+                Err(io::Error::new(io::ErrorKind::UnexpectedEof, text))
+            }
         };
-        Poll::Ready(Some(chunk.map(|mut chunk| {
-            chunk.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            this.read.add(&chunk);
-            chunk
-        })))
+        Poll::Ready(Some(item))
     }
 }

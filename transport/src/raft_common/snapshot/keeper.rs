@@ -57,13 +57,13 @@ struct Kept<C: RaftTypes, S> {
     partial: Option<Partial<C, S>>,
     /// Whether the state machine is installing a received snapshot. The data stays on disk
     /// meanwhile, in case the process stops.
-    handed_over: bool,
+    is_installing: bool,
     /// The last time that data was stored, or that a leader asked how much data is stored. The
     /// expiry time is measured from this instant.
     touched: Instant,
     /// `Some` while the task that discards expired data is running. Dropping the sender stops that
     /// task.
-    ageing: Option<oneshot::Sender<()>>,
+    expiry_task: Option<oneshot::Sender<()>>,
 }
 
 struct Partial<C: RaftTypes, S> {
@@ -80,12 +80,12 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         let kept = Arc::new(Mutex::new(Kept {
             left: None,
             partial: None,
-            handed_over: false,
+            is_installing: false,
             touched: Instant::now(),
-            ageing: None,
+            expiry_task: None,
         }));
         // Take the lock now, so that requests wait until the lookup has finished.
-        let looking = Arc::clone(&kept).try_lock_owned();
+        let locked = Arc::clone(&kept).try_lock_owned();
         let keeper = Arc::new(Self {
             group,
             io,
@@ -94,14 +94,14 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             transfer: watch::Sender::new(0),
             kept,
         });
+
         let this = Arc::clone(&keeper);
         (keeper.spawn)(Box::pin(async move {
-            if let Ok(mut kept) = looking {
-                kept.left = this
-                    .warned(guarded(this.io.left(this.group)).await)
-                    .flatten();
+            if let Ok(mut kept) = locked {
+                let left = catch_panic(this.io.left(this.group)).await;
+                kept.left = this.ok_or_warn(left).flatten();
                 kept.touched = Instant::now();
-                this.age(&mut kept);
+                this.start_expiry_task(&mut kept);
             }
         }));
         keeper
@@ -118,27 +118,29 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         discard: bool,
     ) -> Result<Option<Offer>, ReceiveError> {
         let this = Arc::clone(self);
-        let offering = self.run(async move {
-            let mut kept = this.turn(&claim, !discard).await?;
-            let offered = kept.partial.as_mut().filter(|partial| {
-                !discard && partial.claim.is_same(&claim) && partial.prefix.length() > 0
-            });
-            let offer = offered.map(|partial| {
+        self.run(async move {
+            let mut kept = this.lock_for_request(&claim, !discard).await?;
+            let offer = if !discard
+                && let Some(partial) = &mut kept.partial
+                && partial.claim.is_same(&claim)
+                && partial.prefix.length() > 0
+            {
                 partial.claim.leader = claim.leader;
-                Offer {
+                Some(Offer {
                     offset: partial.prefix.length(),
                     hash: partial.prefix.hash(),
-                }
-            });
-            if offer.is_none() {
+                })
+            } else {
                 kept.discard();
-            }
+                None
+            };
+
             // Restart the expiry timer, because the sender must now hash the prefix, which may take
             // minutes.
             kept.touched = Instant::now();
             Ok(offer)
-        });
-        offering.await
+        })
+        .await
     }
 
     /// Starts receiving a snapshot at `offset`, and ends any earlier transfer.
@@ -148,30 +150,33 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         offset: u64,
     ) -> Result<Transfer<C, I>, ReceiveError> {
         let this = Arc::clone(self);
-        let beginning = self.run(async move {
-            let mut kept = this.turn(&claim, offset > 0).await?;
+        self.run(async move {
+            let mut kept = this.lock_for_request(&claim, offset > 0).await?;
             let length = claim.length;
             if offset == 0 {
                 // Discard the old snapshot first, so that space for two is never needed.
                 kept.discard();
-                let sink = this.io.receive_lasting(this.group, claim.label(), length);
+                let label = claim.label();
+                let sink = catch_panic(this.io.receive_lasting(this.group, label, length)).await?;
                 kept.partial = Some(Partial {
-                    sink: guarded(sink).await?,
                     claim,
+                    sink,
                     prefix: HashedPrefix::default(),
                 });
+            } else if let Some(partial) = &mut kept.partial
+                && partial.claim.is_same(&claim)
+                && partial.prefix.length() == offset
+            {
+                partial.claim.leader = claim.leader;
             } else {
-                let partial = kept.partial.as_mut();
-                let behind = partial.filter(|partial| {
-                    partial.claim.is_same(&claim) && partial.prefix.length() == offset
-                });
-                behind.ok_or(ReceiveError::NotKept { offset })?.claim.leader = claim.leader;
+                return Err(ReceiveError::NotKept { offset });
             }
-            this.age(&mut kept);
+
+            this.start_expiry_task(&mut kept);
             // Create the transfer under the lock, so that no other transfer can begin first.
             Ok(Transfer::new(Arc::clone(&this), offset, length))
-        });
-        beginning.await
+        })
+        .await
     }
 
     /// Records that the state machine has installed the last received snapshot. The copy that was
@@ -181,7 +186,7 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         (self.spawn)(Box::pin(async move {
             let mut kept = this.kept.lock().await;
             this.forget(&mut kept).await;
-            kept.ages();
+            kept.stop_expiry_task_if_empty();
         }));
     }
 
@@ -199,9 +204,9 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         T: Send + 'static,
         F: Future<Output = Result<T, ReceiveError>> + Send + 'static,
     {
-        let (reply, answer) = oneshot::channel();
-        (self.spawn)(Box::pin(async move { drop(reply.send(step.await)) }));
-        async { answer.await.unwrap_or(Err(ReceiveError::Stopped)) }
+        let (sender, receiver) = oneshot::channel();
+        (self.spawn)(Box::pin(async move { drop(sender.send(step.await)) }));
+        async { receiver.await.unwrap_or(Err(ReceiveError::Stopped)) }
     }
 
     /// Locks the stored snapshot data for a request, and ends any transfer in progress. Fails if
@@ -209,23 +214,26 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
     ///
     /// If `wanted` is `false`, data that was stored before a restart is discarded rather than
     /// recovered.
-    async fn turn(
+    async fn lock_for_request(
         &self,
         claim: &Claim<C>,
         wanted: bool,
     ) -> Result<MutexGuard<'_, Kept<C, I::Sink>>, ReceiveError> {
-        let _place = self.claims.try_acquire().map_err(|_| ReceiveError::Busy)?;
+        let _permit = self.claims.try_acquire().map_err(|_| ReceiveError::Busy)?;
         // Let the current transfer store the data that it has already read.
         tokio::task::yield_now().await;
         let mut kept = self.kept.lock().await;
+
         // The first request decides whether data from before a restart is used.
         if let Some(left) = kept.left.take() {
             kept.partial = self.recover(left, claim, wanted).await;
         }
-        let partial = kept.partial.as_ref();
-        if partial.is_some_and(|partial| claim.leader < partial.claim.leader) {
+        if let Some(partial) = &kept.partial
+            && claim.leader < partial.claim.leader
+        {
             return Err(ReceiveError::Outranked);
         }
+
         self.transfer.send_modify(|number| *number += 1);
         Ok(kept)
     }
@@ -244,16 +252,16 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         let LeftPart { label, mut sink } = left;
         let mut prefix = HashedPrefix::default();
         if wanted && label == claim.label() {
-            let right = self.warned(guarded(sink.recover(claim.length)).await);
-            prefix = right.unwrap_or_default();
+            let recovered = catch_panic(sink.recover(claim.length)).await;
+            prefix = self.ok_or_warn(recovered).unwrap_or_default();
         }
         if prefix.length() == 0 {
             sink.discard();
             return None;
         }
-        let claim = claim.clone();
+
         Some(Partial {
-            claim,
+            claim: claim.clone(),
             sink,
             prefix,
         })
@@ -267,7 +275,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             // The preceding bytes were not stored.
             return Err(ReceiveError::Superseded);
         }
-        let stored = guarded(partial.store(bytes)).await;
+
+        let stored = catch_panic(partial.store(bytes)).await;
         if stored.is_err() {
             // An unknown amount of the chunk was written, so the data is unusable.
             kept.discard();
@@ -286,9 +295,10 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             kept.discard();
             return Err(ReceiveError::WrongHash { length });
         }
+
         let partial = kept.partial.take().ok_or(ReceiveError::Superseded)?;
-        let data = guarded(partial.sink.finish()).await;
-        kept.handed_over = data.is_ok();
+        let data = catch_panic(partial.sink.finish()).await;
+        kept.is_installing = data.is_ok();
         kept.touched = Instant::now();
         data
     }
@@ -300,46 +310,48 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         kept: &'a mut Kept<C, I::Sink>,
         transfer: u64,
     ) -> Result<&'a mut Partial<C, I::Sink>, ReceiveError> {
-        let partial = kept.partial.as_mut();
-        partial
-            .filter(|_| *self.transfer.borrow() == transfer)
-            .ok_or(ReceiveError::Superseded)
+        if *self.transfer.borrow() != transfer {
+            return Err(ReceiveError::Superseded);
+        }
+        kept.partial.as_mut().ok_or(ReceiveError::Superseded)
     }
 
     /// Removes the stored copy of the snapshot that was passed to the state machine. Does nothing
     /// if data of a newer snapshot has been stored in the meantime.
     async fn forget(&self, kept: &mut Kept<C, I::Sink>) {
-        if std::mem::take(&mut kept.handed_over) && kept.is_empty() {
-            self.warned(guarded(self.io.forget(self.group)).await);
+        let was_installing = std::mem::take(&mut kept.is_installing);
+        if was_installing && kept.is_empty() {
+            self.ok_or_warn(catch_panic(self.io.forget(self.group)).await);
         }
     }
 
     /// Starts the task that discards the stored data when it expires, unless that task is already
     /// running.
-    fn age(self: &Arc<Self>, kept: &mut Kept<C, I::Sink>) {
-        if kept.is_empty() || kept.ages() {
+    fn start_expiry_task(self: &Arc<Self>, kept: &mut Kept<C, I::Sink>) {
+        if kept.is_empty() || kept.expiry_task.is_some() {
             return;
         }
-        let (ageing, ended) = oneshot::channel();
-        kept.ageing = Some(ageing);
+        let (stop, stopped) = oneshot::channel();
+        kept.expiry_task = Some(stop);
+
         // Use a weak reference, so that dropping the keeper frees the stored data.
         let keeper = Arc::downgrade(self);
         (self.spawn)(Box::pin(async move {
-            let ageing = async {
-                while let Some(stale_at) = Self::stale_at(&keeper).await {
-                    sleep_until(stale_at).await;
+            let expire = async {
+                while let Some(expires_at) = Self::discard_if_expired(&keeper).await {
+                    sleep_until(expires_at).await;
                 }
             };
             tokio::select! {
-                () = ageing => {}
-                _ = ended => {}
+                () = expire => {}
+                _ = stopped => {}
             }
         }));
     }
 
     /// Discards the stored data if it has expired. Returns the expiry time, or `None` if nothing is
     /// stored.
-    async fn stale_at(keeper: &Weak<Self>) -> Option<Instant> {
+    async fn discard_if_expired(keeper: &Weak<Self>) -> Option<Instant> {
         let this = keeper.upgrade()?;
         let mut kept = this.kept.lock().await;
         let now = Instant::now();
@@ -347,25 +359,31 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             // A slow transfer in progress never expires.
             kept.touched = now;
         }
+
         // Expire one clock tick (a millisecond) after the limit.
-        let stale_at = kept.touched + PARTIAL_SNAPSHOT_AGE_MAX + Duration::from_millis(1);
-        if stale_at <= now {
+        let expires_at = kept.touched + PARTIAL_SNAPSHOT_AGE_MAX + Duration::from_millis(1);
+        if expires_at <= now {
             kept.discard();
             this.forget(&mut kept).await;
         }
-        kept.ages().then_some(stale_at)
+
+        kept.stop_expiry_task_if_empty();
+        kept.expiry_task.is_some().then_some(expires_at)
     }
 
-    /// Returns the value in `found`, or logs the error as a warning and returns `None`. Such an
+    /// Returns the value in `result`, or logs the error as a warning and returns `None`. Such an
     /// error is harmless, because a transfer simply starts over if its partial data is unavailable.
-    fn warned<T>(&self, found: Result<T, ReceiveError>) -> Option<T> {
-        let warn = |error: &ReceiveError| {
-            tracing::warn!(
-                target: "quicraft::snapshot",
-                group = %self.group, %error, "failed to recover or remove a partial snapshot"
-            );
-        };
-        found.inspect_err(warn).ok()
+    fn ok_or_warn<T>(&self, result: Result<T, ReceiveError>) -> Option<T> {
+        match result {
+            Ok(value) => Some(value),
+            Err(error) => {
+                tracing::warn!(
+                    target: "quicraft::snapshot",
+                    group = %self.group, %error, "failed to recover or remove a partial snapshot"
+                );
+                None
+            }
+        }
     }
 
     #[cfg(test)]
@@ -376,16 +394,14 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
 
 impl<C: RaftTypes, S: SnapshotSink> Kept<C, S> {
     const fn is_empty(&self) -> bool {
-        self.left.is_none() && self.partial.is_none() && !self.handed_over
+        self.left.is_none() && self.partial.is_none() && !self.is_installing
     }
 
-    /// Stops the expiry task if no snapshot data is stored. Returns whether the task is still
-    /// running.
-    fn ages(&mut self) -> bool {
+    /// Stops the expiry task if no snapshot data is stored.
+    fn stop_expiry_task_if_empty(&mut self) {
         if self.is_empty() {
-            self.ageing = None;
+            self.expiry_task = None;
         }
-        self.ageing.is_some()
     }
 
     /// Discards any partial snapshot, including one that was stored before a restart.
@@ -407,21 +423,22 @@ impl<C: RaftTypes, S: SnapshotSink> Partial<C, S> {
             return Ok(());
         }
         self.sink.write(bytes).await?;
-        let to_mark = self.prefix.to_mark();
-        let (before, behind) = bytes.split_at(to_mark.min(bytes.len()));
-        self.prefix.add(before);
-        if before.len() == to_mark {
+
+        let bytes_to_mark = self.prefix.bytes_to_next_mark();
+        let (before_mark, after_mark) = bytes.split_at(bytes_to_mark.min(bytes.len()));
+        self.prefix.add(before_mark);
+        if before_mark.len() == bytes_to_mark {
             self.sink.mark(*self.prefix.hash().as_bytes()).await?;
         }
-        self.prefix.add(behind);
+        self.prefix.add(after_mark);
         Ok(())
     }
 }
 
 /// Awaits a future that the application has provided, and converts a panic into an error. The
 /// storage task therefore survives the panic, and the caller can report it.
-async fn guarded<T>(host: impl Future<Output = io::Result<T>>) -> Result<T, ReceiveError> {
-    match AssertUnwindSafe(host).catch_unwind().await {
+async fn catch_panic<T>(future: impl Future<Output = io::Result<T>>) -> Result<T, ReceiveError> {
+    match AssertUnwindSafe(future).catch_unwind().await {
         Ok(result) => result.map_err(ReceiveError::Store),
         Err(_) => Err(ReceiveError::Panicked),
     }
@@ -473,16 +490,19 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
         let hash = tokio::select! {
             biased;
             _ = newest.changed() => return Err(ReceiveError::Superseded),
-            hash = self.hand_over(body) => hash?,
+            hash = self.store_body(body) => hash?,
         };
-        let (keeper, number) = (Arc::clone(&self.keeper), self.number);
-        let finishing = async move { keeper.finish(number, hash).await };
-        self.keeper.run(finishing).await
+
+        let keeper = Arc::clone(&self.keeper);
+        let number = self.number;
+        self.keeper
+            .run(async move { keeper.finish(number, hash).await })
+            .await
     }
 
     /// Reads the snapshot data from `body`, stores it, and returns the hash that follows the data.
     /// Each chunk is read while the previous chunk is being stored.
-    async fn hand_over(
+    async fn store_body(
         &mut self,
         body: &mut (impl AsyncRead + Unpin + Send),
     ) -> Result<blake3::Hash, ReceiveError> {
@@ -491,10 +511,11 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
             try_join!(self.read_chunk(body), stored)?;
             stored = self.store_chunk().boxed();
         }
+
         let mut hash = [0; SNAPSHOT_HASH_BYTES];
         let read = body
             .read_exact(&mut hash)
-            .map_err(|source| self.short(source));
+            .map_err(|source| self.truncated(source));
         try_join!(read, stored)?;
         Ok(hash.into())
     }
@@ -511,15 +532,16 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
             let missing = want - self.chunk.len();
             let mut room = (&mut self.chunk).limit(missing);
             match body.read_buf(&mut room).await {
-                Ok(0) => return Err(self.short(io::ErrorKind::UnexpectedEof.into())),
+                Ok(0) => return Err(self.truncated(io::ErrorKind::UnexpectedEof.into())),
                 Ok(_) => {}
-                Err(error) => return Err(self.short(error)),
+                Err(error) => return Err(self.truncated(error)),
             }
         }
         Ok(())
     }
 
-    fn short(&self, source: io::Error) -> ReceiveError {
+    /// Returns the error for a body that has ended early because of `source`.
+    fn truncated(&self, source: io::Error) -> ReceiveError {
         ReceiveError::Short {
             received: self.offset + self.chunk.len() as u64,
             length: self.length,
@@ -529,11 +551,13 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
 
     /// Stores the buffered bytes. The write completes even if the returned future is dropped.
     fn store_chunk(&mut self) -> impl Future<Output = Result<(), ReceiveError>> + Send + use<C, I> {
-        let (keeper, number, offset) = (Arc::clone(&self.keeper), self.number, self.offset);
+        let keeper = Arc::clone(&self.keeper);
+        let number = self.number;
+        let offset = self.offset;
         let chunk = self.chunk.split().freeze();
         self.offset += chunk.len() as u64;
-        let storing = async move { keeper.store(number, offset, &chunk).await };
-        self.keeper.run(storing)
+        self.keeper
+            .run(async move { keeper.store(number, offset, &chunk).await })
     }
 }
 

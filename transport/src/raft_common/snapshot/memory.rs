@@ -82,23 +82,26 @@ impl<D: MemoryData> SnapshotIo for MemorySnapshots<D> {
         source: Cursor<Vec<u8>>,
         _: u64,
     ) -> impl Stream<Item = io::Result<Bytes>> + Send + Unpin {
-        let begun = usize::try_from(source.position()).unwrap_or(usize::MAX);
+        let position = usize::try_from(source.position()).unwrap_or(usize::MAX);
         let mut bytes = Bytes::from(source.into_inner());
-        bytes.advance(begun.min(bytes.len()));
+        bytes.advance(position.min(bytes.len()));
         stream::iter(std::iter::from_fn(move || {
-            let next = bytes.split_to(FILE_READ_BYTES.min(bytes.len()));
-            (!next.is_empty()).then_some(Ok(next))
+            if bytes.is_empty() {
+                return None;
+            }
+            let length = bytes.len().min(FILE_READ_BYTES);
+            Some(Ok(bytes.split_to(length)))
         }))
     }
 
     async fn receive(&self, length: u64) -> io::Result<MemorySnapshotSink<D>> {
         check_length(length, self.bytes_max)?;
         // Allocate the rest as it arrives, so that an announced length alone uses no memory.
-        let first = usize::try_from(length)
+        let capacity = usize::try_from(length)
             .unwrap_or(usize::MAX)
             .min(SNAPSHOT_CHUNK_BYTES);
         Ok(MemorySnapshotSink {
-            bytes: Vec::with_capacity(first),
+            bytes: Vec::with_capacity(capacity),
             data: PhantomData,
         })
     }

@@ -32,8 +32,8 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub(super) fn of(folder: &Path, group: GroupId) -> Self {
-        let name = |extension| folder.join(format!("{PREFIX}{:016x}.{extension}", group.get()));
+    pub(super) fn of(directory: &Path, group: GroupId) -> Self {
+        let name = |extension| directory.join(format!("{PREFIX}{:016x}.{extension}", group.get()));
         Self {
             bytes: name(BYTES),
             marks: name(MARKS),
@@ -43,13 +43,14 @@ impl Names {
     /// Removes both files of the partial snapshot. The checkpoint file (`marks`) is removed last,
     /// because a data file without a checkpoint file would be orphaned.
     pub(super) fn remove(&self) -> io::Result<()> {
-        found(fs::remove_file(&self.bytes))?;
-        found(fs::remove_file(&self.marks)).map(drop)
+        ignore_not_found(fs::remove_file(&self.bytes))?;
+        ignore_not_found(fs::remove_file(&self.marks))?;
+        Ok(())
     }
 }
 
 /// Owns the two files of a partial snapshot. Dropping this value releases the file lock. It also
-/// removes the files, unless the `stays` field is `true`.
+/// removes the files, unless the `keep_on_drop` field is `true`.
 #[derive(Debug)]
 pub(super) struct Part {
     names: Names,
@@ -58,12 +59,12 @@ pub(super) struct Part {
     pub(super) marks: tokio::fs::File,
     /// Whether the files are kept when this value is dropped. This is `true` once they hold enough
     /// data to resume a transfer.
-    pub(super) stays: bool,
+    pub(super) keep_on_drop: bool,
 }
 
 impl Drop for Part {
     fn drop(&mut self) {
-        if self.stays {
+        if self.keep_on_drop {
             return;
         }
         // Unlinking is fast enough that it does not need a blocking task.
@@ -77,12 +78,11 @@ impl Drop for Part {
 }
 
 impl Part {
-    fn new(names: Names, marks: File, stays: bool) -> Self {
-        let marks = tokio::fs::File::from_std(marks);
+    fn new(names: Names, marks: File, keep_on_drop: bool) -> Self {
         Self {
             names,
-            marks,
-            stays,
+            marks: tokio::fs::File::from_std(marks),
+            keep_on_drop,
         }
     }
 
@@ -92,20 +92,23 @@ impl Part {
     /// Returns the empty data file and the `Part` that owns the files, or `None` if another
     /// receiver is using the existing files.
     pub(super) fn create(
-        folder: &Path,
+        directory: &Path,
         group: GroupId,
         label: &SnapshotMark,
     ) -> io::Result<Option<(File, Self)>> {
-        let names = Names::of(folder, group);
+        let names = Names::of(directory, group);
         let create = |path| read_and_write().create_new(true).open(path);
+
         // Create new files rather than truncating, so that writes through a stale handle have no
-        // effect.
-        let former = found(open_locked(&names.marks))?;
-        if matches!(former, Some(None)) {
-            return Ok(None);
-        }
+        // effect. The old checkpoint file stays locked until it has been removed.
+        let old_marks = match open_locked(&names.marks)? {
+            Opened::Locked(file) => Some(file),
+            Opened::Missing => None,
+            Opened::InUse => return Ok(None),
+        };
         names.remove()?;
-        drop(former);
+        drop(old_marks);
+
         let mut marks = create(&names.marks)?;
         if !lock(&marks)? {
             return Ok(None);
@@ -119,16 +122,19 @@ impl Part {
     /// Returns the data file, the `Part` that owns the files, and the label that identifies the
     /// snapshot.
     pub(super) fn find(
-        folder: &Path,
+        directory: &Path,
         group: GroupId,
     ) -> io::Result<Option<(File, Self, SnapshotMark)>> {
-        let names = Names::of(folder, group);
-        let Some(Some(mut marks)) = found(open_locked(&names.marks))? else {
+        let names = Names::of(directory, group);
+        let Opened::Locked(mut marks) = open_locked(&names.marks)? else {
             return Ok(None);
         };
+
         let mut label = SnapshotMark::default();
-        let read = marks.read_exact(&mut label);
-        match read.and_then(|()| read_and_write().open(&names.bytes)) {
+        let data_file = marks
+            .read_exact(&mut label)
+            .and_then(|()| read_and_write().open(&names.bytes));
+        match data_file {
             Ok(bytes) => Ok(Some((bytes, Self::new(names, marks, true), label))),
             // The previous process crashed before it stored anything useful.
             Err(error)
@@ -143,7 +149,7 @@ impl Part {
 }
 
 /// Converts a `NotFound` error to `None`.
-fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
@@ -157,12 +163,29 @@ fn read_and_write() -> OpenOptions {
     options
 }
 
-/// Opens and locks an existing file. Returns `None` if it is already locked.
-fn open_locked(path: &Path) -> io::Result<Option<File>> {
-    let file = read_and_write().open(path)?;
-    Ok(lock(&file)?.then_some(file))
+/// The result of [`open_locked`].
+enum Opened {
+    /// The file is open, and this handle holds its lock.
+    Locked(File),
+    /// Another receiver holds the lock.
+    InUse,
+    /// The file does not exist.
+    Missing,
 }
 
+/// Opens and locks an existing file.
+fn open_locked(path: &Path) -> io::Result<Opened> {
+    let Some(file) = ignore_not_found(read_and_write().open(path))? else {
+        return Ok(Opened::Missing);
+    };
+    if lock(&file)? {
+        Ok(Opened::Locked(file))
+    } else {
+        Ok(Opened::InUse)
+    }
+}
+
+/// Locks `file` without waiting. Returns `false` if it is already locked.
 fn lock(file: &File) -> io::Result<bool> {
     match FileExt::try_lock(file) {
         Ok(()) => Ok(true),
@@ -172,10 +195,10 @@ fn lock(file: &File) -> io::Result<bool> {
 }
 
 /// Creates a file with a random name and unlinks it immediately, so that it disappears when closed.
-pub(super) fn nameless(folder: &Path) -> io::Result<File> {
-    let path = folder.join(format!("{PREFIX}{:032x}.{BYTES}", rand::random::<u128>()));
+pub(super) fn create_unlinked(directory: &Path) -> io::Result<File> {
+    let path = directory.join(format!("{PREFIX}{:032x}.{BYTES}", rand::random::<u128>()));
     let file = read_and_write().create_new(true).open(&path)?;
-    found(fs::remove_file(&path))?;
+    ignore_not_found(fs::remove_file(&path))?;
     Ok(file)
 }
 
@@ -183,16 +206,16 @@ pub(super) fn nameless(folder: &Path) -> io::Result<File> {
 /// returns how many were removed.
 ///
 /// The current time is taken from the file system, which may be on another machine.
-pub(super) fn remove_stale(folder: &Path) -> io::Result<usize> {
-    let now = nameless(folder)?.metadata()?.modified()?;
+pub(super) fn remove_stale(directory: &Path) -> io::Result<usize> {
+    let now = create_unlinked(directory)?.metadata()?.modified()?;
     let mut removed = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        if is_of_part(Path::new(&entry.file_name())) {
+        if is_part_file(Path::new(&entry.file_name())) {
             // A file modified after `now` was read counts as new.
             let age = now.duration_since(entry.metadata()?.modified()?);
             if age.unwrap_or_default() > PARTIAL_SNAPSHOT_AGE_MAX {
-                found(fs::remove_file(entry.path()))?;
+                ignore_not_found(fs::remove_file(entry.path()))?;
                 removed += 1;
             }
         }
@@ -200,7 +223,7 @@ pub(super) fn remove_stale(folder: &Path) -> io::Result<usize> {
     Ok(removed)
 }
 
-fn is_of_part(name: &Path) -> bool {
+fn is_part_file(name: &Path) -> bool {
     let extension = name.extension();
     extension.is_some_and(|extension| extension == BYTES || extension == MARKS)
         && name.to_str().is_some_and(|name| name.starts_with(PREFIX))

@@ -37,13 +37,14 @@ impl RaftTypes for TestIds {
     type LogId = u64;
 
     const SNAPSHOT_OFFER: u16 = 7;
-    const SNAPSHOT: (u16, u16) = (6, 9);
+    const SNAPSHOT: u16 = 6;
+    const SNAPSHOT_NAMED: u16 = 9;
 
     fn is_leader(_: &u64) -> bool {
         true
     }
 
-    fn named(vote: &u64, _: &NodeIds<u64>) -> u64 {
+    fn certificate_id(vote: &u64, _: &NodeIds<u64>) -> u64 {
         *vote
     }
 
@@ -215,7 +216,7 @@ pub(super) async fn body(data: &[u8], offset: usize) -> Vec<u8> {
     let hashed = hash_prefix(&mut source, offset as u64, LIMIT).await;
     let prefix = hashed.unwrap().unwrap();
     let chunks = ReadChunks::new(source, u64::MAX);
-    let chunks = HashedChunks::behind(prefix, chunks, data.len() as u64);
+    let chunks = HashedChunks::after(prefix, chunks, data.len() as u64);
     joined(chunks).await.unwrap()
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn joined(chunks: impl Stream<Item = io::Result<Bytes>>) -> io:
 async fn send<I: SnapshotIo>(io: &I, data: I::Data) -> io::Result<(u64, Vec<u8>)> {
     let (length, source) = io.open(data).await?;
     let chunks = io.chunks(source, length);
-    let chunks = HashedChunks::behind(HashedPrefix::default(), chunks, length);
+    let chunks = HashedChunks::after(HashedPrefix::default(), chunks, length);
     Ok((length, joined(chunks).await?))
 }
 
@@ -200,11 +200,7 @@ async fn lengths_are_limited_at_the_limit_and_one_past_it() {
 async fn short_source_is_an_error_and_long_source_is_truncated() {
     let hashed = |bytes: &'static [u8], length: u64| {
         let chunks = ReadChunks::new(bytes, u64::MAX);
-        joined(HashedChunks::behind(
-            HashedPrefix::default(),
-            chunks,
-            length,
-        ))
+        joined(HashedChunks::after(HashedPrefix::default(), chunks, length))
     };
     let error = hashed(b"short", 6).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);

@@ -60,20 +60,21 @@ impl FrameLimits {
     }
 
     /// Returns the maximum size of an entry in a request whose header takes `head` bytes.
-    pub(crate) fn entry_bytes_behind(&self, head: usize) -> usize {
+    pub(crate) fn entry_bytes_after(&self, head: usize) -> usize {
         let room = self.request_bytes.saturating_sub(head + LENGTH_BYTES);
         self.entry_bytes.min(room)
     }
 
-    /// Encodes the log entry at an index, or just the command in that entry, and appends it to `body`.
+    /// Encodes the log entry at `index`, or just the command in that entry, and appends it to `body`.
     /// Returns the encoded size in bytes.
     pub(crate) fn encode_value<T: Serialize + DeserializeOwned>(
         &self,
         log: &LeaderLog,
-        value: (u64, &T),
+        index: u64,
+        value: &T,
         body: &mut BytesMut,
     ) -> Result<usize, CodecError> {
-        log.write(self.encoder, value, self.entry_bytes, body)
+        log.write(self.encoder, index, value, self.entry_bytes, body)
     }
 }
 
@@ -116,10 +117,10 @@ impl UnsendableEntry {
             Ok(size) | Err(CodecError::TooLong { size, .. }) => {
                 Some(Self::TooLarge(OversizedEntry { index, size, limit }))
             }
-            Err(error) => {
-                let reason = error.in_full();
-                Some(Self::Undecodable { index, reason })
-            }
+            Err(error) => Some(Self::Undecodable {
+                index,
+                reason: error.in_full(),
+            }),
         }
     }
 }
@@ -132,15 +133,16 @@ pub(crate) fn encode_with_length<T: Serialize>(
     with_length(body, |body| RaftCodec::encode(value, body))
 }
 
-/// Appends the log entry at an index with a length prefix, and returns its size in bytes. The size can exceed the limit
-/// in `limits` if the entry has no smaller encoding, so the caller must check it.
+/// Appends the log entry at `index` with a length prefix, and returns its size in bytes. The size
+/// can exceed the limit in `limits` if the entry has no smaller encoding, so the caller must check it.
 pub(crate) fn encode_entry<E: Serialize + DeserializeOwned>(
-    entry: (u64, &E),
+    index: u64,
+    entry: &E,
     limits: FrameLimits,
     log: &LeaderLog,
     body: &mut BytesMut,
 ) -> Result<usize, CodecError> {
-    with_length(body, |body| limits.encode_value(log, entry, body))
+    with_length(body, |body| limits.encode_value(log, index, entry, body))
 }
 
 /// Appends the output of `encode` with a length prefix. Appends nothing if `encode` fails.
@@ -188,9 +190,14 @@ pub(crate) fn decode_entries<E>(
     decode: impl Fn(&[u8]) -> Result<E, CodecError>,
     check: impl Fn(&E) -> Result<u64, WireError>,
 ) -> Result<Vec<E>, WireError> {
-    let mut next_index = prev_index.map_or(Some(0), |prev| prev.checked_add(1));
+    // The index is `None` if it overflows, in which case no entry can follow.
+    let mut next_index = match prev_index {
+        Some(prev) => prev.checked_add(1),
+        None => Some(0),
+    };
     // Most frames have fewer entries than this, and so need only one allocation.
     let mut entries = Vec::with_capacity(16);
+
     while !body.is_empty() {
         if entries.len() == APPEND_ENTRIES_MAX {
             return Err(WireError::Malformed("too many entries in a frame"));
@@ -203,6 +210,7 @@ pub(crate) fn decode_entries<E>(
                 return Err(WireError::Entry { index, source });
             }
         };
+
         // openraft asserts that entries are consecutive, and a gap would corrupt its log.
         let index = check(&entry)?;
         if next_index != Some(index) {

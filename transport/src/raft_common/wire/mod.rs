@@ -72,10 +72,10 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> 
 
 /// Splits off the tag byte that identifies a message's variant.
 pub(crate) fn split_tag(bytes: &[u8]) -> Result<(u8, &[u8]), WireError> {
-    bytes
-        .split_first()
-        .map(|(tag, rest)| (*tag, rest))
-        .ok_or(WireError::Malformed("no tag"))
+    match bytes.split_first() {
+        Some((&tag, rest)) => Ok((tag, rest)),
+        None => Err(WireError::Malformed("no tag")),
+    }
 }
 
 /// Encodes a message as the byte `tag` followed by `value`, which is encoded with the Raft codec

@@ -15,7 +15,8 @@ use crate::raft_limits::SNAPSHOT_HASH_BYTES;
 /// `offset`. The count includes the final hash. Returns `None` if `offset` exceeds `length` or the
 /// result overflows.
 pub(crate) fn transfer_length(length: u64, offset: u64) -> Option<u64> {
-    (length.checked_sub(offset)?).checked_add(SNAPSHOT_HASH_BYTES as u64)
+    let remaining = length.checked_sub(offset)?;
+    remaining.checked_add(SNAPSHOT_HASH_BYTES as u64)
 }
 
 /// Checks that `vote` is a leader's vote, and that the last log ID of the snapshot is not from a
@@ -26,12 +27,14 @@ pub(crate) fn check_snapshot<C: RaftTypes>(
     last_log_id: Option<&C::LogId>,
 ) -> Result<(), WireError> {
     check_leader_vote::<C>(vote)?;
-    match last_log_id {
-        Some(last) if C::is_later(last, &C::leader(vote)) => Err(WireError::Implausible(
+    if let Some(last) = last_log_id
+        && C::is_later(last, &C::leader(vote))
+    {
+        return Err(WireError::Implausible(
             "a snapshot from a later term than its leader",
-        )),
-        _ => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// A request asking how much of a snapshot the receiver already has.
@@ -99,12 +102,18 @@ pub(crate) enum SnapshotOfferReply<V> {
 }
 
 impl<V: Serialize + DeserializeOwned> SnapshotOfferReply<V> {
+    const NOTHING: u8 = 1;
+    const KEPT: u8 = 2;
+    const APPLIED: u8 = 3;
+
     /// Encodes this response.
     pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         match self {
-            Self::Nothing => encode_tagged(1, &()),
-            Self::Kept(Offer { offset, hash }) => encode_tagged(2, &(offset, hash.as_bytes())),
-            Self::Applied(vote) => encode_tagged(3, vote),
+            Self::Nothing => encode_tagged(Self::NOTHING, &()),
+            Self::Kept(Offer { offset, hash }) => {
+                encode_tagged(Self::KEPT, &(offset, hash.as_bytes()))
+            }
+            Self::Applied(vote) => encode_tagged(Self::APPLIED, vote),
         }
     }
 
@@ -112,13 +121,13 @@ impl<V: Serialize + DeserializeOwned> SnapshotOfferReply<V> {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let (tag, rest) = split_tag(bytes)?;
         match tag {
-            1 => decode::<()>(rest).map(|()| Self::Nothing),
-            2 => {
+            Self::NOTHING => decode::<()>(rest).map(|()| Self::Nothing),
+            Self::KEPT => {
                 let (offset, hash) = decode::<(u64, [u8; SNAPSHOT_HASH_BYTES])>(rest)?;
                 let hash = blake3::Hash::from_bytes(hash);
                 Ok(Self::Kept(Offer { offset, hash }))
             }
-            3 => decode(rest).map(Self::Applied),
+            Self::APPLIED => decode(rest).map(Self::Applied),
             _ => Err(WireError::Malformed("an unknown tag")),
         }
     }

@@ -7,7 +7,7 @@ use serde::de::value::{Error, SeqDeserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Error as _, Unexpected, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 
-use super::super::named::{ShapeError, follows, take};
+use super::super::named::{ShapeError, read_lengths, take};
 use crate::raft_common::codec::CodecError;
 use crate::raft_limits::VALUE_DEPTH_MAX;
 
@@ -108,7 +108,9 @@ impl<'de> Reader<'de> {
     /// Skips one value at nesting level `depth`.
     fn skip(&mut self, depth: usize) -> Result<(), ShapeError> {
         let elements = match self.token()? {
-            Token::List([_, ..]) if depth == VALUE_DEPTH_MAX => return Err(ShapeError::Deep),
+            Token::List(bytes) if !bytes.is_empty() && depth == VALUE_DEPTH_MAX => {
+                return Err(ShapeError::Deep);
+            }
             Token::Array(elements) => elements,
             Token::Map(entries) => 2 * entries,
             _ => 0,
@@ -119,11 +121,16 @@ impl<'de> Reader<'de> {
         if elements > 0 && depth == VALUE_DEPTH_MAX {
             return Err(ShapeError::Deep);
         }
-        (0..elements).try_for_each(|_| self.skip(depth + 1))
+
+        for _ in 0..elements {
+            self.skip(depth + 1)?;
+        }
+        Ok(())
     }
 
     fn token(&mut self) -> Result<Token<'de>, ShapeError> {
-        let marker = Marker::from_u8(take::<1>(&mut self.rest)?[0]);
+        let &[marker] = take(&mut self.rest)?;
+        let marker = Marker::from_u8(marker);
         // A packed list has the layout of a byte string.
         let layout = match (marker, self.lists) {
             (Marker::Ext8, Lists::Packed) => Marker::Bin8,
@@ -131,10 +138,12 @@ impl<'de> Reader<'de> {
             (Marker::Ext32, Lists::Packed) => Marker::Bin32,
             _ => marker,
         };
-        let (length, elements) = follows(layout, &mut self.rest)?;
+        let is_packed_list = layout != marker;
+        let (length, elements) = read_lengths(layout, &mut self.rest)?;
         let mut data = self.rest.split_off(..length).ok_or(ShapeError::Short)?;
         let data = &mut data;
-        Ok(Token::Scalar(match layout {
+
+        let scalar = match layout {
             Marker::Null => Scalar::Nil,
             Marker::True | Marker::False => Scalar::Bool(marker == Marker::True),
             Marker::FixPos(value) => Scalar::U8(value),
@@ -152,7 +161,7 @@ impl<'de> Reader<'de> {
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 return Ok(Token::Str(data));
             }
-            _ if layout != marker => return Ok(Token::List(data)),
+            _ if is_packed_list => return Ok(Token::List(data)),
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => return Ok(Token::Bytes(data)),
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
                 return Ok(Token::Array(elements));
@@ -161,7 +170,8 @@ impl<'de> Reader<'de> {
                 return Ok(Token::Map(elements / 2));
             }
             _ => return Err(ShapeError::Reserved),
-        }))
+        };
+        Ok(Token::Scalar(scalar))
     }
 
     fn next(&mut self) -> Result<Token<'de>, Error> {
@@ -171,11 +181,11 @@ impl<'de> Reader<'de> {
     /// Consumes the next token if `is_wanted` accepts it.
     fn next_if(&mut self, is_wanted: fn(Token<'de>) -> bool) -> Result<bool, Error> {
         let mut ahead = *self;
-        let is_wanted = is_wanted(ahead.next()?);
-        if is_wanted {
-            *self = ahead;
+        if !is_wanted(ahead.next()?) {
+            return Ok(false);
         }
-        Ok(is_wanted)
+        *self = ahead;
+        Ok(true)
     }
 
     fn scalar(&mut self, expected: &dyn de::Expected) -> Result<Scalar, Error> {
@@ -207,26 +217,32 @@ impl<'de> Reader<'de> {
 
     /// Passes `token`, which has just been read, and the values in it to `visitor`.
     fn visit<V: Visitor<'de>>(&mut self, token: Token<'de>, visitor: V) -> Result<V::Value, Error> {
-        let (value, left) = match token {
+        let (value, unread) = match token {
             Token::Scalar(scalar) => return scalar.visit(visitor),
-            Token::Str(text) => {
-                return visitor.visit_borrowed_str(str::from_utf8(text).map_err(Error::custom)?);
+            Token::Str(bytes) => {
+                let text = str::from_utf8(bytes).map_err(Error::custom)?;
+                return visitor.visit_borrowed_str(text);
             }
             Token::Bytes(bytes) => return visitor.visit_borrowed_bytes(bytes),
             Token::List(bytes) => {
                 let mut elements = Elements(bytes.iter());
-                (visitor.visit_seq(&mut elements)?, elements.0.len())
+                let value = visitor.visit_seq(&mut elements)?;
+                (value, elements.0.len())
             }
             Token::Array(left) => {
                 let mut parts = Parts { reader: self, left };
-                (visitor.visit_seq(&mut parts)?, parts.left)
+                let value = visitor.visit_seq(&mut parts)?;
+                (value, parts.left)
             }
             Token::Map(left) => {
                 let mut parts = Parts { reader: self, left };
-                (visitor.visit_map(&mut parts)?, parts.left)
+                let value = visitor.visit_map(&mut parts)?;
+                (value, parts.left)
             }
         };
-        check_none_left(left).map(|()| value)
+
+        check_none_left(unread)?;
+        Ok(value)
     }
 }
 
@@ -389,7 +405,8 @@ impl<'de> de::EnumAccess<'de> for &mut Reader<'de> {
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
-        Ok((seed.deserialize(&mut *self)?, self))
+        let variant = seed.deserialize(&mut *self)?;
+        Ok((variant, self))
     }
 }
 
@@ -426,8 +443,10 @@ struct NoContents;
 
 impl NoContents {
     fn refuse<V, T>(self, _: V) -> Result<T, Error> {
-        let expected = &"a variant with contents";
-        Err(Error::invalid_type(Unexpected::UnitVariant, expected))
+        Err(Error::invalid_type(
+            Unexpected::UnitVariant,
+            &"a variant with contents",
+        ))
     }
 }
 

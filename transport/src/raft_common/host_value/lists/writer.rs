@@ -85,11 +85,18 @@ impl<'a> Writer<'a> {
     }
 
     fn begin(&mut self, kind: Kind, length: Option<usize>) -> Result<Parts<'_, 'a>, Error> {
-        if let Some(length) = length {
-            self.header(kind, length)?;
-        }
+        let missing_header = match length {
+            Some(length) => {
+                self.header(kind, length)?;
+                None
+            }
+            None => Some(MissingHeader {
+                kind,
+                offset: self.into.len(),
+            }),
+        };
         Ok(Parts {
-            missing_header: length.is_none().then_some((kind, self.into.len())),
+            missing_header,
             writer: self,
             count: 0,
         })
@@ -105,11 +112,14 @@ impl<'a> Writer<'a> {
     ) -> Result<Option<I::Item>, Error> {
         let start = self.into.len();
         self.header(Kind::List, length)?;
-        let data = self.into.len();
+        let data_start = self.into.len();
+
+        // Fill the complete list with the first element, and then overwrite the other elements.
         self.into.put_bytes(first, length);
-        for (index, (slot, element)) in self.into[data + 1..].iter_mut().zip(rest).enumerate() {
+        let other_slots = self.into[data_start + 1..].iter_mut();
+        for (index, (slot, element)) in other_slots.zip(rest).enumerate() {
             let Some(byte) = as_byte(&element) else {
-                let packed = self.into[data..=data + index].to_vec();
+                let packed = self.into[data_start..=data_start + index].to_vec();
                 self.into.truncate(start);
                 self.unpack(length, &packed)?;
                 return Ok(Some(element));
@@ -123,24 +133,34 @@ impl<'a> Writer<'a> {
     /// Starts an array of `length` elements with `bytes`.
     fn unpack(&mut self, length: usize, bytes: &[u8]) -> Result<(), Error> {
         self.header(Kind::Array, length)?;
-        bytes.iter().try_for_each(|&byte| self.serialize_u8(byte))
+        for &byte in bytes {
+            self.serialize_u8(byte)?;
+        }
+        Ok(())
     }
 }
 
 /// An array or a map that is being written.
 struct Parts<'w, 'a> {
     writer: &'w mut Writer<'a>,
-    /// The kind and the offset of a header that can only be written once the length is known.
-    missing_header: Option<(Kind, usize)>,
+    missing_header: Option<MissingHeader>,
     count: usize,
+}
+
+/// A header that can only be written once the length of its array or map is known.
+struct MissingHeader {
+    kind: Kind,
+    /// The position in the output at which the header belongs.
+    offset: usize,
 }
 
 impl Parts<'_, '_> {
     fn finish(self) -> Result<(), Error> {
-        if let Some((kind, start)) = self.missing_header {
-            let end = self.writer.into.len();
+        if let Some(MissingHeader { kind, offset }) = self.missing_header {
+            // Append the header, and then move it in front of the contents.
+            let contents_length = self.writer.into.len() - offset;
             self.writer.header(kind, self.count)?;
-            self.writer.into[start..].rotate_left(end - start);
+            self.writer.into[offset..].rotate_left(contents_length);
         }
         Ok(())
     }
@@ -287,8 +307,12 @@ impl<'w, 'a> Serializer for &'w mut Writer<'a> {
 
     fn collect_seq<C: IntoIterator<Item: Serialize>>(self, elements: C) -> Result<(), Error> {
         let mut elements = elements.into_iter();
-        let (least, most) = elements.size_hint();
-        let length = most.filter(|&most| most == least);
+        let length = match elements.size_hint() {
+            (lower, Some(upper)) if lower == upper => Some(upper),
+            _ => None,
+        };
+
+        // A list is packed if its length is known and it starts with a `u8`.
         let mut next = elements.next();
         let mut parts = match (length, next.as_ref().and_then(as_byte)) {
             (Some(length @ 1..), Some(first)) => {
@@ -301,6 +325,7 @@ impl<'w, 'a> Serializer for &'w mut Writer<'a> {
             }
             _ => self.begin(Kind::Array, length)?,
         };
+
         while let Some(element) = next {
             parts.serialize_element(&element)?;
             next = elements.next();

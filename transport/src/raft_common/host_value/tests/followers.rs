@@ -172,7 +172,8 @@ fn sent<T: Serialize + DeserializeOwned>(
 ) -> Option<BytesMut> {
     let encoder = ValueEncoder::for_version(version).for_entries(version);
     let mut bytes = BytesMut::new();
-    let written = log.write(encoder, entry, WIDE, &mut bytes);
+    let (index, value) = entry;
+    let written = log.write(encoder, index, value, WIDE, &mut bytes);
     written.is_ok().then_some(bytes)
 }
 

@@ -20,7 +20,7 @@ impl Serialize for Levels {
 
 impl From<Nested> for Levels {
     fn from(nested: Nested) -> Self {
-        Self(iter::successors(nested.0.first(), |it| it.0.first()).count())
+        Self(iter::successors(nested.0.first(), |level| level.0.first()).count())
     }
 }
 
@@ -64,7 +64,8 @@ fn recursion_is_limited_only_for_new_values() {
 fn options_and_newtypes_count_towards_the_recursion_limit() {
     #[derive(Serialize, Deserialize)]
     struct List(Option<Box<Self>>);
-    let list = (0..SERIALIZE_DEPTH_MAX / 2).fold(List(None), |it, _| List(Some(Box::new(it))));
+    let list =
+        (0..SERIALIZE_DEPTH_MAX / 2).fold(List(None), |inner, _| List(Some(Box::new(inner))));
     assert!(exceeded(LargeValue::encode(&list)).is_some());
 }
 

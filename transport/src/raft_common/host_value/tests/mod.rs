@@ -164,7 +164,7 @@ fn types_supported_by_serde_json_round_trip() {
         nothing: None,
         unit: (),
         by_number: (0..40)
-            .map(|it| (it, (0..it).map(|it| it.to_string()).collect()))
+            .map(|count| (count, (0..count).map(|number| number.to_string()).collect()))
             .collect(),
         array: [0, 1, 2, 255],
         forgotten: 0,

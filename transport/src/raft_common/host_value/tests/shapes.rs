@@ -124,7 +124,7 @@ pub(super) fn shape() -> impl Strategy<Value = Shape> {
         bytes().prop_map(Shape::Bytes),
         any::<Vec<u8>>().prop_map(Shape::ByteVector),
         any::<IpAddr>().prop_map(Shape::Address),
-        any::<u64>().prop_map(|it| Shape::Millis(Millis(Duration::from_millis(it)))),
+        any::<u64>().prop_map(|millis| Shape::Millis(Millis(Duration::from_millis(millis)))),
         hash_set(any::<u16>(), 0..9).prop_map(Shape::Set),
         scalar().prop_map(Shape::Scalar),
         vec(scalar(), 0..4).prop_map(Shape::Scalars),

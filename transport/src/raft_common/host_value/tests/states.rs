@@ -21,7 +21,7 @@ struct New {
 }
 
 fn users<N: From<u8>>() -> HashMap<String, N> {
-    (0..50).map(|it| (format!("u{it}"), it.into())).collect()
+    (0..50).map(|id| (format!("u{id}"), id.into())).collect()
 }
 
 fn new() -> New {
@@ -75,11 +75,11 @@ fn new_field_is_neither_compared_nor_lost_until_it_has_data() {
     assert_eq!(digest(&new()), digest(&old));
     assert_eq!(lost::<Old>(&new(), |_| false), None);
     let changes: [(_, fn(&mut New)); 3] = [
-        ("invoices", |it| {
-            it.invoices.entry("a".into()).or_default().push(0)
+        ("invoices", |state| {
+            state.invoices.entry("a".into()).or_default().push(0)
         }),
-        ("limit", |it| it.limit = Some(1)),
-        ("total", |it| it.total = 0.5),
+        ("limit", |state| state.limit = Some(1)),
+        ("total", |state| state.total = 0.5),
     ];
     for (field, change) in changes {
         let mut new = new();
