@@ -150,6 +150,10 @@ impl<I: NodeId> Appends<I> {
     pub(super) async fn response(&mut self) -> Option<(AppendRange<I>, Response)> {
         self.advance().await;
         let mut in_flight = self.in_flight.take()?;
+        debug_assert!(
+            self.idle.is_none(),
+            "the append in flight owns the only stream"
+        );
         let (response, session) = Pin::new(&mut in_flight.exchange).take_output()?;
         self.idle = session.map(|session| IdleSession {
             session,

@@ -340,6 +340,10 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
             }
         }
 
+        debug_assert!(
+            self.writer.is_none(),
+            "requests are still being sent after the last response"
+        );
         if let Some(rejection) = self.rejection.take() {
             return Some(rejection);
         }
@@ -370,6 +374,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
             && let Some(receiver) = &mut self.receiver
             && let Some(reply) = receiver.next().now_or_never()
         {
+            debug_assert!(self.rejection.is_none(), "a rejection must end the session");
             match self.handle_reply(reply) {
                 Some(later @ Ok(Ok(_))) => item = later,
                 rejection => self.rejection = rejection,

@@ -243,6 +243,10 @@ pub(super) async fn send_frames<F>(
     let mut is_read_waiting = false;
 
     loop {
+        debug_assert!(
+            gathered.len() <= HEARTBEATS_PER_FRAME_MAX,
+            "the gathered heartbeats exceed one frame"
+        );
         let free_slots = HEARTBEATS_PER_FRAME_MAX - gathered.len();
         // Heartbeats for reads are batched only while another frame is in flight.
         let is_urgent = free_slots == 0 || (is_read_waiting && calls.is_empty());
@@ -307,6 +311,7 @@ impl SentFrames {
         let mut body = BytesMut::with_capacity(1_024);
         beats::begin(&mut body, number);
         let count = count_fitting(gathered, body.len());
+        debug_assert!(count > 0, "a client has queued an oversized heartbeat");
 
         let now = Instant::now();
         let mut waiting = Vec::with_capacity(count);

@@ -168,6 +168,7 @@ impl<T> Clone for WeakQueueSender<T> {
 impl<T> Drop for QueueSender<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
+        debug_assert!(state.senders > 0, "this sender was not counted");
         state.senders -= 1;
         if state.senders > 0 {
             return;

@@ -170,7 +170,9 @@ impl<T> Clone for ValueReceiver<T> {
 
 impl<T> Drop for ValueSender<T> {
     fn drop(&mut self) {
-        if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
+        let senders_before = self.0.senders.fetch_sub(1, Ordering::SeqCst);
+        debug_assert!(senders_before > 0, "this sender was not counted");
+        if senders_before == 1 {
             self.0.changed.notify_waiters();
         }
     }

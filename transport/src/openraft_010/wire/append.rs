@@ -157,6 +157,7 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
             // The first entry stays in the frame even if it exceeds the frame limit.
             let is_full = body.len() > self.limits.frame_bytes;
             if (is_full && count > 0) || count == self.entries_max {
+                debug_assert!(count > 0, "an entry is carried over from an empty frame");
                 self.carried = Some((log_id, body.split_off(start)));
                 break;
             }

@@ -105,6 +105,10 @@ impl AnswerFrame {
     /// be higher than in all earlier calls. Returns `false` if the response does not fit in this
     /// frame.
     pub(crate) fn put(&mut self, index: u32, response: &BeatAnswer) -> bool {
+        debug_assert!(
+            u64::from(index) >= self.next_index,
+            "responses must be added in the order of their heartbeats"
+        );
         let start = self.body.len();
         let skipped = u64::from(index).saturating_sub(self.next_index);
         let head = skipped << KIND_BITS;

@@ -85,6 +85,10 @@ impl HashedPrefix {
         chunk: &mut [u8],
         end: u64,
     ) -> io::Result<usize> {
+        debug_assert!(
+            self.length < end,
+            "an empty read would look like the end of the source"
+        );
         let left = usize::try_from(end - self.length).unwrap_or(usize::MAX);
         let want = left.min(chunk.len());
         let count = source.read(&mut chunk[..want]).await?;

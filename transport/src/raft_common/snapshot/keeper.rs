@@ -226,6 +226,10 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
 
         // The first request decides whether data from before a restart is used.
         if let Some(left) = kept.left.take() {
+            debug_assert!(
+                kept.partial.is_none(),
+                "a transfer began before the old data was recovered"
+            );
             kept.partial = self.recover(left, claim, wanted).await;
         }
         if let Some(partial) = &kept.partial
@@ -419,6 +423,10 @@ impl<C: RaftTypes, S: SnapshotSink> Partial<C, S> {
     /// Stores and hashes one chunk of the snapshot. The chunk must be shorter than the distance
     /// between two checkpoints, because this method stores at most one checkpoint hash.
     async fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
+        debug_assert!(
+            bytes.len() <= SNAPSHOT_CHUNK_BYTES,
+            "a larger chunk could span two checkpoints"
+        );
         if bytes.is_empty() {
             return Ok(());
         }
@@ -525,6 +533,7 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
         &mut self,
         body: &mut (impl AsyncRead + Unpin + Send),
     ) -> Result<(), ReceiveError> {
+        debug_assert!(self.chunk.is_empty(), "the previous chunk was not stored");
         let missing = usize::try_from(self.length - self.offset).unwrap_or(usize::MAX);
         let want = missing.min(SNAPSHOT_CHUNK_BYTES);
         self.chunk.reserve(want);

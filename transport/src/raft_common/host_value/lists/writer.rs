@@ -110,6 +110,7 @@ impl<'a> Writer<'a> {
         first: u8,
         rest: &mut I,
     ) -> Result<Option<I::Item>, Error> {
+        debug_assert!(length > 0, "the length includes the first element");
         let start = self.into.len();
         self.header(Kind::List, length)?;
         let data_start = self.into.len();
