@@ -22,6 +22,61 @@
 //!              -> openraft_010::dispatcher -> openraft
 //! ```
 //!
+//! # Running a Raft group
+//!
+//! Use [`openraft_010::RaftFactory`] as each group's network, and call [`openraft_010::serve`] to
+//! handle incoming RPCs. The log and the state machine are the application's own.
+//!
+//! ```no_run
+//! # #[cfg(feature = "openraft-010")]
+//! # mod example {
+//! use std::{error::Error, io::Cursor, net::SocketAddr, path::Path, sync::Arc};
+//!
+//! use openraft::Raft;
+//! use openraft::storage::{RaftLogStorage, RaftStateMachine};
+//! use quicraft_transport::certs::{CredentialStore, Credentials};
+//! use quicraft_transport::openraft_010::{
+//!     MemorySnapshots, RaftFactory, RaftTiming, raft_config, serve,
+//! };
+//! use quicraft_transport::{GroupId, Incarnation, RosterEntry, Transport, TransportConfig};
+//!
+//! openraft::declare_raft_types!(Types: D = String, R = String);
+//!
+//! async fn run_node(
+//!     credentials: Credentials,
+//!     address: SocketAddr,
+//!     peers: Vec<RosterEntry>,
+//!     data_directory: &Path,
+//!     log: impl RaftLogStorage<Types>,
+//!     state_machine: impl RaftStateMachine<Types, SnapshotData = Cursor<Vec<u8>>>,
+//! ) -> Result<(), Box<dyn Error>> {
+//!     let config = Arc::new(raft_config::lan().validate()?);
+//!
+//!     // Start one transport per process, and list the nodes that may connect to it.
+//!     let transport = Transport::builder(CredentialStore::new(credentials))
+//!         .bind(address)
+//!         .incarnation(Incarnation::persisted(data_directory)?)
+//!         .config(TransportConfig::default().with_timing(RaftTiming::derive(&config)))
+//!         .start()?;
+//!     for peer in peers {
+//!         transport.roster().insert(peer)?;
+//!     }
+//!
+//!     // Repeat this for each group. The node ID comes from the certificate.
+//!     let group = GroupId::new(1);
+//!     let node_id = transport.node_id().get();
+//!     let network = RaftFactory::new(&transport, group, MemorySnapshots::new());
+//!     let raft = Raft::build(node_id, config, network, log, state_machine).await?;
+//!     let _registration = serve(&transport, group, raft.clone(), MemorySnapshots::new())?;
+//!     raft.run();
+//!
+//!     // Use `raft` as usual. Peers can reach the group until `_registration` is dropped.
+//!     Ok(())
+//! }
+//! # }
+//! # fn main() {}
+//! ```
+//!
 //! # Where to start
 //!
 //! | Item | Purpose |
@@ -71,7 +126,8 @@
 //!     let transport = Transport::builder(CredentialStore::new(credentials));
 //!     Ok(transport.bind("127.0.0.1:0".parse()?).start()?)
 //! };
-//! let (one, two) = (start(1)?, start(2)?);
+//! let one = start(1)?;
+//! let two = start(2)?;
 //! // Fill node 2's roster first, so that it knows node 1 when node 1 dials.
 //! for (here, there) in [(&two, &one), (&one, &two)] {
 //!     let address = there.local_addr().ok_or("no address")?;
