@@ -92,7 +92,14 @@ pub fn check(
     trust: &Trust,
     now: UnixTime,
 ) -> Result<NodeIdentity, CertificateRefusal> {
-    check_with(role, end_entity, intermediates, trust, now, true)
+    check_with(
+        role,
+        end_entity,
+        intermediates,
+        trust,
+        now,
+        OverdueCrl::Refuse,
+    )
 }
 
 /// Validates the certificate chain of an established link again. Call this after time has passed or
@@ -114,19 +121,32 @@ pub fn recheck(
     let (end_entity, intermediates) = chain
         .split_first()
         .ok_or(CertificateRefusal::NoCertificate)?;
-    check_with(role, end_entity, intermediates, trust, now, false)
+    check_with(
+        role,
+        end_entity,
+        intermediates,
+        trust,
+        now,
+        OverdueCrl::Accept,
+    )
 }
 
-/// Validates a certificate chain and returns the node identity in it. If `fresh_lists` is `true`,
-/// the chain is also refused when the CRL of one of its issuers is overdue by more than the grace
+/// What to do with a chain if the CRL of one of its issuers is overdue by more than the grace
 /// period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OverdueCrl {
+    Refuse,
+    Accept,
+}
+
+/// Validates a certificate chain and returns the node identity in it.
 fn check_with(
     role: PeerRole,
     end_entity: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
     trust: &Trust,
     now: UnixTime,
-    fresh_lists: bool,
+    overdue_crl: OverdueCrl,
 ) -> Result<NodeIdentity, CertificateRefusal> {
     let limit = trust.limits().max_intermediates;
     if intermediates.len() >= MAX_PRESENTED {
@@ -136,7 +156,7 @@ fn check_with(
     for usage in role.usages() {
         check_leaf_usage(&certificate, usage, now)?;
     }
-    check_path(&certificate, intermediates, trust, now, fresh_lists)?;
+    check_path(&certificate, intermediates, trust, now, overdue_crl)?;
     check_key(&certificate)?;
     let identity = read_identity(end_entity, &certificate)?;
     if identity.cluster() != trust.cluster() {
@@ -181,7 +201,7 @@ fn check_path(
     intermediates: &[CertificateDer<'_>],
     trust: &Trust,
     now: UnixTime,
-    fresh_lists: bool,
+    overdue_crl: OverdueCrl,
 ) -> Result<(), CertificateRefusal> {
     let limit = trust.limits().max_intermediates;
     // webpki keeps searching after we reject a path and may end up reporting a different error, so
@@ -193,7 +213,7 @@ fn check_path(
             return Err(Error::MaximumPathDepthExceeded);
         }
         trust.check_dates_of(path.anchor(), now)?;
-        if fresh_lists {
+        if overdue_crl == OverdueCrl::Refuse {
             trust.check_list_of(path.end_entity().issuer(), now)?;
             for intermediate in path.intermediate_certificates() {
                 trust.check_list_of(intermediate.issuer(), now)?;
@@ -249,8 +269,11 @@ const RSA_BITS_MIN: usize = 2_048;
 fn check_key(certificate: &EndEntityCert<'_>) -> Result<(), CertificateRefusal> {
     let der = certificate.subject_public_key_info();
     // The algorithm identifier follows the outer sequence's header and its own two-byte header.
-    let long_form = der.get(1).filter(|length| **length & 0x80 != 0);
-    let header = 2 + long_form.map_or(0, |length| usize::from(length & 0x7f));
+    let header = match der.get(1) {
+        // In DER's long form, the low bits give the number of length bytes that follow.
+        Some(length) if length & 0x80 != 0 => 2 + usize::from(length & 0x7f),
+        _ => 2,
+    };
     let known = algorithms().iter().any(|algorithm| {
         let identifier = algorithm.public_key_alg_id();
         let found = der.get(header + 2..header + 2 + identifier.len());
@@ -277,16 +300,21 @@ struct NodeUsages;
 impl ExtendedKeyUsageValidator for NodeUsages {
     fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), Error> {
         let present = purposes.collect::<Result<Vec<_>, _>>()?;
-        let is_missing = |usage: &&[u8]| !present.contains(&KeyPurposeId::new(usage));
-        match [SERVER_AUTH, CLIENT_AUTH].into_iter().find(is_missing) {
-            Some(missing) if !present.is_empty() => Err(Error::RequiredEkuNotFoundContext(
-                RequiredEkuNotFoundContext {
-                    required: KeyUsage::required(missing),
-                    present: present.iter().map(KeyPurposeId::to_decoded_oid).collect(),
-                },
-            )),
-            _ => Ok(()),
+        if present.is_empty() {
+            return Ok(());
         }
+
+        for usage in [SERVER_AUTH, CLIENT_AUTH] {
+            if !present.contains(&KeyPurposeId::new(usage)) {
+                return Err(Error::RequiredEkuNotFoundContext(
+                    RequiredEkuNotFoundContext {
+                        required: KeyUsage::required(usage),
+                        present: present.iter().map(KeyPurposeId::to_decoded_oid).collect(),
+                    },
+                ));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -302,17 +330,17 @@ pub(crate) fn read_identity(
     der: &CertificateDer<'_>,
     certificate: &EndEntityCert<'_>,
 ) -> Result<NodeIdentity, CertificateRefusal> {
-    let uris = check_names(der)?;
-    let uri = {
-        let mut names = certificate.valid_uri_names();
-        let first = names.next();
-        let found = uris.max(usize::from(first.is_some()) + names.count());
-        match (first, found) {
-            (_, 0) => return Err(CertificateRefusal::NoUri),
-            (Some(uri), 1) => uri,
-            (None, 1) => return Err(malformed("the URI name is not text")),
-            (_, found) => return Err(CertificateRefusal::ManyUris { found }),
-        }
+    // Count the URIs with both parsers, because webpki skips some of them.
+    let found = check_names(der)?.max(certificate.valid_uri_names().count());
+    if found == 0 {
+        return Err(CertificateRefusal::NoUri);
+    }
+    if found > 1 {
+        return Err(CertificateRefusal::ManyUris { found });
+    }
+
+    let Some(uri) = certificate.valid_uri_names().next() else {
+        return Err(malformed("the URI name is not text"));
     };
     NodeIdentity::parse_uri(uri).map_err(|reason| CertificateRefusal::MalformedUri {
         found: excerpt(uri),
@@ -334,9 +362,12 @@ fn check_names(der: &CertificateDer<'_>) -> Result<usize, CertificateRefusal> {
     if key_usage.is_some_and(|usage| usage.value.key_cert_sign() || usage.value.crl_sign()) {
         return Err(CertificateRefusal::LeafIsAuthority);
     }
-    let names = certificate.subject_alternative_name().map_err(malformed)?;
+
+    let Some(names) = certificate.subject_alternative_name().map_err(malformed)? else {
+        return Ok(0);
+    };
     let mut uris = 0;
-    for name in names.iter().flat_map(|names| &names.value.general_names) {
+    for name in &names.value.general_names {
         match name {
             GeneralName::URI(_) => uris += 1,
             GeneralName::Invalid(tag, _) if tag.0 == URI_TAG => uris += 1,

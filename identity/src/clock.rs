@@ -71,10 +71,9 @@ impl WallClock {
         if let Source::Manual(seconds) = &self.0 {
             // The closure never returns `None`, so the update cannot fail. The previous value is
             // not needed.
-            let (Ok(_) | Err(_)) =
-                seconds.fetch_update(Ordering::AcqRel, Ordering::Acquire, |now| {
-                    Some(now.saturating_add(by.as_secs()))
-                });
+            let _previous = seconds.fetch_update(Ordering::AcqRel, Ordering::Acquire, |now| {
+                Some(now.saturating_add(by.as_secs()))
+            });
         }
     }
 
@@ -111,9 +110,13 @@ pub fn after(time: UnixTime, by: Duration) -> UnixTime {
 /// Formats a duration in one unit, rounded down, such as `5 days`.
 pub fn approximately(time: Duration) -> String {
     let units = [(24 * 60 * 60, "days"), (60 * 60, "hours"), (60, "minutes")];
-    let unit = units.into_iter().find(|it| time.as_secs() >= 2 * it.0);
-    let (seconds, name) = unit.unwrap_or((1, "s"));
-    format!("{} {name}", time.as_secs() / seconds)
+    let seconds = time.as_secs();
+    for (unit_seconds, unit_name) in units {
+        if seconds >= 2 * unit_seconds {
+            return format!("{} {unit_name}", seconds / unit_seconds);
+        }
+    }
+    format!("{seconds} s")
 }
 
 /// Converts a Unix timestamp from a certificate to a `UnixTime`. A date before 1970 becomes the

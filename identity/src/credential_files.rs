@@ -75,11 +75,7 @@ impl CredentialFiles {
     pub fn in_directory(directory: impl AsRef<Path>) -> Result<Self, CredentialError> {
         let path = directory.as_ref();
         let directory = path.display().to_string();
-        let names = fs::read_dir(path).and_then(|entries| {
-            let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-            names.collect::<io::Result<Vec<_>>>()
-        });
-        let mut found = names.map_err(|source| CredentialError::Read {
+        let mut found = file_names(path).map_err(|source| CredentialError::Read {
             file: directory.clone(),
             source,
         })?;
@@ -103,23 +99,20 @@ impl CredentialFiles {
 
     /// Returns the path at which the CRL file is expected, whether or not the file exists.
     pub fn crl_path(&self) -> Option<PathBuf> {
-        let beside = || self.ca.with_file_name(CRL_FILE);
-        self.crl
-            .clone()
-            .or_else(|| self.watches_for_crl.then(beside))
+        match &self.crl {
+            Some(path) => Some(path.clone()),
+            None if self.watches_for_crl => Some(self.ca.with_file_name(CRL_FILE)),
+            None => None,
+        }
     }
 
     /// Returns these paths, with `crl` set if the file that they watch for exists now.
     pub(crate) fn resolved(&self) -> Self {
-        // A dangling link or an I/O error must fail the load, and not switch revocations off.
-        let is_absent = |path: &PathBuf| {
-            fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-        };
-        let crl = self.crl_path();
-        Self {
-            crl: crl.filter(|path| self.crl.is_some() || !is_absent(path)),
-            ..self.clone()
+        let mut resolved = self.clone();
+        if resolved.crl.is_none() {
+            resolved.crl = self.crl_path().filter(|path| !is_absent(path));
         }
+        resolved
     }
 
     /// Sets the path of the CRL file, which must exist.
@@ -136,14 +129,15 @@ impl CredentialFiles {
     /// metadata of a file becomes unreadable or readable again. On Unix, a change is detected even
     /// if the new file has the same size and modification time.
     pub fn stamp(&self) -> FileStamp {
-        let crl = self.crl_path();
-        let paths = [&self.ca, &self.cert, &self.key].into_iter().chain(&crl);
-        let look = |path: &PathBuf| {
-            let data = fs::metadata(path).or_else(|_| fs::symlink_metadata(path));
-            let data = data.ok()?;
-            Some((data.len(), data.modified().ok()?, version(&data)))
-        };
-        FileStamp(paths.map(look).collect())
+        let mut files = vec![
+            FileState::read(&self.ca),
+            FileState::read(&self.cert),
+            FileState::read(&self.key),
+        ];
+        if let Some(crl) = self.crl_path() {
+            files.push(FileState::read(&crl));
+        }
+        FileStamp(files)
     }
 
     /// Sets whether to accept a key file that other users can read or modify.
@@ -154,20 +148,63 @@ impl CredentialFiles {
     }
 }
 
+fn file_names(directory: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    Ok(names)
+}
+
 fn is_node_certificate(name: &str) -> bool {
-    let id = name.strip_prefix("node-");
-    let id = id.and_then(|rest| rest.strip_suffix(".crt"));
-    name == "tls.crt" || id.is_some_and(|id| id.parse::<u64>().is_ok())
+    if name == "tls.crt" {
+        return true;
+    }
+    name.strip_prefix("node-")
+        .and_then(|rest| rest.strip_suffix(".crt"))
+        .is_some_and(|id| id.parse::<u64>().is_ok())
+}
+
+/// Returns whether nothing exists at `path`. A dangling link or an I/O error does not count,
+/// because it must fail the load, and not switch revocations off.
+fn is_absent(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 /// The metadata of the credential files at one point in time. Compare two values to detect that a
 /// file has changed, without reading the files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FileStamp(Vec<Option<(u64, SystemTime, Version)>>);
+pub struct FileStamp(Vec<Option<FileState>>);
 
-/// A file's inode number, followed by the seconds and nanoseconds of its last status change
-/// (ctime).
-type Version = (u64, i64, i64);
+/// The metadata of one file that changes when the file is modified or replaced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct FileState {
+    len: u64,
+    modified: SystemTime,
+    version: Version,
+}
+
+impl FileState {
+    /// Reads the state of the file at `path`, or of the link itself if it is dangling.
+    fn read(path: &Path) -> Option<Self> {
+        let metadata = fs::metadata(path)
+            .or_else(|_| fs::symlink_metadata(path))
+            .ok()?;
+        Some(Self {
+            len: metadata.len(),
+            modified: metadata.modified().ok()?,
+            version: version(&metadata),
+        })
+    }
+}
+
+/// A file's inode number and the time of its last status change (ctime).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Version {
+    inode: u64,
+    ctime_secs: i64,
+    ctime_nanos: i64,
+}
 
 /// Returns a file's inode number and status change time, which programs cannot set directly.
 ///
@@ -177,12 +214,16 @@ type Version = (u64, i64, i64);
 #[cfg(unix)]
 fn version(metadata: &Metadata) -> Version {
     use std::os::unix::fs::MetadataExt;
-    (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
+    Version {
+        inode: metadata.ino(),
+        ctime_secs: metadata.ctime(),
+        ctime_nanos: metadata.ctime_nsec(),
+    }
 }
 
 #[cfg(not(unix))]
-const fn version(_metadata: &Metadata) -> Version {
-    (0, 0, 0)
+fn version(_metadata: &Metadata) -> Version {
+    Version::default()
 }
 
 /// Reads a PEM private key file into a buffer that is zeroed on drop.
@@ -192,7 +233,7 @@ const fn version(_metadata: &Metadata) -> Version {
 /// Returns a [`CredentialError`] if the file cannot be read, is not a regular file, is larger than
 /// 64 KiB, or can be read or modified by other users.
 pub fn read_private_key(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialError> {
-    read_file(path, MAX_KEY_BYTES, true)
+    read_file(path, MAX_KEY_BYTES, Access::OwnerOnly)
 }
 
 /// Reads a PEM file of certificates, signing requests or CRLs.
@@ -204,7 +245,7 @@ pub fn read_private_key(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialErr
 /// Returns a [`CredentialError`] if the file cannot be read, is not a regular file, or is larger
 /// than 16 MiB.
 pub fn read_public(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialError> {
-    read_file(path, MAX_CRL_BYTES, false)
+    read_file(path, MAX_CRL_BYTES, Access::Any)
 }
 
 /// Reads a certificate file like [`read_public`], but with a lower size limit.
@@ -214,15 +255,24 @@ pub fn read_public(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialError> {
 /// Returns a [`CredentialError`] if the file cannot be read, is not a regular file, or is larger
 /// than 1 MiB.
 pub fn read_certificates(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialError> {
-    read_file(path, MAX_CERTIFICATE_BYTES, false)
+    read_file(path, MAX_CERTIFICATE_BYTES, Access::Any)
 }
 
-/// Reads a file, and fails if it is larger than `limit` bytes. If `private` is `true`, also fails
-/// if other users can access the file.
+/// The permissions that a file may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Only the file's owner may have access.
+    OwnerOnly,
+    /// The permissions are not checked.
+    Any,
+}
+
+/// Reads a file. Fails if it is larger than `limit` bytes, or if its permissions are wider than
+/// `access` allows.
 pub(crate) fn read_file(
     path: &Path,
     limit: usize,
-    private: bool,
+    access: Access,
 ) -> Result<Zeroizing<Vec<u8>>, CredentialError> {
     let file = path.display().to_string();
     let failed = |source| CredentialError::Read {
@@ -236,11 +286,12 @@ pub(crate) fn read_file(
     let open = File::open(path).map_err(failed)?;
     // Use the open file's metadata, so that the file cannot be swapped between check and read.
     let metadata = open.metadata().map_err(failed)?;
-    if let Some(mode) = exposed(&metadata)
-        && private
+    if access == Access::OwnerOnly
+        && let Some(mode) = exposed(&metadata)
     {
         return Err(CredentialError::ExposedKey { file, mode });
     }
+
     // Allocate the full size up front, because reallocating would leave copies of a key in memory.
     // The extra byte lets the read detect the end of the file without growing the buffer.
     let length = usize::try_from(metadata.len()).unwrap_or(usize::MAX);

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use zeroize::Zeroize;
+use zeroize::{Zeroize, Zeroizing};
 
 use crate::check::{PeerRole, check};
 use crate::credential_files::{
-    CredentialFiles, MAX_KEY_BYTES, read_certificates, read_file, read_public,
+    Access, CredentialFiles, MAX_KEY_BYTES, read_certificates, read_file, read_public,
 };
 use crate::crypto::{sha256, signing_key};
 use crate::pem_reader::{is_encrypted, read_pem};
@@ -111,15 +111,19 @@ impl Credentials {
         let files = &files.resolved();
         // Read the key first, because an exposed key is the most serious error. All buffers are
         // zeroed on drop, in case a certificate file also contains a key.
-        let key = read_file(
-            &files.key,
-            MAX_KEY_BYTES,
-            !files.allow_insecure_key_permissions,
-        )?;
+        let key_access = if files.allow_insecure_key_permissions {
+            Access::Any
+        } else {
+            Access::OwnerOnly
+        };
+        let key = read_file(&files.key, MAX_KEY_BYTES, key_access)?;
         let ca = read_certificates(&files.ca)?;
         let cert = read_certificates(&files.cert)?;
-        let crl = files.crl.as_deref().map(read_public).transpose()?;
-        let crl = crl.unwrap_or_default();
+        let crl = match &files.crl {
+            Some(path) => read_public(path)?,
+            None => Zeroizing::default(),
+        };
+
         // Empty in-memory input means "no CRL", but a configured CRL file that is empty is a
         // mistake.
         if files.crl.is_some() && crl.is_empty() {
@@ -149,16 +153,21 @@ impl Credentials {
         let Some(file) = files.crl_path().as_deref().map(name) else {
             return Ok(next);
         };
-        let (current, offered) = (&self.trust.lists, &next.trust.lists);
-        if offered.is_empty() && !current.is_empty() {
+
+        let current_crls = &self.trust.lists;
+        let next_crls = &next.trust.lists;
+        if next_crls.is_empty() && !current_crls.is_empty() {
             return Err(CredentialError::CrlRemoved { file });
         }
-        for list in current {
-            let offered = offered.iter().find(|it| it.replaces(list));
-            let outdated = offered.filter(|it| !it.succeeds(list));
-            let mut lost = outdated
-                .into_iter()
-                .flat_map(|it| list.revoked.difference(&it.revoked));
+
+        for current in current_crls {
+            let Some(replacement) = next_crls.iter().find(|crl| crl.replaces(current)) else {
+                continue;
+            };
+            if replacement.succeeds(current) {
+                continue;
+            }
+            let mut lost = current.revoked.difference(&replacement.revoked);
             if let Some(first) = lost.next().cloned() {
                 let count = lost.count() + 1;
                 return Err(CredentialError::CrlOutdated { file, count, first });
@@ -190,7 +199,7 @@ impl Credentials {
         settings: &CredentialSettings,
         files: &CredentialFiles,
     ) -> Result<Self, CredentialError> {
-        let (file, key_file) = (name(&files.cert), name(&files.key));
+        let file = name(&files.cert);
         let chain: Vec<CertificateDer<'static>> = read_objects(pem.cert, &file)?;
         if chain.is_empty() {
             return Err(CredentialError::NoCertificate { file });
@@ -198,6 +207,8 @@ impl Credentials {
         let certificate =
             PeerCertificate::from_chain(&chain).map_err(|refusal| refused(&file, refusal))?;
         expect_identity(certificate.identity(), settings, &file)?;
+
+        let key_file = name(&files.key);
         let key = CertifiedKey::new(chain, read_key(pem.key, &key_file)?);
         // A key whose public part is unknown cannot be compared, so it also counts as a mismatch.
         if key.keys_match().is_err() {
@@ -206,6 +217,7 @@ impl Credentials {
                 certificate: file,
             });
         }
+
         let cluster = certificate.identity().cluster().clone();
         let trust = Trust::from_pem(cluster, pem.ca, pem.crl, settings.limits)
             .map_err(|problem| untrusted(files, problem))?;
@@ -230,14 +242,12 @@ impl Credentials {
     ///
     /// Returns [`CredentialError::Refused`] with the role and the reason.
     pub fn verify(&self, now: UnixTime) -> Result<(), CredentialError> {
-        let chain = self.chain();
-        let verdict = chain
-            .split_first()
-            .ok_or(CertificateRefusal::NoCertificate)
-            .and_then(|(own, above)| check(PeerRole::Acceptor, own, above, &self.trust, now));
-        verdict
-            .map(drop)
-            .map_err(|refusal| refused(&self.origin, refusal))
+        let Some((own, intermediates)) = self.chain().split_first() else {
+            return Err(refused(&self.origin, CertificateRefusal::NoCertificate));
+        };
+        check(PeerRole::Acceptor, own, intermediates, &self.trust, now)
+            .map_err(|refusal| refused(&self.origin, refusal))?;
+        Ok(())
     }
 
     /// Returns this node's identity.
@@ -302,9 +312,12 @@ fn refused(file: &str, refusal: CertificateRefusal) -> CredentialError {
 }
 
 fn untrusted(files: &CredentialFiles, problem: InvalidTrust) -> CredentialError {
-    let crl = files.crl.as_ref().filter(|_| problem.is_of_crls());
+    let path = match &files.crl {
+        Some(crl) if problem.is_of_crls() => crl,
+        _ => &files.ca,
+    };
     CredentialError::Trust {
-        file: name(crl.unwrap_or(&files.ca)),
+        file: name(path),
         problem,
     }
 }
@@ -346,16 +359,16 @@ fn expect_identity(
 /// own copy of the key, and all temporary copies are zeroed.
 fn read_key(pem: &[u8], file: &str) -> Result<Arc<dyn rustls::sign::SigningKey>, CredentialError> {
     let mut keys: Vec<PrivateKeyDer<'static>> = read_objects(pem, file)?;
-    let file = || file.to_owned();
+    let file = file.to_owned();
     let signing_key = match keys.as_slice() {
-        [] if is_encrypted(pem) => Err(CredentialError::EncryptedKey { file: file() }),
-        [] => Err(CredentialError::NoKey { file: file() }),
+        [] if is_encrypted(pem) => Err(CredentialError::EncryptedKey { file }),
+        [] => Err(CredentialError::NoKey { file }),
         [key] => signing_key(key).map_err(|error| CredentialError::BadKey {
-            file: file(),
+            file,
             detail: error.to_string(),
         }),
         several => Err(CredentialError::ManyKeys {
-            file: file(),
+            file,
             found: several.len(),
         }),
     };

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustls_pki_types::{CertificateRevocationListDer, UnixTime};
+use thiserror::Error;
 use webpki::{CertRevocationList, OwnedCertRevocationList};
 use x509_parser::prelude::CertificateRevocationList;
 
 use crate::Serial;
 use crate::clock::{after, from_timestamp};
 use crate::crypto::sha256;
-use crate::der::parse_der;
+use crate::der::{InvalidDer, parse_der};
 use crate::refusal::excerpt;
 
 /// A parsed CRL, along with the fields that webpki does not expose.
@@ -27,23 +28,36 @@ pub(crate) struct RevocationList {
     pub(crate) summary: CrlSummary,
 }
 
+/// The reason a CRL cannot be used.
+#[derive(Debug, Error)]
+pub(crate) enum InvalidCrl {
+    #[error("{0}")]
+    Webpki(webpki::Error),
+    #[error(transparent)]
+    Der(#[from] InvalidDer),
+    #[error("it has no nextUpdate")]
+    NoNextUpdate,
+}
+
 impl RevocationList {
-    /// Parses a DER-encoded CRL, or returns a description of the problem.
-    pub(crate) fn parse(der: &CertificateRevocationListDer<'_>) -> Result<Self, String> {
-        let list = OwnedCertRevocationList::from_der(der).map_err(|error| error.to_string())?;
-        let dates: CertificateRevocationList<'_> = parse_der(der)?;
-        let next_update = dates.next_update().ok_or("it has no nextUpdate")?;
-        let (list, entries) = (
-            CertRevocationList::from(list),
-            dates.iter_revoked_certificates(),
-        );
-        let revoked = BTreeSet::from_iter(entries.map(|it| Serial::from_der(it.raw_serial())));
-        let this_update = from_timestamp(dates.last_update().timestamp());
+    /// Parses a DER-encoded CRL.
+    pub(crate) fn parse(der: &CertificateRevocationListDer<'_>) -> Result<Self, InvalidCrl> {
+        let list = OwnedCertRevocationList::from_der(der).map_err(InvalidCrl::Webpki)?;
+        let list = CertRevocationList::from(list);
+
+        let fields: CertificateRevocationList<'_> = parse_der(der)?;
+        let this_update = from_timestamp(fields.last_update().timestamp());
+        let next_update = fields.next_update().ok_or(InvalidCrl::NoNextUpdate)?;
+        let revoked: BTreeSet<Serial> = fields
+            .iter_revoked_certificates()
+            .map(|entry| Serial::from_der(entry.raw_serial()))
+            .collect();
+
         let scope = [
             list.issuer(),
             list.issuing_distribution_point().unwrap_or_default(),
         ];
-        let serials = String::from_iter(revoked.iter().map(|serial| format!("{serial}\n")));
+        let serials: String = revoked.iter().map(|serial| format!("{serial}\n")).collect();
         Ok(Self {
             summary: CrlSummary {
                 scope_hash: sha256(&scope.concat()),
@@ -53,8 +67,10 @@ impl RevocationList {
             },
             list,
             revoked,
-            number: dates.crl_number().and_then(|it| u64::try_from(it).ok()),
-            issuer_text: excerpt(&dates.issuer().to_string()),
+            number: fields
+                .crl_number()
+                .and_then(|number| u64::try_from(number).ok()),
+            issuer_text: excerpt(&fields.issuer().to_string()),
             this_update,
             next_update: from_timestamp(next_update.timestamp()),
         })
@@ -76,9 +92,9 @@ impl RevocationList {
     /// there are any, because a CA that was restored from a backup repeats its numbers with later
     /// dates.
     pub(crate) fn succeeds(&self, other: &Self) -> bool {
-        match self.number.zip(other.number) {
-            Some((own, other)) => own > other,
-            None => self.this_update > other.this_update,
+        match (self.number, other.number) {
+            (Some(own_number), Some(other_number)) => own_number > other_number,
+            _ => self.this_update > other.this_update,
         }
     }
 

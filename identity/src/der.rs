@@ -4,6 +4,8 @@
 //! is always read with webpki, in the `check` module.
 
 use rustls_pki_types::UnixTime;
+use thiserror::Error;
+use x509_parser::nom;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Error};
 
 use crate::clock::from_timestamp;
@@ -12,12 +14,48 @@ use crate::clock::from_timestamp;
 ///
 /// # Errors
 ///
-/// Returns a description of the parse error.
-pub fn parse_der<'a, T: FromDer<'a, X509Error>>(der: &'a [u8]) -> Result<T, String> {
-    match T::from_der(der) {
-        Ok(([], parsed)) => Ok(parsed),
-        Ok(_) => Err("unexpected trailing bytes".to_owned()),
-        Err(error) => Err(error.to_string()),
+/// Returns [`InvalidDer`] unless `der` is exactly one value of type `T`.
+pub fn parse_der<'a, T: FromDer<'a, X509Error>>(der: &'a [u8]) -> Result<T, InvalidDer> {
+    let (rest, parsed) = T::from_der(der).map_err(InvalidDer::Malformed)?;
+    if !rest.is_empty() {
+        return Err(InvalidDer::TrailingBytes);
+    }
+    Ok(parsed)
+}
+
+/// The reason DER data cannot be parsed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum InvalidDer {
+    /// The parser refused the data.
+    #[error("{0}")]
+    Malformed(nom::Err<X509Error>),
+    /// More data follows the value.
+    #[error("unexpected trailing bytes")]
+    TrailingBytes,
+}
+
+/// `quicraft-certs` 0.1.5 may be built with this version, and needs this conversion.
+impl From<InvalidDer> for String {
+    fn from(error: InvalidDer) -> Self {
+        error.to_string()
+    }
+}
+
+/// A validity period, given by its first and last valid second.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Period {
+    pub(crate) not_before: UnixTime,
+    pub(crate) not_after: UnixTime,
+}
+
+impl Period {
+    pub(crate) fn of(certificate: &X509Certificate<'_>) -> Self {
+        let (not_before, not_after) = validity(certificate);
+        Self {
+            not_before,
+            not_after,
+        }
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use rustls_pki_types::UnixTime;
+use webpki::EndEntityCert;
 
 use crate::Credentials;
+use crate::der::Period;
 
 /// The longest time before an expiry for which a warning is due: 90 days.
 pub const EXPIRY_NOTICE_MAX: Duration = Duration::from_secs(90 * 24 * 60 * 60);
@@ -48,7 +49,7 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    fn new(part: CredentialPart, (first, last): (u64, u64), grace: Duration) -> Self {
+    fn new(part: CredentialPart, first: u64, last: u64, grace: Duration) -> Self {
         let notice = EXPIRY_NOTICE_MAX
             .as_secs()
             .min(last.saturating_sub(first) / 4);
@@ -63,19 +64,39 @@ impl Expiry {
 impl Credentials {
     /// Returns the expiry of the certificate, of its CA, and of the CRLs if there are any.
     pub fn expiries(&self) -> Vec<Expiry> {
-        let (trust, own) = (self.trust(), self.certificate());
-        let seconds = |(first, last): (UnixTime, UnixTime)| (first.as_secs(), last.as_secs());
-        let top = self.chain().last().map(webpki::EndEntityCert::try_from);
-        let authority = top.and_then(|it| trust.period_of(it.ok()?.issuer()));
-        let crl = trust.lists.iter().min_by_key(|it| it.next_update);
-        let crl = crl.map(|it| seconds((it.this_update, it.next_update)));
-        let (certificate, none) = ((own.not_before(), own.not_after()), Duration::ZERO);
-        let expiries = [
-            Some(Expiry::new(CredentialPart::Certificate, certificate, none)),
-            authority.map(|it| Expiry::new(CredentialPart::Authority, seconds(it), none)),
-            crl.map(|it| Expiry::new(CredentialPart::Crl, it, trust.limits().crl_grace)),
-        ];
-        expiries.into_iter().flatten().collect()
+        let certificate = self.certificate();
+        let mut expiries = vec![Expiry::new(
+            CredentialPart::Certificate,
+            certificate.not_before(),
+            certificate.not_after(),
+            Duration::ZERO,
+        )];
+
+        if let Some(period) = self.authority_period() {
+            expiries.push(Expiry::new(
+                CredentialPart::Authority,
+                period.not_before.as_secs(),
+                period.not_after.as_secs(),
+                Duration::ZERO,
+            ));
+        }
+
+        let trust = self.trust();
+        if let Some(crl) = trust.lists.iter().min_by_key(|crl| crl.next_update) {
+            expiries.push(Expiry::new(
+                CredentialPart::Crl,
+                crl.this_update.as_secs(),
+                crl.next_update.as_secs(),
+                trust.limits().crl_grace,
+            ));
+        }
+        expiries
+    }
+
+    /// Returns the validity period of the trusted CA that issued the last certificate of the chain.
+    fn authority_period(&self) -> Option<Period> {
+        let last = EndEntityCert::try_from(self.chain().last()?).ok()?;
+        self.trust().period_of(last.issuer())
     }
 }
 
@@ -88,7 +109,7 @@ mod tests {
         const DAY: u64 = 24 * 60 * 60;
         let days = |life: u64, grace: u64| {
             let grace = Duration::from_secs(grace * DAY);
-            let expiry = Expiry::new(CredentialPart::Crl, (DAY, (1 + life) * DAY), grace);
+            let expiry = Expiry::new(CredentialPart::Crl, DAY, (1 + life) * DAY, grace);
             (expiry.warns_from / DAY - 1, expiry.at / DAY - 1)
         };
         assert_eq!(days(40, 1), (30, 41));

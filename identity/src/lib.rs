@@ -95,7 +95,7 @@ pub mod internal {
     pub use crate::clock::{after, approximately, from_timestamp};
     pub use crate::credential_files::read_certificates;
     pub use crate::crypto::sha256;
-    pub use crate::der::{parse_der, validity};
+    pub use crate::der::{InvalidDer, parse_der, validity};
     pub use crate::log_limit::LogLimit;
     pub use crate::pem_reader::is_encrypted;
     pub use crate::refusal::malformed;

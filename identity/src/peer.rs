@@ -10,7 +10,7 @@ use x509_parser::prelude::X509Certificate;
 
 use crate::check::{PeerRole, read_identity, recheck};
 use crate::crypto::sha256;
-use crate::der::{parse_der, validity};
+use crate::der::{Period, parse_der, validity};
 use crate::refusal::{excerpt, malformed};
 use crate::{CertificateRefusal, NodeIdentity, Serial, Trust};
 
@@ -44,18 +44,22 @@ impl PeerCertificate {
         let identity = read_identity(der, &certificate)?;
         let parsed: X509Certificate<'_> = parse_der(der).map_err(malformed)?;
         let (not_before, not_after) = validity(&parsed);
+
+        // Skip certificates that do not parse, because they cannot be part of a verified path.
+        let valid_until = chain
+            .iter()
+            .skip(1)
+            .filter_map(|der| parse_der(der).ok())
+            .map(|intermediate| Period::of(&intermediate).not_after)
+            .fold(not_after, UnixTime::min);
+
         Ok(Self {
             identity,
             serial: Serial::from_der(certificate.serial()),
             issuer: Arc::from(excerpt(&parsed.issuer().to_string())),
             not_before,
             not_after,
-            // Skip certificates that do not parse, because they cannot be part of a verified path.
-            valid_until: chain
-                .iter()
-                .skip(1)
-                .filter_map(|der| Some(validity(&parse_der(der).ok()?).1))
-                .fold(not_after, UnixTime::min),
+            valid_until,
             key_hash: sha256(&certificate.subject_public_key_info()),
             chain: chain
                 .iter()

@@ -32,7 +32,9 @@ pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
     let text = decode(pem)?;
     // Line numbers are only computed for an error, so the input is scanned for them at most once.
     let line_of = |rest: &str| 1 + text[..text.len() - rest.len()].matches('\n').count();
-    let (mut found, mut is_text) = (Vec::new(), false);
+
+    let mut objects = Vec::new();
+    let mut has_decoded_section = false;
     let mut rest = text.trim_start_matches(is_blank);
     while !rest.is_empty() {
         let line = first_line(rest);
@@ -41,32 +43,41 @@ pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
             continue;
         };
         let inside = &rest[BEGIN.len() + label.len() + DASHES.len()..];
+
         // Skip sections that we have no use for, such as parameters, without decoding them. Legacy
         // encrypted keys have the same label as plain keys, so detect them by their header.
-        let first = first_line(inside.trim_start_matches(is_blank));
-        let is_encrypted = first.starts_with("Proc-Type:") && first.contains("ENCRYPTED");
-        let is_read = is_known(label) && !is_encrypted;
-        let end = if is_read {
+        let header = first_line(inside.trim_start_matches(is_blank));
+        let is_encrypted = header.starts_with("Proc-Type:") && header.contains("ENCRYPTED");
+        let should_decode = is_known(label) && !is_encrypted;
+
+        let end = if should_decode {
             inside.find('-')
         } else {
             inside.find(DASHES)
         };
         let (body, marker) = inside.split_at(end.unwrap_or(inside.len()));
-        let mut foreign = body.char_indices().filter(|(_, found)| !is_base64(*found));
-        if is_read && let Some((place, found)) = foreign.next() {
-            let line = line_of(&inside[place..]);
-            return Err(InvalidPem::Character { line, found });
+        if should_decode {
+            for (offset, character) in body.char_indices() {
+                if !is_base64(character) {
+                    return Err(InvalidPem::Character {
+                        line: line_of(&inside[offset..]),
+                        found: character,
+                    });
+                }
+            }
         }
-        let ended = marker
+
+        let after_section = marker
             .strip_prefix(END)
             .and_then(|marker| marker.strip_prefix(label))
-            .and_then(|marker| marker.strip_prefix(DASHES));
-        let after = ended.ok_or_else(|| InvalidPem::NotEnded {
-            line: line_of(rest),
-            label: excerpt(label),
-        })?;
-        if is_read {
-            is_text = true;
+            .and_then(|marker| marker.strip_prefix(DASHES))
+            .ok_or_else(|| InvalidPem::NotEnded {
+                line: line_of(rest),
+                label: excerpt(label),
+            })?;
+
+        if should_decode {
+            has_decoded_section = true;
             let (kind, mut der) =
                 decode_section(label, body).map_err(|error| InvalidPem::Damaged {
                     line: line_of(rest),
@@ -76,16 +87,17 @@ pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
             // Probe the type with an empty buffer first, so that unwanted bytes stay in `der` and
             // are zeroed.
             if T::from_pem(kind, Vec::new()).is_some() {
-                found.extend(T::from_pem(kind, mem::take(&mut *der)));
+                objects.extend(T::from_pem(kind, mem::take(&mut *der)));
             }
         }
-        rest = after.trim_start_matches(is_blank);
+        rest = after_section.trim_start_matches(is_blank);
     }
+
     // Detect binary input: a DER sequence with a multi-byte length.
-    if !is_text && matches!(pem, [0x30, 0x80..=0xff, ..]) {
+    if !has_decoded_section && matches!(pem, [0x30, 0x80..=0xff, ..]) {
         return Err(InvalidPem::Binary);
     }
-    Ok(found)
+    Ok(objects)
 }
 
 /// Returns whether the input contains a passphrase-protected key, in PKCS#8 or the legacy format.
@@ -99,32 +111,41 @@ fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
     /// "BEGIN" in UTF-16. The pattern matches both byte orders.
     const WIDE: &[u8] = b"B\0E\0G\0I\0N";
 
-    let wide = pem.windows(WIDE.len()).enumerate();
-    let mut wide = wide.filter(|(_, found)| *found == WIDE).map(|(at, _)| at);
+    let mut wide_offsets = pem
+        .windows(WIDE.len())
+        .enumerate()
+        .filter(|(_, window)| *window == WIDE)
+        .map(|(offset, _)| offset);
     if pem.contains(&0)
-        && let Some(first) = wide.next()
+        && let Some(first) = wide_offsets.next()
     {
         // Concatenating files with `cat` can mix encodings, and no single decoding can read the
         // result.
-        if wide.any(|at| at % 2 != first % 2) || pem.windows(5).any(|found| found == b"BEGIN") {
+        let mixes_byte_orders = wide_offsets.any(|offset| offset % 2 != first % 2);
+        if mixes_byte_orders || pem.windows(5).any(|window| window == b"BEGIN") {
             return Err(InvalidPem::MixedEncodings);
         }
-        let unit = if first % 2 == 0 {
+
+        let read_unit = if first % 2 == 0 {
             u16::from_le_bytes
         } else {
             u16::from_be_bytes
         };
-        let units = pem.as_chunks::<2>().0.iter().map(|pair| unit(*pair));
+        let (pairs, _odd_byte) = pem.as_chunks::<2>();
+        let units = pairs.iter().map(|pair| read_unit(*pair));
         let mut text = Zeroizing::new(String::with_capacity(pem.len() / 2 * 3));
-        text.extend(char::decode_utf16(units).map(|found| found.unwrap_or('?')));
+        text.extend(char::decode_utf16(units).map(|decoded| decoded.unwrap_or('?')));
         return Ok(text);
     }
+
     let mut text = Zeroizing::new(String::with_capacity(pem.len()));
     for chunk in pem.utf8_chunks() {
         text.push_str(chunk.valid());
         // Replace invalid bytes with `?`, which is harmless in a comment that uses a legacy code
         // page but is refused in base64.
-        text.extend(chunk.invalid().first().map(|_| '?'));
+        if !chunk.invalid().is_empty() {
+            text.push('?');
+        }
     }
     Ok(text)
 }
@@ -150,20 +171,24 @@ fn begin_label(text: &str, line: impl Fn() -> usize) -> Result<Option<&str>, Inv
     if ["#", ";", "//"].iter().any(|mark| text.starts_with(mark)) {
         return Ok(None);
     }
-    let broken = || InvalidPem::BrokenMarker { line: line() };
+
     let Some((before, marker)) = text.split_once(BEGIN) else {
-        return if is_broken_marker(text) {
-            Err(broken())
-        } else {
-            Ok(None)
-        };
+        if is_broken_marker(text) {
+            return Err(InvalidPem::BrokenMarker { line: line() });
+        }
+        return Ok(None);
     };
     if !before.is_empty() {
         return Err(InvalidPem::TextBeforeMarker { line: line() });
     }
-    let (label, _) = marker.split_once(DASHES).ok_or_else(broken)?;
-    let others = ["KEY", "PARAMETERS", "SIGNATURE"];
-    if !is_known(label) && !others.iter().any(|end| label.ends_with(end)) {
+    let Some((label, _)) = marker.split_once(DASHES) else {
+        return Err(InvalidPem::BrokenMarker { line: line() });
+    };
+
+    let can_skip = ["KEY", "PARAMETERS", "SIGNATURE"]
+        .iter()
+        .any(|suffix| label.ends_with(suffix));
+    if !is_known(label) && !can_skip {
         return Err(InvalidPem::UnknownLabel {
             line: line(),
             label: excerpt(label),
@@ -206,13 +231,11 @@ fn modern_label(label: &str) -> &str {
 /// or spacing.
 fn is_broken_marker(text: &str) -> bool {
     let mut words = text
-        .split(|found: char| !found.is_ascii_alphanumeric())
+        .split(|character: char| !character.is_ascii_alphanumeric())
         .filter(|word| !word.is_empty());
-    let is_marker = words.next().is_some_and(|word| {
-        ["BEGIN", "END"]
-            .iter()
-            .any(|it| it.eq_ignore_ascii_case(word))
-    });
+    let is_marker = words
+        .next()
+        .is_some_and(|word| word.eq_ignore_ascii_case("BEGIN") || word.eq_ignore_ascii_case("END"));
     // The longest label has three words.
     let label: Vec<String> = words.take(4).map(str::to_ascii_uppercase).collect();
     is_marker && is_known(&label.join(" "))

@@ -52,9 +52,12 @@ impl FromStr for Serial {
         if digits.is_empty() || digits.len() > 2 * Self::MAX_BYTES || digits.len() % 2 == 1 {
             return Err(InvalidSerial);
         }
-        let pairs = digits.chunks_exact(2);
-        let bytes = pairs.map(|pair| u8::try_from((pair[0] << 4) | pair[1]));
-        let bytes: Vec<u8> = bytes.collect::<Result<_, _>>().map_err(|_| InvalidSerial)?;
+
+        let bytes: Vec<u8> = digits
+            .chunks_exact(2)
+            .map(|pair| u8::try_from((pair[0] << 4) | pair[1]))
+            .collect::<Result<_, _>>()
+            .map_err(|_| InvalidSerial)?;
         Ok(Self::from_der(&bytes))
     }
 }
@@ -64,7 +67,10 @@ impl fmt::Display for Serial {
         if self.0.is_empty() {
             return f.write_str("00");
         }
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02X}"))
+        for byte in &self.0 {
+            write!(f, "{byte:02X}")?;
+        }
+        Ok(())
     }
 }
 

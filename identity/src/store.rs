@@ -190,8 +190,8 @@ impl CredentialStore {
             node = %self.identity.node(),
             %role,
             address = address.map(display),
-            claimed_peer = claimed.as_ref().map(|it| it.identity().node().get()),
-            serial = claimed.as_ref().map(|it| display(it.serial())),
+            claimed_peer = claimed.as_ref().map(|certificate| certificate.identity().node().get()),
+            serial = claimed.as_ref().map(|certificate| display(certificate.serial())),
             reason = refusal.label(),
             left_out,
             "refused a peer's certificate: {refusal}"

@@ -10,7 +10,7 @@ use x509_parser::prelude::{GeneralName, X509Certificate};
 
 use crate::ClusterName;
 use crate::crl::{CrlDue, CrlStage, CrlStaleness, CrlSummary, RevocationList};
-use crate::der::{parse_der, validity};
+use crate::der::{Period, parse_der};
 use crate::pem_reader::read_pem;
 use crate::refusal::excerpt;
 
@@ -72,9 +72,8 @@ impl Default for TrustLimits {
 pub struct Trust {
     cluster: ClusterName,
     pub(crate) anchors: Vec<TrustAnchor<'static>>,
-    /// The validity period of each trusted CA, as its first and last valid second. The order is the
-    /// same as in `anchors`.
-    periods: Vec<(UnixTime, UnixTime)>,
+    /// The validity period of each trusted CA, in the same order as `anchors`.
+    periods: Vec<Period>,
     /// The newest CRL for each combination of CA and distribution point. Older CRLs are discarded,
     /// because webpki uses the first CRL that matches.
     pub(crate) lists: Vec<RevocationList>,
@@ -102,32 +101,39 @@ impl Trust {
                 value: limits.max_intermediates,
             });
         }
+
         let authorities: Vec<CertificateDer<'_>> =
             read_pem(ca).map_err(|error| InvalidTrust::CaPem {
                 detail: error.to_string(),
             })?;
-        let (anchors, periods) = (1..)
-            .zip(&authorities)
-            .map(|(entry, der)| {
-                read_authority(der).map_err(|fault| InvalidTrust::Authority { entry, fault })
-            })
-            .collect::<Result<(Vec<_>, Vec<_>), _>>()?;
+        let mut anchors = Vec::new();
+        let mut periods = Vec::new();
+        for (entry, der) in (1..).zip(&authorities) {
+            let (anchor, period) =
+                read_authority(der).map_err(|fault| InvalidTrust::Authority { entry, fault })?;
+            anchors.push(anchor);
+            periods.push(period);
+        }
         if anchors.is_empty() {
             return Err(InvalidTrust::NoAuthority);
         }
-        let found: Vec<CertificateRevocationListDer<'_>> =
+
+        let crl_ders: Vec<CertificateRevocationListDer<'_>> =
             read_pem(crls).map_err(|error| InvalidTrust::CrlPem {
                 detail: error.to_string(),
             })?;
-        if found.is_empty() && !crls.is_empty() {
+        if crl_ders.is_empty() && !crls.is_empty() {
             return Err(InvalidTrust::NoCrl);
         }
-        let lists = (1..)
-            .zip(&found)
-            .map(|(entry, der)| {
-                RevocationList::parse(der).map_err(|detail| InvalidTrust::Crl { entry, detail })
-            })
-            .collect::<Result<_, _>>()?;
+        let mut lists = Vec::new();
+        for (entry, der) in (1..).zip(&crl_ders) {
+            let list = RevocationList::parse(der).map_err(|error| InvalidTrust::Crl {
+                entry,
+                detail: error.to_string(),
+            })?;
+            lists.push(list);
+        }
+
         let trust = Self {
             cluster,
             anchors,
@@ -175,16 +181,21 @@ impl Trust {
     /// Validate established links again when this number changes. Watching the peers' certificates
     /// is not enough, because a certificate does not show when its CA expires.
     pub fn authorities_ended(&self, now: UnixTime) -> usize {
-        let ended = self.periods.iter().filter(|(_, last)| now > *last);
-        ended.count()
+        self.periods
+            .iter()
+            .filter(|period| now > period.not_after)
+            .count()
     }
 
     /// Returns the validity period of the trusted CA with the DER-encoded name `subject`. If the CA
     /// has been renewed, this is the period that ends last.
-    pub(crate) fn period_of(&self, subject: &[u8]) -> Option<(UnixTime, UnixTime)> {
-        let authorities = self.anchors.iter().zip(&self.periods);
-        let named = authorities.filter(|(anchor, _)| *anchor.subject == *subject);
-        named.map(|(_, &period)| period).max_by_key(|it| it.1)
+    pub(crate) fn period_of(&self, subject: &[u8]) -> Option<Period> {
+        self.anchors
+            .iter()
+            .zip(&self.periods)
+            .filter(|(anchor, _)| *anchor.subject == *subject)
+            .map(|(_, &period)| period)
+            .max_by_key(|period| period.not_after)
     }
 
     /// Returns the number of CRLs in use. Zero means that revocation is not checked.
@@ -200,7 +211,10 @@ impl Trust {
     /// Returns details of the most overdue CRL, or `None` if no CRL is overdue.
     pub fn crl_staleness(&self, now: UnixTime) -> Option<CrlStaleness> {
         let due = self.crl_due(now)?;
-        (due.stage >= CrlStage::Stale).then(|| CrlStaleness {
+        if due.stage < CrlStage::Stale {
+            return None;
+        }
+        Some(CrlStaleness {
             issuer: due.issuer,
             next_update: due.next_update,
             overdue: Duration::from_secs(now.as_secs().saturating_sub(due.next_update)),
@@ -211,8 +225,10 @@ impl Trust {
     /// Returns the Unix timestamp at which the first CRL is due for an update, or `None` if there
     /// are no CRLs.
     pub fn crl_next_update(&self) -> Option<u64> {
-        let ends = self.lists.iter().map(|list| list.next_update.as_secs());
-        ends.min()
+        self.lists
+            .iter()
+            .map(|list| list.next_update.as_secs())
+            .min()
     }
 
     /// Returns the expiry status of the CRL that is due for an update first, or `None` if there are
@@ -232,17 +248,22 @@ impl Trust {
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
         let mut verdict = Err(webpki::Error::UnknownIssuer);
-        for (known, &(not_before, not_after)) in self.anchors.iter().zip(&self.periods) {
+        for (known, period) in self.anchors.iter().zip(&self.periods) {
             if known.subject != anchor.subject
                 || known.subject_public_key_info != anchor.subject_public_key_info
             {
                 continue;
             }
-            let time = now;
-            verdict = if now < not_before {
-                Err(webpki::Error::CertNotValidYet { time, not_before })
-            } else if now > not_after {
-                Err(webpki::Error::CertExpired { time, not_after })
+            verdict = if now < period.not_before {
+                Err(webpki::Error::CertNotValidYet {
+                    time: now,
+                    not_before: period.not_before,
+                })
+            } else if now > period.not_after {
+                Err(webpki::Error::CertExpired {
+                    time: now,
+                    not_after: period.not_after,
+                })
             } else {
                 return Ok(());
             };
@@ -297,12 +318,13 @@ fn newest_of_each(mut lists: Vec<RevocationList>) -> Vec<RevocationList> {
 /// period. The checks are needed because webpki accepts any trust anchor without checking it.
 fn read_authority(
     der: &CertificateDer<'_>,
-) -> Result<(TrustAnchor<'static>, (UnixTime, UnixTime)), AuthorityFault> {
+) -> Result<(TrustAnchor<'static>, Period), AuthorityFault> {
     fn malformed(detail: impl fmt::Display) -> AuthorityFault {
         AuthorityFault::Malformed {
             detail: detail.to_string(),
         }
     }
+
     let anchor = webpki::anchor_from_trusted_cert(der).map_err(malformed)?;
     let certificate: X509Certificate<'_> = parse_der(der).map_err(malformed)?;
     let subject = excerpt(&certificate.subject().to_string());
@@ -313,8 +335,8 @@ fn read_authority(
     if key_usage.is_some_and(|usage| !usage.value.key_cert_sign()) {
         return Err(AuthorityFault::MayNotSign { subject });
     }
-    let constraints = certificate.name_constraints().map_err(malformed)?;
-    if let Some(constraints) = constraints {
+
+    if let Some(constraints) = certificate.name_constraints().map_err(malformed)? {
         let permitted = constraints.value.permitted_subtrees.iter().flatten();
         let excluded = constraints.value.excluded_subtrees.iter().flatten();
         for subtree in permitted.chain(excluded) {
@@ -330,7 +352,7 @@ fn read_authority(
             }
         }
     }
-    Ok((anchor.to_owned(), validity(&certificate)))
+    Ok((anchor.to_owned(), Period::of(&certificate)))
 }
 
 /// The reason a CA bundle or its CRLs cannot be used.

@@ -36,8 +36,8 @@ impl StoreVerifier {
     ) -> Result<(), Error> {
         let credentials = self.store.current();
         check(role, end_entity, intermediates, credentials.trust(), now)
-            .map(drop)
-            .map_err(|refusal| self.refuse(role, end_entity, refusal))
+            .map_err(|refusal| self.refuse(role, end_entity, refusal))?;
+        Ok(())
     }
 
     /// Verifies the peer's handshake signature. Any error is replaced with a generic bad-signature
