@@ -143,8 +143,11 @@ impl CertificateFacts {
                         (usage.time_stamping, "timeStamping"),
                         (usage.ocsp_signing, "OCSPSigning"),
                     ];
-                    let present = named.into_iter().filter(|(is_set, _)| *is_set);
-                    self.usages.extend(present.map(|(_, name)| name.to_owned()));
+                    for (is_set, name) in named {
+                        if is_set {
+                            self.usages.push(name.to_owned());
+                        }
+                    }
                     self.usages
                         .extend(usage.other.iter().map(ToString::to_string));
                 }
@@ -230,9 +233,11 @@ impl CrlFacts {
 ///
 /// Only the signature is checked. Nodes also check the CA's name and key usages.
 pub fn is_crl_of(crl: &CertificateRevocationListDer<'_>, authority: &CertificateDer<'_>) -> bool {
-    let list = parse_der::<CertificateRevocationList<'_>>(crl);
-    let authority = parse_der::<X509Certificate<'_>>(authority);
-    list.is_ok_and(|list| {
-        authority.is_ok_and(|authority| list.verify_signature(authority.public_key()).is_ok())
-    })
+    let Ok(crl) = parse_der::<CertificateRevocationList<'_>>(crl) else {
+        return false;
+    };
+    let Ok(authority) = parse_der::<X509Certificate<'_>>(authority) else {
+        return false;
+    };
+    crl.verify_signature(authority.public_key()).is_ok()
 }

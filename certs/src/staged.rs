@@ -95,10 +95,12 @@ impl StagedFiles {
         })?;
         let dir = directory_of(target);
         create_directory(dir).map_err(|source| failed(dir, source))?;
+
         let mut temporary_name = name.to_owned();
         // The random part prevents concurrent commands from writing to the same file.
         temporary_name.push(format!(".{:08x}{}", rand::random::<u32>(), Self::SUFFIX));
         let temporary = dir.join(temporary_name);
+
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
         // On other platforms, the file inherits the permissions of its directory.
@@ -108,13 +110,15 @@ impl StagedFiles {
         if audience == Audience::Owner {
             options.mode(0o600);
         }
-        let opened = options.open(&temporary);
-        let mut file = opened.map_err(|source| failed(target, source))?;
+        let mut file = options
+            .open(&temporary)
+            .map_err(|source| failed(target, source))?;
         self.files.push(Staged {
             temporary,
             target: target.to_path_buf(),
             progress: Progress::Temporary,
         });
+
         #[cfg(unix)]
         inherit_access(&file, target, audience).map_err(|source| failed(target, source))?;
         file.write_all(text.as_bytes())
@@ -150,27 +154,29 @@ impl StagedFiles {
 
 impl Staged {
     fn move_to_target(&self, overwrite: Overwrite) -> Result<Progress, WriteError> {
-        let (temporary, target) = (&self.temporary, &self.target);
-        let io = |source| failed(target, source);
+        let Self {
+            temporary, target, ..
+        } = self;
+        let io_error = |source| failed(target, source);
         if overwrite == Overwrite::Replace {
             let progress = if target.symlink_metadata().is_ok() {
                 Progress::Replaced
             } else {
                 Progress::Created
             };
-            fs::rename(temporary, target).map_err(io)?;
+            fs::rename(temporary, target).map_err(io_error)?;
             return Ok(progress);
         }
         // A rename would replace a file created in the meantime, whereas a hard link fails if the
         // target exists.
         match fs::hard_link(temporary, target) {
-            Ok(()) => fs::remove_file(temporary).map_err(io)?,
+            Ok(()) => fs::remove_file(temporary).map_err(io_error)?,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 return Err(exists(target));
             }
             // Some file systems have no hard links. Fall back to checking again and renaming.
             Err(_) if target.symlink_metadata().is_ok() => return Err(exists(target)),
-            Err(_) => fs::rename(temporary, target).map_err(io)?,
+            Err(_) => fs::rename(temporary, target).map_err(io_error)?,
         }
         Ok(Progress::Created)
     }
@@ -204,21 +210,22 @@ impl Drop for StagedFiles {
 /// Gives `file` the owner, group and mode of `target`, if that exists.
 #[cfg(unix)]
 fn inherit_access(file: &File, target: &Path, audience: Audience) -> io::Result<()> {
-    let (Ok(old), new) = (target.metadata(), file.metadata()?) else {
+    let new = file.metadata()?;
+    let Ok(old) = target.metadata() else {
         return Ok(());
     };
-    if (old.uid(), old.gid()) != (new.uid(), new.gid()) {
+
+    if old.uid() != new.uid() || old.gid() != new.gid() {
         fchown(file, Some(old.uid()), Some(old.gid())).map_err(|error| {
             let reason =
                 format!("cannot keep its owner, so run this as that user or as root: {error}");
             io::Error::new(error.kind(), reason)
         })?;
     }
-    let mask = match (audience, old.mode() & 0o007) {
-        // The old key was exposed, so its mode is no choice worth keeping.
-        (Audience::Owner, 1..) => 0o700,
-        _ => 0o777,
-    };
+
+    // If all users could access the old key, its mode is not worth keeping.
+    let was_exposed = audience == Audience::Owner && old.mode() & 0o007 != 0;
+    let mask = if was_exposed { 0o700 } else { 0o777 };
     file.set_permissions(fs::Permissions::from_mode(old.mode() & mask))
 }
 

@@ -104,10 +104,10 @@ impl Authority {
         let parsed: X509Certificate<'_> = parse_der(certificate).map_err(malformed)?;
         let lifetime = CertificateFacts::of(&parsed, certificate).lifetime();
         let mut options = options.clone();
-        let start = options.not_before.unwrap_or_else(|| self.clock.now());
-        options
-            .not_after
-            .get_or_insert_with(|| after(start, lifetime));
+        if options.not_after.is_none() {
+            let start = options.not_before.unwrap_or_else(|| self.clock.now());
+            options.not_after = Some(after(start, lifetime));
+        }
         self.certify(node, &options, &read_key(parsed.public_key().raw)?)
     }
 
@@ -119,12 +119,13 @@ impl Authority {
     /// Returns [`AuthorityError::NotIssuedHere`] if this authority did not sign the certificate,
     /// and [`AuthorityError::NotANode`] if it is not a node certificate.
     pub fn issued(&self, certificate: &CertificateDer<'_>) -> Result<NodeIdentity, AuthorityError> {
-        let own = self.issuer.key().subject_public_key_info();
-        let own: SubjectPublicKeyInfo<'_> = parse_der(&own).map_err(malformed)?;
+        let own_key_der = self.issuer.key().subject_public_key_info();
+        let own_key: SubjectPublicKeyInfo<'_> = parse_der(&own_key_der).map_err(malformed)?;
         let parsed: X509Certificate<'_> = parse_der(certificate).map_err(malformed)?;
         parsed
-            .verify_signature(Some(&own))
+            .verify_signature(Some(&own_key))
             .map_err(|_| AuthorityError::NotIssuedHere)?;
+
         let identity = PeerCertificate::from_chain(slice::from_ref(certificate))?
             .identity()
             .clone();

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 use crate::facts::CLOCK_SKEW;
 use crate::internal::read_certificates;
 use crate::{CertificateFacts, ClusterName, WallClock, pem_text, read_pem, read_private_key};
-use own::{authority_params, expect_above, malformed, read_key_pair, read_own};
+use own::{authority_params, expect_signed_by, malformed, read_key_pair, read_own};
 
 pub use crl::{CrlOptions, Revocation};
 pub use error::AuthorityError;
@@ -129,8 +129,12 @@ impl Authority {
         let key = KeyPair::generate()?;
         let params = authority_params(&self.cluster, 0, self.clock.now(), None)?;
         let own = params.signed_by(&key, &self.issuer)?;
-        let above = Some(self.root_pem.clone());
-        Self::assemble(own.der(), above, key, self.clock.clone())
+        Self::assemble(
+            own.der(),
+            Some(self.root_pem.clone()),
+            key,
+            self.clock.clone(),
+        )
     }
 
     /// Restores an authority from the output of [`Authority::certificate_pem`] and
@@ -147,32 +151,36 @@ impl Authority {
     }
 
     fn from_pem_bytes(certificate: &[u8], key: &[u8]) -> Result<Self, AuthorityError> {
-        let chain: Vec<CertificateDer<'static>> =
-            read_pem(certificate).map_err(|error| malformed(error.to_string()))?;
-        let (own, above) = match chain.as_slice() {
+        let chain: Vec<CertificateDer<'static>> = read_pem(certificate).map_err(malformed)?;
+        let (own, root) = match chain.as_slice() {
             [] => return Err(malformed("it contains no PEM certificate")),
             [own] => (own, None),
             [own, root] => (own, Some(root)),
             _ => return Err(AuthorityError::TooDeep),
         };
-        let key = read_key_pair(key).map_err(|detail| AuthorityError::BadKey { detail })?;
-        let root_pem = above.map(|root| pem_text("CERTIFICATE", root));
+        let key = read_key_pair(key).map_err(|error| AuthorityError::BadKey {
+            detail: error.to_string(),
+        })?;
+
+        let root_pem = root.map(|root| pem_text("CERTIFICATE", root));
         let authority = Self::assemble(own, root_pem, key, WallClock::system())?;
-        above.map_or(Ok(()), |root| expect_above(own, root))?;
+        if let Some(root) = root {
+            expect_signed_by(own, root)?;
+        }
         Ok(authority)
     }
 
     /// Builds an authority from its certificate and key. For an intermediate authority, pass the
-    /// root certificate as `above`.
+    /// root certificate as `root_pem`.
     fn assemble(
         own: &CertificateDer<'_>,
-        above: Option<String>,
+        root_pem: Option<String>,
         key: KeyPair,
         clock: WallClock,
     ) -> Result<Self, AuthorityError> {
         let (cluster, facts) = read_own(own, &key)?;
         let own_pem = pem_text("CERTIFICATE", own);
-        let (chain_pem, root_pem) = match above {
+        let (chain_pem, root_pem) = match root_pem {
             Some(root_pem) => (own_pem, root_pem),
             None => (String::new(), own_pem),
         };

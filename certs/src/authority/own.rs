@@ -1,5 +1,6 @@
 //! Creating and parsing an authority's own certificate.
 
+use std::fmt;
 use std::time::Duration;
 
 use rcgen::{
@@ -7,12 +8,13 @@ use rcgen::{
     KeyUsagePurpose, NameConstraints, PublicKeyData, SerialNumber,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use thiserror::Error;
 use x509_parser::prelude::X509Certificate;
 use zeroize::Zeroize;
 
 use super::{AuthorityError, CLOCK_SKEW, before, dates, random_serial};
 use crate::internal::{after, is_encrypted, parse_der, sha256};
-use crate::{CertificateFacts, ClusterName, Serial, read_pem};
+use crate::{CertificateFacts, ClusterName, InvalidPem, Serial, read_pem};
 
 /// The default validity period of an authority: 10 years.
 ///
@@ -31,8 +33,8 @@ pub(super) fn authority_params(
 
     let serial = random_serial();
     let mut name = DistinguishedName::new();
-    let cut: String = cluster.as_str().chars().take(NAME_LIMIT).collect();
-    name.push(DnType::OrganizationName, cut);
+    let organization: String = cluster.as_str().chars().take(NAME_LIMIT).collect();
+    name.push(DnType::OrganizationName, organization);
     // Include part of the serial number to make the name unique.
     let mark = Serial::from_der(&serial[..8]);
     name.push(DnType::CommonName, format!("Quicraft CA {mark}"));
@@ -54,9 +56,9 @@ pub(super) fn authority_params(
 }
 
 /// Creates the error for an invalid authority certificate.
-pub(super) fn malformed(detail: impl Into<String>) -> AuthorityError {
+pub(super) fn malformed(detail: impl fmt::Display) -> AuthorityError {
     AuthorityError::BadCertificate {
-        detail: detail.into(),
+        detail: detail.to_string(),
     }
 }
 
@@ -73,8 +75,9 @@ pub(super) fn read_own(
     if facts.key_hash != sha256(&key.subject_public_key_info()) {
         return Err(AuthorityError::KeyMismatch);
     }
-    let authority = facts.authority.as_ref();
-    let authority = authority.ok_or_else(|| malformed("it is not a CA certificate"))?;
+    let Some(authority) = &facts.authority else {
+        return Err(malformed("it is not a CA certificate"));
+    };
     match authority.permitted_dns.as_slice() {
         [cluster] => Ok((ClusterName::new(cluster)?, facts)),
         _ => Err(malformed(
@@ -85,7 +88,7 @@ pub(super) fn read_own(
 
 /// Checks that the certificate `own` was signed by `root`. Without this check, a bundle of two
 /// unrelated CAs could be mistaken for an intermediate followed by its issuer.
-pub(super) fn expect_above(
+pub(super) fn expect_signed_by(
     own: &CertificateDer<'_>,
     root: &CertificateDer<'_>,
 ) -> Result<(), AuthorityError> {
@@ -96,14 +99,26 @@ pub(super) fn expect_above(
     })
 }
 
-/// Parses a PEM private key, for use by an authority or in a signing request. On failure, returns a
-/// description of the problem.
-pub(super) fn read_key_pair(pem: &[u8]) -> Result<KeyPair, String> {
-    let mut keys: Vec<PrivateKeyDer<'static>> = read_pem(pem).map_err(|error| error.to_string())?;
+/// The reason PEM data yields no key pair.
+#[derive(Debug, Error)]
+pub(super) enum InvalidKey {
+    #[error(transparent)]
+    Pem(#[from] InvalidPem),
+    #[error("{0}")]
+    Refused(rcgen::Error),
+    #[error("it is encrypted; decrypt it first")]
+    Encrypted,
+    #[error("it contains no private key (BEGIN PRIVATE KEY)")]
+    Missing,
+}
+
+/// Parses a PEM private key, for use by an authority or in a signing request.
+pub(super) fn read_key_pair(pem: &[u8]) -> Result<KeyPair, InvalidKey> {
+    let mut keys: Vec<PrivateKeyDer<'static>> = read_pem(pem)?;
     let pair = match keys.first() {
-        Some(key) => KeyPair::try_from(key.secret_der()).map_err(|error| error.to_string()),
-        None if is_encrypted(pem) => Err("it is encrypted; decrypt it first".to_owned()),
-        None => Err("it contains no private key (BEGIN PRIVATE KEY)".to_owned()),
+        Some(key) => KeyPair::try_from(key.secret_der()).map_err(InvalidKey::Refused),
+        None if is_encrypted(pem) => Err(InvalidKey::Encrypted),
+        None => Err(InvalidKey::Missing),
     };
     for key in &mut keys {
         key.zeroize();

@@ -45,11 +45,16 @@ impl NodeRequest {
     /// Returns [`AuthorityError::BadRequestKey`] if `key_pem` is not such a key, and
     /// [`AuthorityError::Crypto`] if the crypto provider fails.
     pub fn with_key(identity: &NodeIdentity, key_pem: &str) -> Result<Self, AuthorityError> {
-        let unusable = |detail| AuthorityError::BadRequestKey { detail };
-        let key = read_key_pair(key_pem.as_bytes()).map_err(unusable)?;
+        let key =
+            read_key_pair(key_pem.as_bytes()).map_err(|error| AuthorityError::BadRequestKey {
+                detail: error.to_string(),
+            })?;
         // Fail early if the authority would refuse this type of key.
-        read_key(&key.subject_public_key_info())
-            .map_err(|_| unusable("unsupported key type".to_owned()))?;
+        if read_key(&key.subject_public_key_info()).is_err() {
+            return Err(AuthorityError::BadRequestKey {
+                detail: "unsupported key type".to_owned(),
+            });
+        }
         Self::for_key(identity, &key)
     }
 
@@ -115,21 +120,23 @@ impl CertificateRequest {
     /// Returns [`AuthorityError::BadRequest`] if the input is not a request, is not signed by its
     /// own key, or has a key other than ECDSA P-256, ECDSA P-384 or Ed25519.
     pub fn from_pem(pem: &[u8]) -> Result<Self, AuthorityError> {
-        let requests: Vec<CertificateSigningRequestDer<'_>> =
-            read_pem(pem).map_err(|error| bad(error.to_string()))?;
-        let der = requests.first().ok_or_else(|| {
-            bad("it contains no signing request (BEGIN CERTIFICATE REQUEST)".to_owned())
-        })?;
-        let (rest, request) =
-            X509CertificationRequest::from_der(der).map_err(|error| bad(error.to_string()))?;
+        let requests: Vec<CertificateSigningRequestDer<'_>> = read_pem(pem).map_err(bad_request)?;
+        let Some(der) = requests.first() else {
+            return Err(bad_request(
+                "it contains no signing request (BEGIN CERTIFICATE REQUEST)",
+            ));
+        };
+
+        let (rest, request) = X509CertificationRequest::from_der(der).map_err(bad_request)?;
         let info = &request.certification_request_info;
         if !rest.is_empty() || info.version != X509Version::V1 {
-            return Err(bad("it is not a valid PKCS#10 request".to_owned()));
+            return Err(bad_request("it is not a valid PKCS#10 request"));
         }
+
         let key = read_key(info.subject_pki.raw)?;
         request
             .verify_signature()
-            .map_err(|_| bad("it is not signed by the key that it contains".to_owned()))?;
+            .map_err(|_| bad_request("it is not signed by the key that it contains"))?;
         Ok(Self {
             key_hash: sha256(info.subject_pki.raw),
             claimed: claimed_identity(&request),
@@ -159,36 +166,44 @@ impl CertificateRequest {
 /// refused unless encoding it again reproduces the input. This ensures that the certificate
 /// contains exactly the submitted key.
 pub(super) fn read_key(spki: &[u8]) -> Result<SubjectPublicKeyInfo, AuthorityError> {
-    let key = SubjectPublicKeyInfo::from_der(spki).map_err(|error| bad(error.to_string()))?;
+    let key = SubjectPublicKeyInfo::from_der(spki).map_err(bad_request)?;
     let known = [
         &rcgen::PKCS_ECDSA_P256_SHA256,
         &rcgen::PKCS_ECDSA_P384_SHA384,
         &rcgen::PKCS_ED25519,
     ];
     if !known.contains(&key.algorithm()) || key.subject_public_key_info() != spki {
-        return Err(bad(
-            "its key is not ECDSA P-256 or P-384, or Ed25519".to_owned()
+        return Err(bad_request(
+            "its key is not ECDSA P-256 or P-384, or Ed25519",
         ));
     }
     Ok(key)
 }
 
 fn claimed_identity(request: &X509CertificationRequest<'_>) -> Option<NodeIdentity> {
-    let mut claims = request
-        .requested_extensions()?
-        .filter_map(|extension| match extension {
-            ParsedExtension::SubjectAlternativeName(names) => Some(names),
-            _ => None,
-        })
-        .flat_map(|names| &names.general_names)
-        .filter_map(|name| match name {
-            GeneralName::URI(uri) => NodeIdentity::parse_uri(uri).ok(),
-            _ => None,
-        });
-    let claim = claims.next()?;
-    claims.next().is_none().then_some(claim)
+    let mut claims = Vec::new();
+    for extension in request.requested_extensions()? {
+        let ParsedExtension::SubjectAlternativeName(names) = extension else {
+            continue;
+        };
+        for name in &names.general_names {
+            if let GeneralName::URI(uri) = name
+                && let Ok(identity) = NodeIdentity::parse_uri(uri)
+            {
+                claims.push(identity);
+            }
+        }
+    }
+
+    if claims.len() == 1 {
+        claims.pop()
+    } else {
+        None
+    }
 }
 
-fn bad(detail: String) -> AuthorityError {
-    AuthorityError::BadRequest { detail }
+fn bad_request(detail: impl fmt::Display) -> AuthorityError {
+    AuthorityError::BadRequest {
+        detail: detail.to_string(),
+    }
 }

@@ -368,7 +368,7 @@ fn numbered(fixture: &Fixture, number: u64, serials: &[u8]) -> String {
     let revoke = |&byte: &u8| Revocation::new(Serial::from_der(&[byte]), at(NOW));
     let mut options = CrlOptions::default();
     options.number = Some(number);
-    let revoked = Vec::from_iter(serials.iter().map(revoke));
+    let revoked: Vec<_> = serials.iter().map(revoke).collect();
     fixture.authority.crl_of(&revoked, &options).unwrap()
 }
 
@@ -430,8 +430,8 @@ fn number_orders_the_crls_of_one_second() {
     for text in [format!("{first}{second}"), format!("{second}{first}")] {
         fixture.put("crl.pem", &text);
         let credentials = Credentials::load(&files, &settings()).unwrap();
-        let counts = credentials.trust().crl_summaries().map(|it| it.revoked);
-        assert_eq!(Vec::from_iter(counts), [1]);
+        let counts = credentials.trust().crl_summaries().map(|crl| crl.revoked);
+        assert_eq!(counts.collect::<Vec<_>>(), [1]);
     }
 }
 

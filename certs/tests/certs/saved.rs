@@ -87,7 +87,8 @@ fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn credentials_load_completely_in_every_encoding_and_layout() {
     let texts = Texts::new();
-    let [ca, cert, key, crl] = [&texts.ca, &texts.cert, &texts.key, &texts.crl].map(|it| saved(it));
+    let [ca, cert, key, crl] =
+        [&texts.ca, &texts.cert, &texts.key, &texts.crl].map(|text| saved(text));
     for (((ca, cert), key), crl) in ca.into_iter().zip(cert).zip(key).zip(crl) {
         let form = ca.0;
         let loaded = load(&ca.1, &cert.1, &key.1, &crl.1);

@@ -37,7 +37,7 @@ fn expiries_cover_the_certificate_and_its_ca() {
         panic!("{:?}", credentials.expiries());
     };
     assert_eq!(
-        [certificate, authority].map(|it| it.part.label()),
+        [certificate, authority].map(|expiry| expiry.part.label()),
         ["certificate", "ca"]
     );
     assert_eq!(certificate.at, credentials.not_after());

@@ -1,4 +1,7 @@
 //! The subcommands, and error reporting for invalid command lines.
+//!
+//! clap provides its suggestions and usage only as rendered text, so this module parses that text
+//! to fit an error on one line.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -92,7 +95,7 @@ impl Arguments {
 /// Returns the full name of the subcommand, such as `node issue`.
 pub(crate) fn name(matches: &ArgMatches) -> String {
     match matches.subcommand() {
-        Some((word, below)) => format!("{word} {}", name(below)).trim_end().to_owned(),
+        Some((word, nested)) => format!("{word} {}", name(nested)).trim_end().to_owned(),
         None => String::new(),
     }
 }
@@ -138,9 +141,13 @@ fn one_line(text: &str) -> String {
     for line in wanted {
         let line = line.strip_prefix("error: ").unwrap_or(line);
         if !joined.is_empty() {
-            let ends = joined.ends_with(':');
+            let follows_colon = joined.ends_with(':');
             let starts_part = line.starts_with("Usage:") || line.starts_with("tip:");
-            joined.push_str(if starts_part && !ends { "; " } else { " " });
+            joined.push_str(if starts_part && !follows_colon {
+                "; "
+            } else {
+                " "
+            });
         }
         joined.push_str(line);
     }

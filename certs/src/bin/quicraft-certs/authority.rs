@@ -1,6 +1,7 @@
 //! Loads and checks the CA that a command uses, and issues node certificates from that CA.
 
 use std::fs::File;
+use std::iter;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -125,7 +126,8 @@ impl AuthorityArgs {
 
     /// Loads the CA, and fails if it is outside its validity period.
     pub(crate) fn load(&self) -> Result<Authority, Failure> {
-        let (certificate, key) = (self.ca.join(CA_FILE), &self.ca_key);
+        let certificate = self.ca.join(CA_FILE);
+        let key = &self.ca_key;
         let shown = certificate.display();
         if !certificate.exists() {
             return Err(Failure::at(
@@ -141,6 +143,7 @@ impl AuthorityArgs {
                 "is missing; --ca-key must be the file created by `ca init --ca-key`",
             ));
         }
+
         let authority = Authority::load(&certificate, key).map_err(|error| match error {
             AuthorityError::KeyMismatch => Failure::at(
                 "key_mismatch",
@@ -160,9 +163,10 @@ impl AuthorityArgs {
             }
             error => error.into(),
         })?;
+
         let now = authority.now().as_secs();
-        let (first, last) = (date(authority.not_before()), date(authority.not_after()));
         if authority.not_after() < now {
+            let last = date(authority.not_after());
             return Err(Failure::new(
                 "expired_ca",
                 format!(
@@ -172,6 +176,7 @@ impl AuthorityArgs {
             ));
         }
         if authority.not_before() > now {
+            let first = date(authority.not_before());
             return Err(Failure::new(
                 "clock",
                 format!(
@@ -258,13 +263,13 @@ impl OpenAuthority {
 
     /// Verifies that this CA issued `certificate`, and returns the node identity in it.
     ///
-    /// If another CA issued the certificate, the error message ends with the text in `or`, which
+    /// If another CA issued the certificate, the error message ends with `other_fix`, which
     /// suggests an alternative fix.
     pub(crate) fn issued(
         &self,
         certificate: &CertificateDer<'_>,
         path: &Path,
-        or: &str,
+        other_fix: &str,
     ) -> Result<NodeIdentity, Failure> {
         self.authority
             .issued(certificate)
@@ -272,7 +277,9 @@ impl OpenAuthority {
                 AuthorityError::NotIssuedHere => Failure::at(
                     "not_issued_here",
                     path,
-                    format!("was not issued by this CA; pass the CA that issued it as --ca{or}"),
+                    format!(
+                        "was not issued by this CA; pass the CA that issued it as --ca{other_fix}"
+                    ),
                 ),
                 error => error.into(),
             })
@@ -283,8 +290,10 @@ impl OpenAuthority {
     /// A record that was restored from a backup lacks the later revocations. A new CRL would omit
     /// them, and a renewal would certify a revoked key again.
     pub(crate) fn import_revocations(&mut self, lists: &Lists, report: &mut Report) {
-        let own = lists.own.iter();
-        let imported: usize = own.map(|list| self.revocations.import_list(list)).sum();
+        let mut imported = 0;
+        for list in &lists.own {
+            imported += self.revocations.import_list(list);
+        }
         if imported > 0 {
             report.warn(format!(
                 "imported {imported} revocations from {} that were missing from the record; if the \
@@ -309,8 +318,8 @@ impl OpenAuthority {
     /// Imports the certificates and `crl.pem` in the CA's directory and in `folders`, as far as
     /// those files can be read.
     pub(crate) fn import_from_folders(&mut self, folders: &[&Path], report: &mut Report) {
-        let own = self.folder.clone();
-        for folder in [&*own].iter().chain(folders) {
+        let ca_folder = self.folder.clone();
+        for folder in iter::once(&ca_folder.as_path()).chain(folders) {
             self.import_certificates(Found::at(folder, &self.authority));
             if let Ok(lists) = Lists::read(&folder.join(CRL_FILE), &self.authority) {
                 self.import_revocations(&lists, report);
@@ -353,21 +362,22 @@ impl OpenAuthority {
         is_overwriting: bool,
         report: &mut Report,
     ) -> Result<NodeCertificate, Failure> {
-        let (folder, key_path) = (
-            folder_of(certificate_path),
-            certificate_path.with_extension("key"),
-        );
+        let folder = folder_of(certificate_path);
+        let key_path = certificate_path.with_extension("key");
         expect_free(certificate_path, is_overwriting)?;
         if matches!(key, Key::New) {
             expect_free(&key_path, is_overwriting)?;
         }
         let lacks_ca = lacks_ca(folder, self.authority.root_pem())?;
+
         let options = self.options(life, report)?;
-        let mut issued = None;
+        let mut with_new_key = None;
         let certificate = match key {
             Key::New => {
-                let node = self.authority.issue_with(node, &options)?;
-                issued.insert(node).certificate().clone()
+                let issued = self.authority.issue_with(node, &options)?;
+                let certificate = issued.certificate().clone();
+                with_new_key = Some(issued);
+                certificate
             }
             Key::Requested(request) => self.authority.sign(node, request, &options)?,
             Key::Former(certificate) => self.authority.reissue(certificate, &options)?,
@@ -381,11 +391,14 @@ impl OpenAuthority {
         }
         // Commit the key before its certificate. After a crash between the two, the certificate
         // remains as a temporary file, which `doctor` reports.
-        if let Some(issued) = &issued {
+        if let Some(issued) = &with_new_key {
             files.add(&key_path, issued.key_pem(), Audience::Owner)?;
         }
-        let text = certificate.certificate_pem();
-        files.add(certificate_path, text, Audience::Everybody)?;
+        files.add(
+            certificate_path,
+            certificate.certificate_pem(),
+            Audience::Everybody,
+        )?;
         describe(&certificate, report);
         commit(files, report)?;
         Ok(certificate)
@@ -396,8 +409,13 @@ impl OpenAuthority {
     fn options(&self, life: &LifeArgs, report: &mut Report) -> Result<IssueOptions, Failure> {
         let now = self.authority.now().as_secs();
         let end = self.authority.not_after();
-        let default = life.former.map_or(NODE_DAYS * DAY, |it| it.as_secs());
-        let asked = now.saturating_add(life.days.map_or(default, |days| days * DAY));
+        let lifetime = match (life.days, life.former) {
+            (Some(days), _) => days * DAY,
+            (None, Some(former)) => former.as_secs(),
+            (None, None) => NODE_DAYS * DAY,
+        };
+        let asked = now.saturating_add(lifetime);
+
         if asked > end && life.days.is_some() {
             return Err(Failure::new(
                 "outlives_ca",
@@ -416,6 +434,7 @@ impl OpenAuthority {
                 date(end)
             ));
         }
+
         let mut options = IssueOptions::default();
         options.not_after = Some(time(asked.min(end)));
         options.extra_dns.clone_from(&life.dns);
@@ -447,6 +466,7 @@ impl OpenAuthority {
         let chain: Vec<CertificateDer<'_>> = read_pem(certificate.certificate_pem().as_bytes())
             .map_err(|error| Failure::new("bad_pem", error.to_string()))?;
         let own = PeerCertificate::from_chain(&chain)?;
+
         // Ignore the age of the CRLs. An outdated CRL makes nodes refuse the old certificate too,
         // and a renewal must not have to wait for the next CRL.
         let verdict = own.recheck(PeerRole::Acceptor, &trust, self.authority.now());
@@ -460,9 +480,11 @@ impl OpenAuthority {
                 Failure::at(refusal.label(), crl, what)
             }
             refusal => {
-                let (rule, words) = in_words(&refusal);
-                let text = format!("nodes would refuse the new certificate: {words}");
-                Failure::new(rule, text)
+                let text = format!(
+                    "nodes would refuse the new certificate: {}",
+                    in_words(&refusal)
+                );
+                Failure::new(refusal.label(), text)
             }
         })?;
         self.revocations.record.certificates.push(Entry::from(&own));
@@ -498,8 +520,10 @@ impl OpenAuthority {
 }
 
 fn describe(certificate: &NodeCertificate, report: &mut Report) {
-    let (identity, serial) = (certificate.identity(), certificate.serial());
-    let (node, cluster) = (identity.node(), identity.cluster());
+    let identity = certificate.identity();
+    let node = identity.node();
+    let cluster = identity.cluster();
+    let serial = certificate.serial();
     let not_after = date(certificate.not_after());
     report.line(format!(
         "node {node} of {cluster}: certificate {serial}, valid until {not_after}"

@@ -57,8 +57,8 @@ impl Failure {
     }
 
     pub(crate) fn print(self, command: &str, json: bool) -> ExitCode {
-        let line: Vec<&str> = self.text.split_whitespace().collect();
-        let line = line.join(" ");
+        let words: Vec<&str> = self.text.split_whitespace().collect();
+        let line = words.join(" ");
         if json {
             let object = json!({
                 "ok": false,

@@ -24,12 +24,14 @@ impl Lists {
     pub(crate) fn read(path: &Path, authority: &Authority) -> Result<Self, Failure> {
         let certificate = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes())
             .map_err(|error| Failure::new("bad_ca", error.to_string()))?;
-        let exists = path.try_exists();
-        let exists =
-            exists.map_err(|it| Failure::at("read", path, format!("cannot be read: {it}")))?;
+        let exists = path
+            .try_exists()
+            .map_err(|error| Failure::at("read", path, format!("cannot be read: {error}")))?;
+        let lists = if exists { crls(path)? } else { Vec::new() };
+
         let mut own = Vec::new();
         let mut foreign = Vec::new();
-        for list in if exists { crls(path)? } else { Vec::new() } {
+        for list in lists {
             let facts = CrlFacts::read(&list)?;
             if is_crl_of(&list, &certificate) {
                 own.push(facts);
@@ -37,9 +39,8 @@ impl Lists {
                 foreign.push(facts);
             }
         }
-        let path = path.to_path_buf();
         Ok(Self {
-            path,
+            path: path.to_path_buf(),
             own,
             foreign,
             exists,

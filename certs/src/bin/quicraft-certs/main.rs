@@ -25,17 +25,19 @@ use arguments::{Arguments, name};
 
 fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
-    let parsed = Arguments::command()
-        .try_get_matches_from(&words)
-        .and_then(|matches| Ok((name(&matches), Arguments::from_arg_matches(&matches)?)));
-    match parsed {
-        Ok((command, arguments)) => {
-            let json = arguments.json;
-            match arguments.run() {
-                Ok(report) => report.print(&command, json),
-                Err(failure) => failure.print(&command, json),
-            }
-        }
-        Err(error) => arguments::refuse(&error, &words),
+    let matches = match Arguments::command().try_get_matches_from(&words) {
+        Ok(matches) => matches,
+        Err(error) => return arguments::refuse(&error, &words),
+    };
+    let arguments = match Arguments::from_arg_matches(&matches) {
+        Ok(arguments) => arguments,
+        Err(error) => return arguments::refuse(&error, &words),
+    };
+
+    let command = name(&matches);
+    let json = arguments.json;
+    match arguments.run() {
+        Ok(report) => report.print(&command, json),
+        Err(failure) => failure.print(&command, json),
     }
 }

@@ -30,8 +30,10 @@ impl OtherCas {
                 continue;
             }
             for entry in record.certificates {
-                let path = path.clone();
-                others.add(Located { path, entry });
+                others.add(Located {
+                    path: path.clone(),
+                    entry,
+                });
             }
         }
         others
@@ -49,8 +51,10 @@ impl OtherCas {
     /// Marks the known certificates that `list` revokes.
     pub(crate) fn apply(&mut self, list: &CrlFacts) {
         for serial in &list.revoked {
-            if let Some(known) = self.0.get_mut(&serial.to_string()) {
-                known.entry.revoked.get_or_insert(list.this_update);
+            if let Some(known) = self.0.get_mut(&serial.to_string())
+                && known.entry.revoked.is_none()
+            {
+                known.entry.revoked = Some(list.this_update);
             }
         }
     }

@@ -45,9 +45,10 @@ pub(crate) const fn is_private_key(kind: SectionKind) -> bool {
 
 /// Reads the PEM sections of one kind from a file, and ignores the other sections.
 fn all<T: From<Vec<u8>>>(path: &Path, wanted: SectionKind) -> Result<Vec<T>, Failure> {
-    let found = sections(path)?.into_iter();
-    Ok(found
-        .filter_map(|(kind, der)| (kind == wanted).then(|| der.into()))
+    Ok(sections(path)?
+        .into_iter()
+        .filter(|(kind, _)| *kind == wanted)
+        .map(|(_, der)| der.into())
         .collect())
 }
 

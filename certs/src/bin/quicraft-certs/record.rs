@@ -101,7 +101,7 @@ impl Record {
     pub(crate) fn beside(key: &Path) -> PathBuf {
         if key
             .extension()
-            .is_some_and(|end| end == "key" || end == "pem")
+            .is_some_and(|extension| extension == "key" || extension == "pem")
         {
             return key.with_extension("record.json");
         }
@@ -145,7 +145,9 @@ impl Record {
             return Err(Failure::at("bad_record", path, what));
         }
         // Versions up to 0.1.5 do not set the flag, but leave entries without a key.
-        record.lost_certificates |= record.certificates.iter().any(|entry| !entry.has_key());
+        if record.certificates.iter().any(|entry| !entry.has_key()) {
+            record.lost_certificates = true;
+        }
         Ok((record, lock))
     }
 
@@ -194,28 +196,36 @@ impl Record {
     /// many were added. Also raises the record's CRL number to the number of that CRL.
     pub(crate) fn take_over(&mut self, list: &CrlFacts) -> usize {
         let number = list.number.unwrap_or(0);
-        self.lost_certificates |= number > self.crl_number;
-        self.crl_number = self.crl_number.max(number);
+        if number > self.crl_number {
+            self.lost_certificates = true;
+            self.crl_number = number;
+        }
+
         let mut unknown: BTreeSet<String> = list.revoked.iter().map(Serial::to_string).collect();
-        let mut taken = 0;
+        let mut added = 0;
         for entry in &mut self.certificates {
-            if unknown.remove(&entry.serial) && entry.revoked.is_none() {
+            let is_listed = unknown.remove(&entry.serial);
+            if is_listed && entry.revoked.is_none() {
                 entry.revoked = Some(list.this_update);
-                taken += 1;
+                added += 1;
             }
         }
-        taken += unknown.len();
-        self.lost_certificates |= taken > 0;
-        self.certificates
-            .extend(unknown.into_iter().map(|serial| Entry {
+        for serial in unknown {
+            self.certificates.push(Entry {
                 serial,
                 node: 0,
                 not_before: 0,
                 not_after: 0,
                 key_hash: String::new(),
                 revoked: Some(list.this_update),
-            }));
-        taken
+            });
+            added += 1;
+        }
+
+        if added > 0 {
+            self.lost_certificates = true;
+        }
+        added
     }
 
     pub(crate) fn to_text(&self) -> Result<String, Failure> {

@@ -4,9 +4,8 @@ use quicraft_certs::CertificateRefusal;
 
 use crate::date::{date, distance};
 
-/// Describes why a certificate was refused. Returns a short, stable label for the reason, and a
-/// message with readable dates and a suggested fix.
-pub(crate) fn in_words(refusal: &CertificateRefusal) -> (&'static str, String) {
+/// Describes why a certificate was refused, with readable dates and a suggested fix.
+pub(crate) fn in_words(refusal: &CertificateRefusal) -> String {
     let what = match refusal {
         CertificateRefusal::Expired { not_after, now } => format!(
             "a certificate in the chain expired on {}, {}",
@@ -25,5 +24,5 @@ pub(crate) fn in_words(refusal: &CertificateRefusal) -> (&'static str, String) {
         ),
         refusal => refusal.to_string(),
     };
-    (refusal.label(), format!("{what}; {}", refusal.advice()))
+    format!("{what}; {}", refusal.advice())
 }

@@ -85,10 +85,13 @@ impl Report {
             let line = format!("{}\n", Value::Object(object));
             return write_both(&line, "", self.exit, self.write_error_exit);
         }
-        let lines = self.lines.iter().map(|line| format!("{line}\n"));
-        let warnings = self.warnings.iter();
-        let warnings = warnings.map(|line| format!("quicraft-certs: warning: {line}\n"));
-        let (out, err): (String, String) = (lines.collect(), warnings.collect());
+
+        let out: String = self.lines.iter().map(|line| format!("{line}\n")).collect();
+        let err: String = self
+            .warnings
+            .iter()
+            .map(|line| format!("quicraft-certs: warning: {line}\n"))
+            .collect();
         write_both(&out, &err, self.exit, self.write_error_exit)
     }
 }

@@ -9,7 +9,6 @@
 //! This module reads no files, and all its times are Unix timestamps.
 
 use std::collections::BTreeSet;
-use std::iter;
 
 use quicraft_certs::CrlFacts;
 
@@ -69,13 +68,18 @@ impl Revocations {
     pub(crate) fn import_certificates(&mut self, found: Vec<Located>) {
         for mut certificate in found {
             let entry = &mut certificate.entry;
-            let mut recorded = self.record.certificates.iter_mut();
-            if let Some(known) = recorded.find(|known| known.serial == entry.serial) {
+            let recorded = self
+                .record
+                .certificates
+                .iter_mut()
+                .find(|known| known.serial == entry.serial);
+            if let Some(known) = recorded {
                 // A CRL may have supplied only the serial number.
                 entry.revoked = known.revoked;
                 *known = certificate.entry;
                 continue;
             }
+
             let issued = entry.not_before.saturating_add(CLOCK_SKEW);
             let node_revoked = self.record.revoked_nodes.get(&entry.node);
             if node_revoked.is_some_and(|time| issued <= *time) {
@@ -93,7 +97,7 @@ impl Revocations {
     /// because they could still be renewed.
     pub(crate) fn revoke(&mut self, subject: &Subject) -> Revoked {
         let keys: BTreeSet<String> = match subject {
-            Subject::Key(key_hash) => iter::once(key_hash.clone()).collect(),
+            Subject::Key(key_hash) => BTreeSet::from([key_hash.clone()]),
             Subject::Node(node) => {
                 let time = self.record.revoked_nodes.entry(*node).or_default();
                 *time = self.now.max(*time);
@@ -103,17 +107,23 @@ impl Revocations {
                     .collect()
             }
         };
+
         let mut revoked = Revoked {
             certificates: Vec::new(),
             newly: 0,
         };
         for entry in &mut self.record.certificates {
-            if keys.contains(&entry.key_hash) {
-                let is_new = self.implied.remove(&entry.serial) || entry.revoked.is_none();
-                revoked.newly += usize::from(is_new);
-                entry.revoked.get_or_insert(self.now);
-                revoked.certificates.push(entry.clone());
+            if !keys.contains(&entry.key_hash) {
+                continue;
             }
+            let was_implied = self.implied.remove(&entry.serial);
+            if was_implied || entry.revoked.is_none() {
+                revoked.newly += 1;
+            }
+            if entry.revoked.is_none() {
+                entry.revoked = Some(self.now);
+            }
+            revoked.certificates.push(entry.clone());
         }
         revoked
     }
@@ -178,8 +188,10 @@ impl Revocations {
 
     /// Returns whether `node` may have a revoked key that the record does not know.
     pub(crate) fn may_lack_revoked_key(&self, node: u64) -> bool {
-        let entries = &self.record.certificates;
-        entries.iter().any(|entry| !entry.has_key())
+        self.record
+            .certificates
+            .iter()
+            .any(|entry| !entry.has_key())
             || (self.record.lost_certificates && self.record.revoked_nodes.contains_key(&node))
     }
 

@@ -1,7 +1,8 @@
 //! Parsers for option values, with error messages that describe the valid input.
 
 use clap::Args;
-use quicraft_certs::{ClusterName, NodeId};
+use quicraft_certs::{ClusterName, InvalidClusterName, InvalidNodeId, NodeId};
+use thiserror::Error;
 
 /// The identity of the node that a certificate is for.
 #[derive(Debug, Args)]
@@ -14,14 +15,21 @@ pub(crate) struct NodeArgs {
     pub(crate) id: NodeId,
 }
 
-/// Parses a node ID. The error message gives the valid range.
-pub(crate) fn node_id(text: &str) -> Result<NodeId, String> {
-    text.parse()
-        .map_err(|error| format!("{error}; use a number from 1 to {}", u64::MAX))
+/// The reason an option's value is invalid, with a description of the valid values.
+#[derive(Debug, Error)]
+pub(crate) enum InvalidValue {
+    #[error("{0}; use a number from 1 to {max}", max = u64::MAX)]
+    NodeId(InvalidNodeId),
+    #[error("{0}; use lower-case DNS labels, such as prod.example")]
+    ClusterName(InvalidClusterName),
 }
 
-/// Parses a cluster name. The error message gives a valid example.
-pub(crate) fn cluster_name(text: &str) -> Result<ClusterName, String> {
-    text.parse()
-        .map_err(|error| format!("{error}; use lower-case DNS labels, such as prod.example"))
+/// Parses a node ID.
+pub(crate) fn node_id(text: &str) -> Result<NodeId, InvalidValue> {
+    text.parse().map_err(InvalidValue::NodeId)
+}
+
+/// Parses a cluster name.
+pub(crate) fn cluster_name(text: &str) -> Result<ClusterName, InvalidValue> {
+    text.parse().map_err(InvalidValue::ClusterName)
 }

@@ -60,10 +60,10 @@ fn renewed_files_keep_their_owner_and_mode() {
         let owner = |file| {
             dir.path(file)
                 .metadata()
-                .map(|it| (it.uid(), it.gid()))
+                .map(|metadata| (metadata.uid(), metadata.gid()))
                 .unwrap()
         };
-        files.map(|it| (owner(it), dir.mode(it)))
+        files.map(|file| (owner(file), dir.mode(file)))
     };
     let (before, key) = (access(), dir.read(files[1]));
     dir.ok(&format!(

@@ -17,7 +17,7 @@ fn restored() -> Workdir {
     for ca in [CA, NEW_CA] {
         dir.ok(&format!("crl {ca}"));
     }
-    let backup = ["safe/ca.record.json", "certs/crl.pem"].map(|it| (it, dir.read(it)));
+    let backup = ["safe/ca.record.json", "certs/crl.pem"].map(|file| (file, dir.read(file)));
     dir.ok(&format!("revoke --id 3 {CA}"));
     dir.copy("certs/crl.pem", "two/crl.pem");
     for (name, text) in backup {

@@ -1,11 +1,12 @@
 //! The `bundle` command, which combines several trusted CAs for use during a CA rotation.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quicraft_certs::{
-    Audience, CertificateDer, CertificateFacts, ClusterName, CrlFacts, StagedFiles, Trust,
+    Audience, CertificateDer, CertificateFacts, ClusterName, CrlFacts, Serial, StagedFiles, Trust,
     TrustLimits, WallClock, is_crl_of, pem_text,
 };
 use rustls_pki_types::CertificateRevocationListDer;
@@ -52,15 +53,17 @@ impl Bundle {
         let cluster = self.cluster_of(&members)?;
         expect_dates(&members, &mut report)?;
         let lists = self.lists(&members)?;
+
         // Re-encode the certificates instead of copying the files, which might also contain a key.
-        let authorities = members.iter();
-        let ca_text: String = authorities
+        let ca_text: String = members
+            .iter()
             .map(|member| pem_text("CERTIFICATE", &member.der))
             .collect();
         let crl_text: String = lists
             .iter()
             .map(|list| pem_text("X509 CRL", list))
             .collect();
+
         // Validate the result as a node would when loading it.
         let trust = Trust::from_pem(
             cluster.clone(),
@@ -121,7 +124,10 @@ impl Bundle {
     fn cluster_of(&self, members: &[Member<'_>]) -> Result<ClusterName, Failure> {
         let mut cluster = self.cluster.clone();
         for Member { facts, path, .. } in members {
-            for name in facts.authority.iter().flat_map(|ca| &ca.permitted_dns) {
+            let Some(authority) = &facts.authority else {
+                continue;
+            };
+            for name in &authority.permitted_dns {
                 let own: ClusterName = name.parse().map_err(|error| {
                     Failure::new("bad_ca", format!("{}: {error}", path.display()))
                 })?;
@@ -157,6 +163,7 @@ impl Bundle {
                  --crl for each CA, or remove the file if no node uses it",
             ));
         }
+
         let mut lists = Vec::new();
         for path in &self.crl {
             for list in crls(path)? {
@@ -180,11 +187,15 @@ impl Bundle {
                 "the --crl files contain no CRL; pass files such as crl.pem",
             ));
         }
+        if lists.is_empty() {
+            return Ok(lists);
+        }
+
         // The old and the renewed certificate of one CA share a CRL.
-        let lacks_list = |member: &&Member<'_>| {
-            !lists.is_empty() && !lists.iter().any(|list| is_crl_of(list, &member.der))
-        };
-        if let Some(Member { facts, path, .. }) = members.iter().find(lacks_list) {
+        let without_crl = members
+            .iter()
+            .find(|member| !lists.iter().any(|list| is_crl_of(list, &member.der)));
+        if let Some(Member { facts, path, .. }) = without_crl {
             return Err(Failure::new(
                 "missing_crl",
                 format!(
@@ -206,20 +217,17 @@ fn expect_revocations_kept(
     members: &[Member<'_>],
     lists: &[CertificateRevocationListDer<'static>],
 ) -> Result<(), Failure> {
-    // A file that is missing or damaged has no revocations to keep.
     let present = match crls(path) {
+        Ok(present) => present,
         Err(failure) if path.is_file() && File::open(path).is_err() => return Err(failure),
-        present => present.unwrap_or_default(),
+        // A file that is missing or damaged has no revocations to keep.
+        Err(_) => Vec::new(),
     };
+
     for Member { der, facts, .. } in members {
-        // Like a node, use only the newest CRL of each CA.
-        let revoked = |lists: &[CertificateRevocationListDer<'_>]| {
-            let own = lists.iter().filter(|list| is_crl_of(list, der));
-            let own = own.filter_map(|list| CrlFacts::read(list).ok());
-            let newest = own.max_by_key(|it| (it.this_update, it.number));
-            newest.map(|it| it.revoked).unwrap_or_default()
-        };
-        if let Some(serial) = revoked(&present).difference(&revoked(lists)).next() {
+        let revoked_before = revoked_by(der, &present);
+        let revoked_after = revoked_by(der, lists);
+        if let Some(serial) = revoked_before.difference(&revoked_after).next() {
             let what = format!(
                 "revokes certificate {serial} of {}, but the new CRL does not; regenerate that \
                  CA's CRL with `quicraft-certs crl --import {}`, or remove the file if the \
@@ -231,6 +239,21 @@ fn expect_revocations_kept(
         }
     }
     Ok(())
+}
+
+/// Returns the serial numbers that `authority` revokes in `lists`. Like a node, this uses only the
+/// CA's newest CRL.
+fn revoked_by(
+    authority: &CertificateDer<'_>,
+    lists: &[CertificateRevocationListDer<'_>],
+) -> BTreeSet<Serial> {
+    lists
+        .iter()
+        .filter(|list| is_crl_of(list, authority))
+        .filter_map(|list| CrlFacts::read(list).ok())
+        .max_by_key(|crl| (crl.this_update, crl.number))
+        .map(|crl| crl.revoked)
+        .unwrap_or_default()
 }
 
 /// Checks the validity period of each CA. An expired CA is an error, because it can only have been

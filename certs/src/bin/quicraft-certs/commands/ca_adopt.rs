@@ -32,6 +32,7 @@ impl Adopt {
                  backup",
             ));
         }
+
         let mut record = Record::new(&authority);
         record.lost_certificates = true;
         let lists = Lists::read(&self.authority.ca.join(CRL_FILE), &authority)?;
@@ -40,7 +41,9 @@ impl Adopt {
             record.take_over(list);
         }
         record.start(&path)?;
-        let (cluster, revoked) = (authority.cluster(), record.certificates.len());
+
+        let cluster = authority.cluster();
+        let revoked = record.certificates.len();
         let mut report = Report::done();
         report.line(format!(
             "created a record for the CA of cluster {cluster}: {revoked} revoked certificates"

@@ -50,10 +50,12 @@ impl Init {
         }
         let record = Record::beside(&self.ca_key);
         self.expect_no_ca(&record, &certificate)?;
+
         let now = WallClock::system().now().as_secs();
         let mut options = AuthorityOptions::default();
         options.not_after = Some(time(now.saturating_add(self.days * DAY)));
         let authority = Authority::with_options(self.cluster, options)?;
+
         let mut files = StagedFiles::new(overwrite(self.overwrite));
         // Commit the certificate last. The CA is unusable without it, so a crash cannot leave a
         // usable CA that has no record.
@@ -64,20 +66,22 @@ impl Init {
         files.commit()?;
 
         let mut report = Report::done();
-        let (cluster, not_after) = (authority.cluster(), date(authority.not_after()));
+        let cluster = authority.cluster();
+        let not_after = date(authority.not_after());
         report.line(format!(
             "created a CA for cluster {cluster}, valid until {not_after}"
         ));
         report.field("cluster", cluster.as_str());
         report.field("not_after", not_after);
         report.field("key_hash", hex(&authority.key_hash()));
-        let (key, kept) = (self.ca_key.display(), record.display());
-        report.field("ca_key", key.to_string());
-        report.field("record", kept.to_string());
+        report.field("ca_key", self.ca_key.display().to_string());
+        report.field("record", record.display().to_string());
         let written = [certificate.as_path(), &self.ca_key, &record];
         report_files(written.into_iter(), &mut report);
         report.line(format!(
-            "keep {key} and {kept} off the nodes, and back up both files"
+            "keep {} and {} off the nodes, and back up both files",
+            self.ca_key.display(),
+            record.display()
         ));
         Ok(report)
     }
@@ -87,20 +91,24 @@ impl Init {
     /// The error message does not recommend `--overwrite`, because the existing key and record are
     /// needed for as long as any node uses a certificate from that CA.
     fn expect_no_ca(&self, record: &Path, certificate: &Path) -> Result<(), Failure> {
-        let places = [
+        if self.overwrite {
+            return Ok(());
+        }
+
+        let outputs = [
             (record, "--ca-key"),
             (self.ca_key.as_path(), "--ca-key"),
             (certificate, "--out"),
         ];
-        let taken = places
-            .iter()
-            .find(|(path, _)| !self.overwrite && path.symlink_metadata().is_ok());
-        taken.map_or(Ok(()), |(path, option)| {
-            let what = format!(
-                "exists; use a different {option}: --overwrite would destroy the existing CA"
-            );
-            Err(Failure::at("path_exists", path, what))
-        })
+        for (path, option) in outputs {
+            if path.symlink_metadata().is_ok() {
+                let what = format!(
+                    "exists; use a different {option}: --overwrite would destroy the existing CA"
+                );
+                return Err(Failure::at("path_exists", path, what));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -52,7 +52,10 @@ impl Crl {
 }
 
 /// The path to write a CRL to, and whether an existing file at that path may be replaced.
-type Target = (PathBuf, Overwrite);
+pub(crate) struct Target {
+    path: PathBuf,
+    overwrite: Overwrite,
+}
 
 impl ListArgs {
     /// Returns the output path for the new CRL, after checking that the file may be written. Call
@@ -65,13 +68,16 @@ impl ListArgs {
         open: &mut OpenAuthority,
         report: &mut Report,
     ) -> Result<Target, Failure> {
-        let beside = || open.folder.join(CRL_FILE);
-        let path = self.out.clone().unwrap_or_else(beside);
-        let former = Lists::read(&path, &open.authority);
-        // With `--overwrite`, the file may be replaced whatever it contains.
-        let former = match former {
+        let path = match &self.out {
+            Some(out) => out.clone(),
+            None => open.folder.join(CRL_FILE),
+        };
+
+        let former = match Lists::read(&path, &open.authority) {
+            Ok(former) => Some(former),
+            // With `--overwrite`, the file may be replaced whatever it contains.
             Err(_) if self.overwrite => None,
-            former => Some(former?),
+            Err(failure) => return Err(failure),
         };
         if let Some(former) = &former {
             if !self.overwrite {
@@ -83,8 +89,12 @@ impl ListArgs {
         for path in &self.import {
             import(path, open, report)?;
         }
-        let is_own = former.is_some_and(|it| !it.own.is_empty());
-        Ok((path, overwrite(self.overwrite || is_own)))
+
+        let has_own_crl = former.is_some_and(|lists| !lists.own.is_empty());
+        Ok(Target {
+            path,
+            overwrite: overwrite(self.overwrite || has_own_crl),
+        })
     }
 
     /// Writes a CRL that lists every certificate that the CA's record marks as revoked, and returns
@@ -92,7 +102,7 @@ impl ListArgs {
     pub(crate) fn write(
         &self,
         open: &mut OpenAuthority,
-        (path, overwrite): &Target,
+        target: &Target,
         report: &mut Report,
     ) -> Result<String, Failure> {
         let mut revoked = Vec::new();
@@ -103,6 +113,7 @@ impl ListArgs {
             })?;
             revoked.push(Revocation::new(serial, time(at)));
         }
+
         let number = open.record().crl_number.saturating_add(1);
         open.revocations.record.crl_number = number;
         let now = open.authority.now();
@@ -112,12 +123,16 @@ impl ListArgs {
         options.this_update = Some(now);
         options.next_update = Some(time(next_update));
         let text = open.authority.crl_of(&revoked, &options)?;
+
         // Save the CRL number first, so that two different CRLs never share a number.
         open.save()?;
-        let mut files = StagedFiles::new(*overwrite);
-        files.add(path, &text, Audience::Everybody)?;
-        let (cluster, revoked) = (open.authority.cluster(), revoked.len());
-        let (this_update, next_update) = (date(now.as_secs()), date(next_update));
+        let mut files = StagedFiles::new(target.overwrite);
+        files.add(&target.path, &text, Audience::Everybody)?;
+
+        let cluster = open.authority.cluster();
+        let revoked = revoked.len();
+        let this_update = date(now.as_secs());
+        let next_update = date(next_update);
         report.line(format!(
             "CRL {number} of cluster {cluster}: {revoked} revoked certificates, next update \
              {next_update}"
@@ -130,7 +145,7 @@ impl ListArgs {
         open.wrote_crl = true;
         report.line(format!(
             "copy {} to every node as {CRL_FILE}, and regenerate it before each next update is due",
-            path.display()
+            target.path.display()
         ));
         report.line(format!(
             "if nodes trust several CAs, combine all CRLs using {BUNDLE_ALL}; with only this \

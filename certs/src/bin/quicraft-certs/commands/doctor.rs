@@ -6,9 +6,9 @@ use std::{fs, io};
 
 use clap::Args;
 use quicraft_certs::{
-    CRL_NOTICE, CertificateDer, CertificateFacts, ClusterName, CredentialError, CredentialFiles,
-    CredentialSettings, Credentials, CrlFacts, NodeId, PeerCertificate, StagedFiles, WallClock,
-    is_crl_of,
+    CRL_NOTICE, CertificateDer, CertificateFacts, CertificateRefusal, ClusterName, CredentialError,
+    CredentialFiles, CredentialSettings, Credentials, CrlFacts, NodeId, PeerCertificate,
+    StagedFiles, WallClock, is_crl_of,
 };
 use rustls_pki_types::CertificateRevocationListDer;
 use serde_json::json;
@@ -52,32 +52,12 @@ impl Doctor {
             let what = "is not a directory; pass the directory that contains ca.crt and node-N.crt";
             return Err(Failure::at("no_folder", &self.folder, what));
         }
-        let failed = |error: io::Error| {
+        let names = file_names(&self.folder).map_err(|error| {
             Failure::at("read", &self.folder, format!("cannot be read: {error}"))
-        };
-        let mut names = BTreeSet::new();
-        for entry in fs::read_dir(&self.folder).map_err(failed)? {
-            names.extend(entry.map_err(failed)?.file_name().into_string().ok());
-        }
-        // Check the node given by `--id`, or else every node with a certificate or key in the
-        // directory.
-        let mut nodes: BTreeSet<NodeId> = names.iter().filter_map(|name| node_of(name)).collect();
-        nodes.extend(node_in(&self.folder.join(SECRET_FILE)));
-        if let Some(node) = self.id {
-            nodes = BTreeSet::from([node]);
-        }
-        let (bundle, crl) = (self.folder.join(CA_FILE), self.folder.join(CRL_FILE));
-        let authorities = certificates(&bundle).unwrap_or_default().into_iter();
-        let inspection = Inspection {
-            now: WallClock::system().now().as_secs(),
-            authorities: authorities
-                .filter_map(|der| Some((facts(&der, &bundle).ok()?, der)))
-                .collect(),
-            lists: crls(&crl).unwrap_or_default(),
-            bundle,
-            crl,
-            doctor: &self,
-        };
+        })?;
+        let nodes = self.nodes_to_check(&names);
+
+        let inspection = Inspection::read(&self);
         let mut findings = Findings::default();
         let mut report = Report::done();
         inspection.check_directory(&names, &mut findings);
@@ -97,10 +77,19 @@ impl Doctor {
         for node in &nodes {
             inspection.check_node(*node, &mut findings, &mut report);
         }
+
         let mut errors = 0_usize;
         let mut listed = Vec::new();
-        for (level, what, remedy) in findings.0 {
-            errors += usize::from(level == "error");
+        for Finding {
+            severity,
+            what,
+            remedy,
+        } in findings.0
+        {
+            if severity == Severity::Error {
+                errors += 1;
+            }
+            let level = severity.label();
             report.line(format!("{level}: {what}; fix: {remedy}"));
             listed.push(json!({"level": level, "what": what, "type": remedy}));
         }
@@ -117,13 +106,40 @@ impl Doctor {
         }
         Ok(report)
     }
+
+    /// Returns the node given by `--id`, or else every node with a certificate or key in the
+    /// directory, whose files are `names`.
+    fn nodes_to_check(&self, names: &BTreeSet<String>) -> BTreeSet<NodeId> {
+        if let Some(node) = self.id {
+            return BTreeSet::from([node]);
+        }
+
+        let mut nodes: BTreeSet<NodeId> = names.iter().filter_map(|name| node_of(name)).collect();
+        if let Some(node) = node_in(&self.folder.join(SECRET_FILE)) {
+            nodes.insert(node);
+        }
+        nodes
+    }
+}
+
+/// Returns the names in a directory, except those that are not valid Unicode.
+fn file_names(directory: &Path) -> io::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for entry in fs::read_dir(directory)? {
+        if let Ok(name) = entry?.file_name().into_string() {
+            names.insert(name);
+        }
+    }
+    Ok(names)
 }
 
 /// Extracts the node ID from a file name such as `node-7.crt`.
 fn node_of(name: &str) -> Option<NodeId> {
-    let (id, end) = name.strip_prefix("node-")?.rsplit_once('.')?;
-    let id = id.parse().ok()?;
-    ["crt", "key"].contains(&end).then_some(id)
+    let (id, extension) = name.strip_prefix("node-")?.rsplit_once('.')?;
+    match extension {
+        "crt" | "key" => id.parse().ok(),
+        _ => None,
+    }
 }
 
 /// Returns the ID of the node whose certificate is in the file at `path`.
@@ -132,17 +148,49 @@ fn node_in(path: &Path) -> Option<NodeId> {
     Some(certificate.identity().node())
 }
 
-/// The problems found, each with a severity, a description and a suggested fix.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Severity {
+    /// The command fails.
+    Error,
+    /// The command still succeeds.
+    Warning,
+}
+
+impl Severity {
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+/// A problem, with a suggested fix.
+struct Finding {
+    severity: Severity,
+    what: String,
+    remedy: String,
+}
+
+/// The problems, in the order in which they were found.
 #[derive(Default)]
-struct Findings(Vec<(&'static str, String, String)>);
+struct Findings(Vec<Finding>);
 
 impl Findings {
     fn error(&mut self, what: impl Into<String>, remedy: impl Into<String>) {
-        self.0.push(("error", what.into(), remedy.into()));
+        self.0.push(Finding {
+            severity: Severity::Error,
+            what: what.into(),
+            remedy: remedy.into(),
+        });
     }
 
     fn warning(&mut self, what: impl Into<String>, remedy: impl Into<String>) {
-        self.0.push(("warning", what.into(), remedy.into()));
+        self.0.push(Finding {
+            severity: Severity::Warning,
+            what: what.into(),
+            remedy: remedy.into(),
+        });
     }
 }
 
@@ -157,7 +205,27 @@ struct Inspection<'a> {
     lists: Vec<CertificateRevocationListDer<'static>>,
 }
 
-impl Inspection<'_> {
+impl<'a> Inspection<'a> {
+    fn read(doctor: &'a Doctor) -> Self {
+        let bundle = doctor.folder.join(CA_FILE);
+        let mut authorities = Vec::new();
+        for der in certificates(&bundle).unwrap_or_default() {
+            if let Ok(facts) = facts(&der, &bundle) {
+                authorities.push((facts, der));
+            }
+        }
+
+        let crl = doctor.folder.join(CRL_FILE);
+        Self {
+            doctor,
+            now: WallClock::system().now().as_secs(),
+            lists: crls(&crl).unwrap_or_default(),
+            authorities,
+            bundle,
+            crl,
+        }
+    }
+
     /// Reports files that do not belong in the directory, such as the CA's private key. Also
     /// reports an error if other users can write to the directory.
     fn check_directory(&self, names: &BTreeSet<String>, findings: &mut Findings) {
@@ -165,7 +233,8 @@ impl Inspection<'_> {
         #[cfg(unix)]
         if let Ok(metadata) = fs::metadata(folder) {
             use std::os::unix::fs::MetadataExt;
-            let (mode, folder) = (metadata.mode() & 0o777, folder.display());
+            let mode = metadata.mode() & 0o777;
+            let folder = folder.display();
             // The sticky bit, as set on a mounted Secret, prevents users from replacing each
             // other's files.
             let is_sticky = metadata.mode() & 0o1000 != 0;
@@ -191,8 +260,10 @@ impl Inspection<'_> {
                     ),
                 );
             }
-            let is_of_ca = |hash| self.authorities.iter().any(|(ca, _)| ca.key_hash == hash);
-            if name.ends_with(".key") && key_hash(&path).is_some_and(is_of_ca) {
+            if name.ends_with(".key")
+                && let Some(hash) = key_hash(&path)
+                && self.authorities.iter().any(|(ca, _)| ca.key_hash == hash)
+            {
                 findings.error(
                     format!(
                         "{shown} is the CA's private key, which lets anyone who has it issue \
@@ -204,8 +275,8 @@ impl Inspection<'_> {
         }
     }
 
-    /// Warns, and returns `true`, if a node that is given only the directory could not tell which certificate
-    /// is its own. That is not an error, because a program can also name its files.
+    /// Warns, and returns `true`, if a node that is given only the directory could not tell which
+    /// certificate is its own. That is not an error, because a program can also name its files.
     fn check_choice(&self, findings: &mut Findings) -> bool {
         match CredentialFiles::in_directory(&self.doctor.folder) {
             Err(CredentialError::NotOneCertificate { directory, found }) if found.len() > 1 => {
@@ -232,7 +303,8 @@ impl Inspection<'_> {
             );
         }
         for (authority, _) in &self.authorities {
-            let (subject, not_after) = (&authority.subject, authority.not_after);
+            let subject = &authority.subject;
+            let not_after = authority.not_after;
             let end = date(not_after);
             if not_after < self.now {
                 findings.warning(
@@ -282,18 +354,20 @@ impl Inspection<'_> {
     /// Certificate dates are not used here, because certificates are backdated. Their dates are
     /// checked when the credentials are loaded.
     fn check_clock(&self, findings: &mut Findings) {
-        let lists = self
+        let last_issued = self
             .lists
             .iter()
-            .filter_map(|list| CrlFacts::read(list).ok());
-        let made = lists.map(|list| list.this_update).max().unwrap_or(0);
-        if made > self.now.saturating_add(CLOCK_SKEW) {
+            .filter_map(|list| CrlFacts::read(list).ok())
+            .map(|list| list.this_update)
+            .max()
+            .unwrap_or(0);
+        if last_issued > self.now.saturating_add(CLOCK_SKEW) {
             findings.error(
                 format!(
                     "the local time is {}, but {} was issued on {}, so the clock is behind",
                     date(self.now),
                     self.crl.display(),
-                    date(made)
+                    date(last_issued)
                 ),
                 "check `date`, and set the clock of this machine",
             );
@@ -322,6 +396,7 @@ impl Inspection<'_> {
                 return;
             }
         };
+
         let end = credentials.not_after();
         report.line(format!(
             "{}: valid until {}",
@@ -370,14 +445,18 @@ impl Inspection<'_> {
                 )
             }
             CredentialError::Refused { file, refusal, .. } => {
-                let (rule, words) = in_words(refusal);
-                let remedy = match rule {
-                    "expired" => self.renew(node),
-                    "not_yet_valid" => "check `date`, and set the clock of this machine".to_owned(),
-                    "stale_crl" | "unknown_revocation_status" | "foreign_crl" => self.new_lists(),
-                    "unknown_issuer" => self.new_bundle(self.trusted() + 1),
+                let remedy = match refusal {
+                    CertificateRefusal::Expired { .. } => self.renew(node),
+                    CertificateRefusal::NotYetValid { .. } => {
+                        "check `date`, and set the clock of this machine".to_owned()
+                    }
+                    CertificateRefusal::StaleCrl { .. }
+                    | CertificateRefusal::UnknownRevocationStatus
+                    | CertificateRefusal::ForeignCrl => self.new_lists(),
+                    CertificateRefusal::UnknownIssuer => self.new_bundle(self.trusted() + 1),
                     _ => issue,
                 };
+                let words = in_words(refusal);
                 return (format!("peers would refuse {file}: {words}"), remedy);
             }
             CredentialError::OtherCluster { found, .. } => format!(
@@ -430,10 +509,12 @@ impl Inspection<'_> {
     /// Returns the path of a node's certificate, in either layout.
     fn certificate(&self, node: NodeId) -> PathBuf {
         let folder = &self.doctor.folder;
-        let (usual, secret) = (certificate_file(folder, node), folder.join(SECRET_FILE));
-        match !usual.exists() && secret.exists() {
-            true => secret,
-            false => usual,
+        let usual = certificate_file(folder, node);
+        let secret = folder.join(SECRET_FILE);
+        if !usual.exists() && secret.exists() {
+            secret
+        } else {
+            usual
         }
     }
 }

@@ -51,11 +51,12 @@ pub(crate) struct Init {
 impl Init {
     pub(crate) fn run(self) -> Result<Report, Failure> {
         let parent = self.out.unwrap_or_default();
-        let nodes = (1..=self.nodes).map(|id| parent.join(format!("node-{id}")));
         let layout = Layout {
             safe: parent.join("safe"),
             ca: parent.join("certs"),
-            nodes: nodes.collect(),
+            nodes: (1..=self.nodes)
+                .map(|id| parent.join(format!("node-{id}")))
+                .collect(),
         };
         let mut created = Created::default();
         created
@@ -77,33 +78,47 @@ impl Layout {
     /// Writes the CA, the CRL and the nodes' files into the empty directories.
     fn fill(&self, cluster: &ClusterName) -> Result<Report, Failure> {
         let key = self.safe.join("ca.key");
-        let name = ("cluster", OsStr::new(cluster.as_str()));
-        let (ca, ca_key) = (("ca", self.ca.as_os_str()), ("ca-key", key.as_os_str()));
-        let authority = parse::<ca_init::Init>(&[name, ("out", ca.1), ca_key])?.run()?;
-        let list = parse::<crl::Crl>(&[ca, ca_key])?.run()?;
+        let cluster_option = option("cluster", cluster.as_str());
+        let ca_option = option("ca", &self.ca);
+        let key_option = option("ca-key", &key);
+
+        let authority =
+            parse::<ca_init::Init>(&[&cluster_option, &option("out", &self.ca), &key_option])?
+                .run()?;
+        let list = parse::<crl::Crl>(&[&ca_option, &key_option])?.run()?;
         let path = self.ca.join(CRL_FILE);
         let text = fs::read_to_string(&path)
             .map_err(|error| Failure::at("read", &path, format!("cannot be read: {error}")))?;
 
         let mut report = Report::done();
-        let (safe, certs) = (self.safe.display(), self.ca.display());
-        let (not_after, next_update) = (authority.text("not_after"), list.text("next_update"));
+        let safe = self.safe.display();
+        let certs = self.ca.display();
+        let next_update = list.text("next_update");
         report.line(format!(
             "{safe}: the key of the CA of {cluster}; back it up, and keep it off the nodes"
         ));
         report.line(format!(
             "{certs}: the CA's certificate, and a CRL whose next update is due {next_update}"
         ));
+
         let mut nodes = Vec::new();
         for (id, directory) in (1_u64..).zip(&self.nodes) {
             // Copy the CRL first, so that `node issue` validates the certificate against it.
             let mut files = StagedFiles::new(Overwrite::Never);
             files.add(&directory.join(CRL_FILE), &text, Audience::Everybody)?;
             files.commit()?;
-            let (number, out) = (id.to_string(), ("out", directory.as_os_str()));
-            let options = [name, ("id", OsStr::new(&number)), ca, ca_key, out];
-            let node = parse::<node_issue::Issue>(&options)?.run()?;
-            let (directory, not_after) = (directory.display().to_string(), node.text("not_after"));
+
+            let node = parse::<node_issue::Issue>(&[
+                &cluster_option,
+                &option("id", id.to_string()),
+                &ca_option,
+                &key_option,
+                &option("out", directory),
+            ])?
+            .run()?;
+
+            let directory = directory.display().to_string();
+            let not_after = node.text("not_after");
             report.line(format!(
                 "{directory}: the credentials of node {id}, valid until {not_after}"
             ));
@@ -116,13 +131,14 @@ impl Layout {
             }));
             report.take_warnings(node);
         }
+
         report
             .line("renew the CRL and the certificates daily; see `quicraft-certs refresh --help`");
         report.field("cluster", cluster.as_str());
         report.field("ca", certs.to_string());
         report.field("ca_key", authority.text("ca_key"));
         report.field("record", authority.text("record"));
-        report.field("not_after", not_after);
+        report.field("not_after", authority.text("not_after"));
         report.field("next_update", next_update);
         report.field("nodes", nodes);
         report.take_warnings(authority);
@@ -131,16 +147,17 @@ impl Layout {
     }
 }
 
-/// Builds another command from the names and values of its options, so that its defaults apply.
-fn parse<T: Args>(options: &[(&str, &OsStr)]) -> Result<T, Failure> {
-    let words = options.iter().map(|(name, value)| {
-        // With `=`, a path may start with a hyphen.
-        let mut word = OsString::from(format!("--{name}="));
-        word.push(value);
-        word
-    });
+/// Formats an option as `--name=value`. With `=`, a path may start with a hyphen.
+fn option(name: &str, value: impl AsRef<OsStr>) -> OsString {
+    let mut word = OsString::from(format!("--{name}="));
+    word.push(value);
+    word
+}
+
+/// Builds another command from its options, so that its defaults apply.
+fn parse<T: Args>(options: &[&OsString]) -> Result<T, Failure> {
     T::augment_args(Command::new("init").no_binary_name(true))
-        .try_get_matches_from(words)
+        .try_get_matches_from(options.iter().copied())
         .and_then(|matches| T::from_arg_matches(&matches))
         .map_err(|error| Failure::usage(error.to_string()))
 }
@@ -183,8 +200,9 @@ impl Created {
         // The steps sync their files, but not the names of directories that already exist.
         if cfg!(unix) {
             for path in self.parents.iter().chain([&layout.safe]) {
-                let synced = File::open(folder_of(path)).and_then(|it| it.sync_all());
-                synced.map_err(|error| failed(path, error))?;
+                File::open(folder_of(path))
+                    .and_then(|directory| directory.sync_all())
+                    .map_err(|error| failed(path, error))?;
             }
         }
         Ok(())
@@ -192,18 +210,18 @@ impl Created {
 
     /// Removes the directories, and adds any that cannot be removed to the message of `failure`.
     fn remove_after(&self, mut failure: Failure) -> Failure {
-        let own = self.own.iter().rev().map(|it| (it, fs::remove_dir_all(it)));
-        let parents = self.parents.iter().rev().map(|it| (it, fs::remove_dir(it)));
-        for (path, removed) in own.chain(parents) {
-            match removed {
-                Err(error) if self.own.contains(path) => failure.append(&format!(
+        for path in self.own.iter().rev() {
+            if let Err(error) = fs::remove_dir_all(path) {
+                failure.append(&format!(
                     "{} is incomplete and cannot be removed ({error}), so delete it before you \
                      try again",
                     path.display()
-                )),
-                // A parent that remains does not prevent another attempt.
-                _ => {}
+                ));
             }
+        }
+        for path in self.parents.iter().rev() {
+            // A parent that remains does not prevent another attempt.
+            let _ignored = fs::remove_dir(path);
         }
         failure
     }

@@ -63,7 +63,11 @@ fn or_none(value: Option<impl Display>) -> String {
 }
 
 fn joined(names: &[String]) -> String {
-    or_none((!names.is_empty()).then(|| names.join(", ")))
+    if names.is_empty() {
+        "none".to_owned()
+    } else {
+        names.join(", ")
+    }
 }
 
 fn when(time: u64, now: u64) -> String {
@@ -79,21 +83,22 @@ fn certificate(
     let facts = facts(der, path)?;
     let identity = PeerCertificate::from_chain(slice::from_ref(der))
         .map(|certificate| certificate.identity().clone());
-    let mut authority = "no".to_owned();
-    if let Some(ca) = &facts.authority {
-        report.line("CA certificate");
-        authority = format!(
+    report.line(match (&facts.authority, &identity) {
+        (Some(_), _) => "CA certificate".to_owned(),
+        (None, Ok(own)) => format!("certificate of node {} of {}", own.node(), own.cluster()),
+        (None, Err(refusal)) => format!("not a node certificate: {refusal}"),
+    });
+
+    let authority = match &facts.authority {
+        Some(ca) => format!(
             "yes, path length {}, constrained to {}",
             or_none(ca.path_length),
             joined(&ca.permitted_dns)
-        );
-    } else {
-        report.line(match &identity {
-            Ok(own) => format!("certificate of node {} of {}", own.node(), own.cluster()),
-            Err(refusal) => format!("not a node certificate: {refusal}"),
-        });
-    }
-    let (key_hash, fingerprint) = (hex(&facts.key_hash), hex(&facts.fingerprint));
+        ),
+        None => "no".to_owned(),
+    };
+    let key_hash = hex(&facts.key_hash);
+    let fingerprint = hex(&facts.fingerprint);
     report.show("subject", &facts.subject);
     report.show("issuer", &facts.issuer);
     report.show("serial", &facts.serial);
@@ -106,6 +111,7 @@ fn certificate(
     report.show("key", &facts.key_kind);
     report.show("key hash", &key_hash);
     report.show("SHA-256", &fingerprint);
+
     let ca = facts.authority;
     Ok(json!({
         "kind": if ca.is_some() { "authority" } else { "certificate" },

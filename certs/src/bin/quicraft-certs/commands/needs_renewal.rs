@@ -29,6 +29,10 @@ pub(crate) struct NeedsRenewal {
 }
 
 impl NeedsRenewal {
+    /// The exit code if renewal is due.
+    const RENEW_NOW: u8 = 0;
+    /// The exit code if renewal is not due.
+    const NOT_YET: u8 = 1;
     /// The exit code for all errors. The usual code 1 is not available, because this command uses
     /// it to report that renewal is not due yet.
     const ERROR: u8 = 2;
@@ -44,7 +48,13 @@ impl NeedsRenewal {
         let due = due(facts.not_before, facts.not_after, self.within);
         let now = WallClock::system().now().as_secs();
         let is_due = now >= due;
-        report.exit_with(u8::from(!is_due), Self::ERROR);
+
+        let exit = if is_due {
+            Self::RENEW_NOW
+        } else {
+            Self::NOT_YET
+        };
+        report.exit_with(exit, Self::ERROR);
         report.line(format!(
             "{}: {}, due {} ({}), expires {} ({})",
             self.cert.display(),

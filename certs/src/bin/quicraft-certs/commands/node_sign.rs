@@ -82,7 +82,8 @@ impl Sign {
         if let Some(claimed) = request.claimed()
             && (claimed.node() != *id || claimed.cluster() != cluster)
         {
-            let (node, cluster) = (claimed.node(), claimed.cluster());
+            let node = claimed.node();
+            let cluster = claimed.cluster();
             return Err(Failure::at(
                 "other_request",
                 &self.csr,

@@ -51,16 +51,17 @@ impl Refresh {
             .iter()
             .map(|directory| import(open, directory, report))
             .collect();
+
         // The advice of the single steps does not apply, because this command follows it.
         let crl = self.list.write(open, &target, &mut Report::done())?;
         let mut renewed = Vec::new();
         for (directory, crl_file) in self.directories.iter().zip(crl_files) {
             let name = directory.display();
             let refreshed = crl_file
-                .and_then(|file| refresh(open, directory, (&file, &crl), self.cert_days, report));
+                .and_then(|file| refresh(open, directory, &file, &crl, self.cert_days, report));
             match refreshed {
-                Ok(false) => report.line(format!("{name}: new CRL")),
-                Ok(true) => {
+                Ok(Refreshed::Crl) => report.line(format!("{name}: new CRL")),
+                Ok(Refreshed::CrlAndCertificate) => {
                     report.line(format!("{name}: new CRL and new certificate"));
                     renewed.push(name.to_string());
                 }
@@ -86,8 +87,8 @@ fn import(
     let mut path = directory.join(CRL_FILE);
     // Replacing a link would cut the node off from later revocations in the link's target.
     if path.is_symlink() {
-        let dangling = |error| Failure::at("read", &path, format!("is a broken link: {error}"));
-        path = fs::canonicalize(&path).map_err(dangling)?;
+        path = fs::canonicalize(&path)
+            .map_err(|error| Failure::at("read", &path, format!("is a broken link: {error}")))?;
     }
     let lists = Lists::read(&path, &open.authority)?;
     open.import_revocations(&lists, report);
@@ -95,22 +96,30 @@ fn import(
     Ok(path)
 }
 
-/// Brings one node's directory up to date, and returns whether its certificate was renewed.
+/// The files that were replaced in a node's directory.
+enum Refreshed {
+    Crl,
+    CrlAndCertificate,
+}
+
+/// Brings one node's directory up to date.
 fn refresh(
     open: &mut OpenAuthority,
     directory: &Path,
-    (crl_file, crl): (&Path, &str),
+    crl_file: &Path,
+    crl: &str,
     days: Option<u64>,
     report: &mut Report,
-) -> Result<bool, Failure> {
-    let found = CredentialFiles::in_directory(directory);
-    let certificate = found
+) -> Result<Refreshed, Failure> {
+    let certificate = CredentialFiles::in_directory(directory)
         .map_err(|error| Failure::new("no_certificate", explain(&error)))?
         .cert;
+
     let mut files = StagedFiles::new(Overwrite::Replace);
     files.add(crl_file, crl, Audience::Everybody)?;
     let mut step = Report::done();
     commit(files, &mut step)?;
+
     let (_, facts) = first_certificate(&certificate)?;
     let is_due = open.authority.now().as_secs() >= due(facts.not_before, facts.not_after, None);
     if is_due {
@@ -126,5 +135,9 @@ fn refresh(
         ));
     }
     report.take_warnings(step);
-    Ok(is_due)
+    Ok(if is_due {
+        Refreshed::CrlAndCertificate
+    } else {
+        Refreshed::Crl
+    })
 }

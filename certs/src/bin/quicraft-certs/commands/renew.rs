@@ -69,9 +69,11 @@ impl Renewal {
         report: &mut Report,
     ) -> Result<(), Failure> {
         let (der, facts) = first_certificate(&self.cert)?;
-        let or = ", or move the node to this one with `quicraft-certs node issue`";
-        let identity = open.issued(&der, &self.cert, or)?;
-        let (node, serial) = (identity.node(), &facts.serial);
+        let other_fix = ", or move the node to this one with `quicraft-certs node issue`";
+        let identity = open.issued(&der, &self.cert, other_fix)?;
+        let node = identity.node();
+        let serial = &facts.serial;
+
         let folder = folder_of(&self.cert);
         open.import_certificates(Found::at(&self.cert, &open.authority));
         open.import_from_folders(&[folder, self.out.as_deref().unwrap_or(folder)], report);
@@ -86,7 +88,8 @@ impl Renewal {
                 ),
             ));
         }
-        let target = &self.target(node)?;
+
+        let target = self.target(node)?;
         let key = if self.new_key {
             Key::New
         } else {
@@ -98,7 +101,8 @@ impl Renewal {
         let others = facts.dns_names.iter().filter(|name| **name != own);
         self.life.dns.extend(others.cloned());
         self.life.former = Some(facts.lifetime());
-        open.certify(node, &key, &self.life, target, self.overwrite, report)?;
+        open.certify(node, &key, &self.life, &target, self.overwrite, report)?;
+
         report.line(if self.new_key {
             format!(
                 "the old key stays valid until its certificates expire; if it has leaked, install \

@@ -51,12 +51,16 @@ impl Revoke {
         self.authority.run(|open, report| {
             let target = self.list.expect_target(open, report)?;
             let What { id, cert, serial } = &self.what;
-            let revoked = match (id, cert, serial) {
-                (Some(node), ..) => revoke_node(node.get(), open)?,
-                (_, Some(path), _) => revoke_file(path, open, report)?,
-                (.., Some(serial)) => revoke_serial(serial, open, report)?,
-                (None, None, None) => return Err(Failure::usage("add --id, --cert or --serial")),
+            let revoked = if let Some(node) = id {
+                revoke_node(node.get(), open)?
+            } else if let Some(path) = cert {
+                revoke_file(path, open, report)?
+            } else if let Some(serial) = serial {
+                revoke_serial(serial, open, report)?
+            } else {
+                return Err(Failure::usage("add --id, --cert or --serial"));
             };
+
             describe(&revoked, open, report);
             for warning in valid_at_other_cas(&revoked, id.map(NodeId::get), open) {
                 report.warn(warning);
@@ -99,8 +103,10 @@ fn revoke_file(
     let in_file = found.own.clone();
     open.import_certificates(found);
     open.import_from_folders(&[folder_of(path)], report);
+
     let revoked = open.revocations.revoke(&Subject::Key(hex(&facts.key_hash)));
     if revoked.certificates.is_empty() {
+        // Report an error if the reason is that another CA issued the certificate.
         open.issued(&der, path, "")?;
     }
     for Located { entry, .. } in in_file {
@@ -162,11 +168,19 @@ fn describe(revoked: &Revoked, open: &OpenAuthority, report: &mut Report) {
     if revoked.newly == 0 {
         report.line("nothing new to revoke: already revoked");
     }
-    let known = revoked.certificates.iter().filter(|entry| entry.has_key());
-    let nodes: BTreeSet<u64> = known.map(|entry| entry.node).collect();
+
+    let nodes: BTreeSet<u64> = revoked
+        .certificates
+        .iter()
+        .filter(|entry| entry.has_key())
+        .map(|entry| entry.node)
+        .collect();
     for node in nodes {
-        let valid = open.record().of_node(node);
-        let valid = serials(valid.filter(|entry| entry.is_valid(now)));
+        let valid = serials(
+            open.record()
+                .of_node(node)
+                .filter(|entry| entry.is_valid(now)),
+        );
         report.line(if valid.is_empty() {
             format!(
                 "node {node} has no valid certificate left in the record; if it should keep running, \
@@ -190,8 +204,11 @@ fn serials<'a>(entries: impl Iterator<Item = &'a Entry>) -> Vec<String> {
 /// Returns a warning for each valid certificate that another CA has issued for a revoked key, or to
 /// `node`.
 fn valid_at_other_cas(revoked: &Revoked, node: Option<u64>, open: &OpenAuthority) -> Vec<String> {
-    let entries = revoked.certificates.iter();
-    let keys: BTreeSet<&String> = entries.map(|entry| &entry.key_hash).collect();
+    let keys: BTreeSet<&String> = revoked
+        .certificates
+        .iter()
+        .map(|entry| &entry.key_hash)
+        .collect();
     open.other_cas
         .valid(open.authority.now().as_secs())
         .filter(|other| Some(other.entry.node) == node || keys.contains(&other.entry.key_hash))

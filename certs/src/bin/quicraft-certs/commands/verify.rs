@@ -8,6 +8,7 @@ use quicraft_certs::{
     PeerRole, Trust, TrustLimits, WallClock, check, private_key_hash, read_private_key,
     read_public,
 };
+use zeroize::Zeroizing;
 
 use crate::failure::Failure;
 use crate::folder::{CA_FILE, CRL_FILE};
@@ -41,6 +42,26 @@ pub(crate) struct Verify {
     id: Option<NodeId>,
 }
 
+/// Whether nodes would accept a certificate.
+enum Verdict {
+    Accepted(NodeIdentity),
+    Refused {
+        /// A short, stable label for the check that failed.
+        rule: &'static str,
+        /// A description of the problem.
+        text: String,
+    },
+}
+
+impl Verdict {
+    fn refused(refusal: &CertificateRefusal) -> Self {
+        Self::Refused {
+            rule: refusal.label(),
+            text: in_words(refusal),
+        }
+    }
+}
+
 impl Verify {
     pub(crate) fn run(self) -> Result<Report, Failure> {
         let mut report = Report::done();
@@ -48,7 +69,7 @@ impl Verify {
         report.field("cert", shown.as_str());
         let chain = certificates(&self.cert)?;
         match self.validate(&chain, &mut report)? {
-            Ok(identity) => {
+            Verdict::Accepted(identity) => {
                 report.line(format!(
                     "{shown} is accepted: node {} of {}",
                     identity.node(),
@@ -56,7 +77,7 @@ impl Verify {
                 ));
                 report.field("identity", identity.uri());
             }
-            Err((rule, text)) => {
+            Verdict::Refused { rule, text } => {
                 report.mark_failed();
                 report.line(format!("{shown} is refused: {text}"));
                 report.field("rule", rule);
@@ -66,60 +87,77 @@ impl Verify {
         Ok(report)
     }
 
-    /// Validates a certificate chain. Returns `Ok(Ok(identity))` if the chain is accepted. If it is
-    /// refused, returns `Ok(Err((reason, message)))`, where `reason` is a short label for the
-    /// failed check and `message` suggests a fix.
+    /// Validates a certificate chain. Fails only if one of the other inputs cannot be used.
     fn validate(
         &self,
         chain: &[CertificateDer<'static>],
         report: &mut Report,
-    ) -> Result<Result<NodeIdentity, (&'static str, String)>, Failure> {
-        let cluster = match (&self.cluster, PeerCertificate::from_chain(chain)) {
-            (Some(cluster), _) => cluster.clone(),
-            (None, Ok(certificate)) => certificate.identity().cluster().clone(),
-            (None, Err(refusal)) => return Ok(Err(in_words(&refusal))),
+    ) -> Result<Verdict, Failure> {
+        let cluster = match &self.cluster {
+            Some(cluster) => cluster.clone(),
+            None => match PeerCertificate::from_chain(chain) {
+                Ok(certificate) => certificate.identity().cluster().clone(),
+                Err(refusal) => return Ok(Verdict::refused(&refusal)),
+            },
         };
         let trust = self.trust(cluster, report)?;
+
         let now = WallClock::system().now();
-        let verdict = match chain {
-            [own, above @ ..] => check(PeerRole::Acceptor, own, above, &trust, now),
-            [] => Err(CertificateRefusal::NoCertificate),
+        let Some((own, intermediates)) = chain.split_first() else {
+            return Ok(Verdict::refused(&CertificateRefusal::NoCertificate));
         };
-        let identity = match verdict {
+        let identity = match check(PeerRole::Acceptor, own, intermediates, &trust, now) {
             Ok(identity) => identity,
-            Err(refusal) => return Ok(Err(in_words(&refusal))),
+            Err(refusal) => return Ok(Verdict::refused(&refusal)),
         };
+
         if let Some(expected) = self.id
             && identity.node() != expected
         {
-            let text = format!("it belongs to node {}, not {expected}", identity.node());
-            return Ok(Err(("wrong_node", text)));
+            return Ok(Verdict::Refused {
+                rule: "wrong_node",
+                text: format!("it belongs to node {}, not {expected}", identity.node()),
+            });
         }
         if let Some(key) = &self.key {
             let name = key.display().to_string();
             let hash = private_key_hash(&read_private_key(key)?, &name)?;
             if PeerCertificate::from_chain(chain)?.key_hash() != hash {
-                return Ok(Err(("key_mismatch", format!("{name} is not its key"))));
+                return Ok(Verdict::Refused {
+                    rule: "key_mismatch",
+                    text: format!("{name} is not its key"),
+                });
             }
         }
-        Ok(Ok(identity))
+        Ok(Verdict::Accepted(identity))
     }
 
     fn trust(&self, cluster: ClusterName, report: &mut Report) -> Result<Trust, Failure> {
-        let (mut ca, mut crl) = (self.ca.clone(), self.crl.clone());
-        if ca.is_dir() {
-            crl = crl.or_else(|| Some(ca.join(CRL_FILE)).filter(|beside| beside.exists()));
+        let mut ca = self.ca.clone();
+        let mut crl = self.crl.clone();
+        if self.ca.is_dir() {
             ca.push(CA_FILE);
+            let default_crl = self.ca.join(CRL_FILE);
+            if crl.is_none() && default_crl.exists() {
+                crl = Some(default_crl);
+            }
         }
-        let lists = crl.as_deref().map(list_text).transpose()?;
+
+        let crl_text = match &crl {
+            Some(path) => list_text(path)?,
+            None => Zeroizing::default(),
+        };
         report.field("crl", crl.as_ref().map(|path| path.display().to_string()));
         if crl.is_none() {
             report.line("revocation is not checked, because no CRL was given");
         }
-        let (text, lists) = (read_public(&ca)?, lists.unwrap_or_default());
-        Trust::from_pem(cluster, &text, &lists, TrustLimits::default()).map_err(|error| {
-            let crl = crl.as_ref().filter(|_| error.is_of_crls());
-            untrusted(crl.unwrap_or(&ca), &error)
+
+        let ca_text = read_public(&ca)?;
+        Trust::from_pem(cluster, &ca_text, &crl_text, TrustLimits::default()).map_err(|error| {
+            match &crl {
+                Some(crl) if error.is_of_crls() => untrusted(crl, &error),
+                _ => untrusted(&ca, &error),
+            }
         })
     }
 }
