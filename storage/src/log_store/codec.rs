@@ -47,14 +47,13 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
     buffer: &mut BytesMut,
 ) -> Result<Bytes, CodecError> {
     buffer.clear();
-    match parts::<C>(entry) {
-        Some((log_id, command)) if put_log_id::<C>(log_id, buffer) => {
-            encode_stored_entry(command, ENTRY_BYTES_MAX, buffer)?;
-        }
-        _ => {
-            buffer.clear();
-            encode_stored_entry(entry, ENTRY_BYTES_MAX, buffer)?;
-        }
+    if let Some((log_id, command)) = parts::<C>(entry)
+        && put_log_id::<C>(log_id, buffer)
+    {
+        encode_stored_entry(command, ENTRY_BYTES_MAX, buffer)?;
+    } else {
+        buffer.clear();
+        encode_stored_entry(entry, ENTRY_BYTES_MAX, buffer)?;
     }
     // Copy to an exact allocation, because the entry stays in the cache.
     Ok(Bytes::copy_from_slice(buffer))
@@ -65,10 +64,14 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
 /// custom types.
 fn put_log_id<C: RaftTypeConfig>(log_id: &LogIdOf<C>, into: &mut BytesMut) -> bool {
     into.put_slice(&[COMMAND, 0]);
-    let length = encode_value(log_id, ValueForm::Positional, ENTRY_BYTES_MAX, into);
-    let length = length.ok().and_then(|length| u8::try_from(length).ok());
-    into[1] = length.unwrap_or_default();
-    length.is_some()
+    let Ok(length) = encode_value(log_id, ValueForm::Positional, ENTRY_BYTES_MAX, into) else {
+        return false;
+    };
+    let Ok(length) = u8::try_from(length) else {
+        return false;
+    };
+    into[1] = length;
+    true
 }
 
 /// Decodes a log entry.
@@ -76,9 +79,11 @@ pub(super) fn decode_entry<C: RaftTypeConfig>(bytes: &[u8]) -> Result<C::Entry, 
     let [COMMAND, length, rest @ ..] = bytes else {
         return decode_entry_value(ValueForm::Named, bytes);
     };
-    let parts = rest.split_at_checked(usize::from(*length));
-    let parts = parts.ok_or_else(|| CodecError::Decode("the entry ends inside its log ID".into()));
-    let (log_id, command) = parts?;
+    let Some((log_id, command)) = rest.split_at_checked(usize::from(*length)) else {
+        return Err(CodecError::Decode(
+            "the entry ends inside its log ID".into(),
+        ));
+    };
     let log_id = decode_value(ValueForm::Positional, log_id)?;
     let command = decode_entry_value(ValueForm::Named, command)?;
     Ok(C::Entry::new_normal(log_id, command))

@@ -22,6 +22,7 @@ impl Completions {
         lock(&self.0).extend(callbacks);
         match runtime {
             Some(runtime) => {
+                // Dropping the clone runs the callbacks, even if the task is never polled.
                 let pending = self.clone();
                 drop(runtime.spawn(async move { drop(pending) }));
             }

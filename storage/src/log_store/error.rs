@@ -170,10 +170,10 @@ pub enum LogStoreError {
 }
 
 fn whose(group: Option<GroupId>) -> String {
-    group.map_or_else(
-        || "in a record whose group cannot be read".to_owned(),
-        |group| format!("in a record of group {group}"),
-    )
+    match group {
+        Some(group) => format!("in a record of group {group}"),
+        None => "in a record whose group cannot be read".to_owned(),
+    }
 }
 
 impl LogStoreError {

@@ -87,12 +87,14 @@ impl Journal {
             self.filled = end + self.ahead;
             self.next.resize(self.filled - self.end, 0);
         }
+
         let written = if u32::try_from(end).is_ok() {
             self.current.file().write(self.end as u64, &self.next)
         } else {
             Err(io::ErrorKind::FileTooLarge.into())
         };
         written.map_err(LogStoreError::io("write", &self.current.path))?;
+
         self.current.raise_length(self.filled as u64);
         self.end = end;
         self.next.clear();
@@ -104,8 +106,10 @@ impl Journal {
     /// Makes everything written so far durable.
     pub(super) fn sync(&mut self) -> Result<(), LogStoreError> {
         if self.synced < self.end {
-            let synced = self.current.file().sync();
-            synced.map_err(LogStoreError::io("sync", &self.current.path))?;
+            self.current
+                .file()
+                .sync()
+                .map_err(LogStoreError::io("sync", &self.current.path))?;
             self.synced = self.end;
         }
         Ok(())
@@ -131,12 +135,13 @@ impl Journal {
     /// segments numbered below `oldest` are no longer needed.
     pub(super) fn roll(&mut self, oldest: u32, state: &[Record]) -> Result<(), LogStoreError> {
         self.sync()?;
-        let next = self.current.header.number.checked_add(1);
-        let next = next.ok_or_else(|| io::ErrorKind::FileTooLarge.into());
-        let next = next.map_err(LogStoreError::io(
-            "start a segment after",
-            &self.current.path,
-        ))?;
+        let Some(next) = self.current.header.number.checked_add(1) else {
+            return Err(LogStoreError::Io {
+                action: "start a segment after",
+                path: self.current.path.clone(),
+                source: Arc::new(io::ErrorKind::FileTooLarge.into()),
+            });
+        };
         let disk = Arc::clone(&self.disk);
         *self = Self::create(disk, next, oldest, self.end, state, self.ahead)?;
         Ok(())
@@ -164,18 +169,23 @@ impl Journal {
             salt,
         };
         bytes[..HEADER_BYTES].copy_from_slice(&header.bytes());
+
         let name = name(number);
-        let (partial, path) = (format!("{name}.new"), disk.path(&name));
-        let make = || -> io::Result<Arc<dyn DiskFile>> {
-            let file = disk.create(&partial)?;
-            file.write(0, &bytes)?;
-            file.sync()?;
-            disk.rename(&partial, &name)?;
-            disk.sync()?;
-            Ok(file)
-        };
-        let file = make().map_err(LogStoreError::io("create", &path))?;
+        let path = disk.path(&name);
+        let file =
+            create_atomically(&*disk, &name, &bytes).map_err(LogStoreError::io("create", &path))?;
         let segment = Arc::new(Segment::new(header, path, file));
         Ok(Self::resume(disk, segment, bytes.len(), ahead))
     }
+}
+
+/// Durably creates the file `name`, which gets that name only once it contains all of `bytes`.
+fn create_atomically(disk: &dyn Disk, name: &str, bytes: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
+    let partial = format!("{name}.new");
+    let file = disk.create(&partial)?;
+    file.write(0, bytes)?;
+    file.sync()?;
+    disk.rename(&partial, name)?;
+    disk.sync()?;
+    Ok(file)
 }

@@ -77,9 +77,12 @@ impl Ledger {
             return Err(LogStoreError::MissingLog { folder });
         }
         let journal = recovered.resume(disk, options.ahead_bytes())?;
-        let groups = recovered.groups.values();
         let mut ledger = Self {
-            index_bytes: groups.map(|written| written.places.memory()).sum(),
+            index_bytes: recovered
+                .groups
+                .values()
+                .map(|written| written.places.memory())
+                .sum(),
             shared: Arc::new(Shared::new(recovered.groups, recovered.segments)),
             watermark: Watermark::open(&**disk, journal.synced())?,
             watch: disk.watch(),
@@ -107,8 +110,8 @@ impl Ledger {
     fn has_idle_segments(&self) -> bool {
         self.usage.idle(self.current()) >= IDLE_SEGMENTS
             || self.usage.has_idle_trimmed(self.current())
-            || self.watch.lacks_bytes()
-                && self.usage.idle_bytes(self.current()) >= self.segment_bytes()
+            || (self.watch.lacks_bytes()
+                && self.usage.idle_bytes(self.current()) >= self.segment_bytes())
     }
 
     fn segment_bytes(&self) -> u64 {
@@ -131,35 +134,44 @@ impl Ledger {
         if self.journal.size() as u64 >= self.segment_bytes() || self.has_idle_segments() {
             self.roll()?;
         }
+
         let was_carrying = !self.carry.is_empty();
         let bytes = work.iter().map(|queued| entry_bytes(&queued.records)).sum();
         let carried = self.carry(CARRY_BYTES.max(bytes))?;
-        let work = || carried.iter().chain(work);
-        let records = work().flat_map(|queued| &queued.records);
-        let places: Vec<_> = records.map(|record| self.journal.put(record)).collect();
+        let batch = || carried.iter().chain(work);
+
+        let places: Vec<Place> = batch()
+            .flat_map(|queued| &queued.records)
+            .map(|record| self.journal.put(record))
+            .collect();
         self.journal.write()?;
-        if work().any(Queued::is_durable) {
+        if batch().any(Queued::is_durable) {
             let began = Instant::now();
             self.journal.sync()?;
             self.sync_seconds.record(began.elapsed());
             self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         }
+
         self.usage.written(self.current(), self.journal.size());
         self.size.set(self.usage.total_bytes() as f64);
         let mut places = places.into_iter();
-        for queued in work() {
+        for queued in batch() {
             self.apply(queued, &mut places);
         }
         self.evict();
+
         // No write may follow a purge, for example if writes are refused for lack of space.
-        let frees = |record: &Record| matches!(record.kind, Kind::Purge | Kind::Delete);
-        let has_freed = work().any(|queued| queued.records.iter().any(frees));
-        let is_due = |at: &mut Instant| at.elapsed() >= TRIM_DELAY;
-        let trims = self.deleted_at.take_if(is_due).is_some();
-        if trims {
+        let has_freed = batch()
+            .flat_map(|queued| &queued.records)
+            .any(|record| matches!(record.kind, Kind::Purge | Kind::Delete));
+        let is_trim_due = self
+            .deleted_at
+            .is_some_and(|deleted_at| deleted_at.elapsed() >= TRIM_DELAY);
+        if is_trim_due {
+            self.deleted_at = None;
             self.usage.trim(self.current());
         }
-        if (was_carrying || has_freed || trims) && self.carry.is_empty() {
+        if (was_carrying || has_freed || is_trim_due) && self.carry.is_empty() {
             self.choose_carry();
         }
         Ok(())
@@ -193,6 +205,7 @@ impl Ledger {
             state.written.apply(record, place, &mut self.usage);
         }
         self.index_bytes += state.written.places.memory();
+
         state.tail.written(queued.append);
         if let Some(oldest) = state.tail.oldest()
             && !state.is_evictable
@@ -201,7 +214,12 @@ impl Ledger {
             self.evictable.insert(oldest, Arc::clone(&queued.group));
         }
         drop(state);
-        if queued.records.iter().any(|it| it.kind == Kind::Delete) {
+
+        if queued
+            .records
+            .iter()
+            .any(|record| record.kind == Kind::Delete)
+        {
             let id = queued.group.id;
             lock(&self.shared.groups).remove(&id);
             self.evictable.retain(|_, group| group.id != id);
@@ -211,14 +229,15 @@ impl Ledger {
 
     /// Evicts the oldest written entries until the cache is within its limit.
     fn evict(&mut self) {
-        let (held, limit) = (&self.shared.held, self.options.cache_bytes);
+        let held = &self.shared.held;
+        let cache_bytes = self.options.cache_bytes;
         // The index cannot be evicted, and a long log must not leave replication without a cache.
-        let most = limit - self.index_bytes.min(limit / 2);
-        while held.load(Ordering::Relaxed) > most
+        let limit = cache_bytes - self.index_bytes.min(cache_bytes / 2);
+        while held.load(Ordering::Relaxed) > limit
             && let Some((_, group)) = self.evictable.pop_first()
         {
             let mut state = lock(&group.state);
-            state.tail.evict(held, most);
+            state.tail.evict(held, limit);
             let oldest = state.tail.oldest();
             state.is_evictable = oldest.is_some();
             drop(state);
@@ -236,12 +255,14 @@ impl Ledger {
             state.extend(lock(&group.state).written.state().cloned());
         }
         self.journal.roll(oldest, &state)?;
+
         let mut segments = lock(&self.shared.segments);
         let kept = segments.split_off(&oldest);
-        let gone = std::mem::replace(&mut *segments, kept);
+        let obsolete = std::mem::replace(&mut *segments, kept);
         segments.insert(self.current(), Arc::clone(&self.journal.current));
         drop(segments);
-        for (&number, segment) in &gone {
+
+        for (&number, segment) in &obsolete {
             if let Err(error) = self.journal.disk.remove(&name(number)) {
                 // Deletion is retried the next time the directory is opened.
                 tracing::warn!(
@@ -259,19 +280,21 @@ impl Ledger {
     /// live entries in `self.carry`.
     fn choose_carry(&mut self) {
         self.carry.clear();
-        // Reading a shortened segment would fail the store, while the node can still take a backup.
-        let is_readable = |number: &u32| {
-            let segments = lock(&self.shared.segments);
-            segments
-                .get(number)
-                .is_none_or(|segment| !segment.was_shortened())
+        let Some(number) = self.usage.to_carry(self.current(), self.segment_bytes()) else {
+            return;
         };
-        let chosen = self.usage.to_carry(self.current(), self.segment_bytes());
-        if let Some(segment) = chosen.filter(is_readable) {
-            for (&id, group) in &*lock(&self.shared.groups) {
-                let places = &lock(&group.state).written.places;
-                let entries = places.in_segment(segment);
-                self.carry.extend(entries.map(|index| (id, index)));
+        // Reading a shortened segment would fail the store, while the node can still take a backup.
+        let was_shortened = lock(&self.shared.segments)
+            .get(&number)
+            .is_some_and(|segment| segment.was_shortened());
+        if was_shortened {
+            return;
+        }
+
+        for (&id, group) in &*lock(&self.shared.groups) {
+            let state = lock(&group.state);
+            for index in state.written.places.in_segment(number) {
+                self.carry.push((id, index));
             }
         }
     }
@@ -281,8 +304,9 @@ impl Ledger {
     /// An unreadable entry fails the store. Otherwise neither its segment nor any later one could
     /// be deleted, and the disk would fill up.
     fn carry(&mut self, bytes: usize) -> Result<Vec<Queued>, LogStoreError> {
-        let (mut carried, mut read) = (Vec::new(), 0);
-        while read < bytes
+        let mut carried = Vec::new();
+        let mut bytes_read = 0;
+        while bytes_read < bytes
             && let Some((id, index)) = self.carry.pop()
         {
             // The group or the entry may have been removed since.
@@ -294,12 +318,12 @@ impl Ledger {
                 continue;
             };
             let record = Record::new(Kind::Entry, id, index, stored.load(id)?);
-            read += record.size();
+            bytes_read += record.size();
             carried.push(Queued {
                 group,
                 records: vec![record],
                 append: 0,
-                done: Done::tell(drop),
+                done: Done::NONE,
                 _permit: None,
             });
         }

@@ -16,18 +16,25 @@ const HOLDER: &str = "holder";
 
 /// Locks a directory, or fails if another store has it open.
 pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, LogStoreError> {
-    let taken = FolderLock::take(folder, LOCK);
-    let taken = taken.map_err(LogStoreError::io("lock", folder.join(LOCK)))?;
-    let lock = taken.ok_or_else(|| LogStoreError::InUse {
-        folder: folder.to_owned(),
-        holder: holder(folder),
-    })?;
+    let taken =
+        FolderLock::take(folder, LOCK).map_err(LogStoreError::io("lock", folder.join(LOCK)))?;
+    let Some(lock) = taken else {
+        return Err(LogStoreError::InUse {
+            folder: folder.to_owned(),
+            holder: holder(folder),
+        });
+    };
+
     let host = System::host_name().unwrap_or_default();
     // Older versions use the first line to recognize their own process.
-    let (process, id) = (rand::random::<u64>(), std::process::id());
+    let token = rand::random::<u64>();
+    let process_id = std::process::id();
     let path = folder.join(HOLDER);
-    let written = fs::write(&path, format!("{process:016x}\nprocess {id} on {host}\n"));
-    written.map_err(LogStoreError::io("write", path))?;
+    fs::write(
+        &path,
+        format!("{token:016x}\nprocess {process_id} on {host}\n"),
+    )
+    .map_err(LogStoreError::io("write", path))?;
     Ok(lock)
 }
 

@@ -73,11 +73,14 @@ impl Presence {
             .watch
             .restart_checks()
             .add(None, move || check_contents(&*disk, &shared));
-        let thread = std::thread::Builder::new().name("quicraft-files".to_owned());
-        let thread = thread.spawn(move || {
-            let ended = catch_panic(|| Ok(self.run(&stop)));
-            let ended = ended.map_err(LogStoreError::io("check", &self.folder));
-            if let Ok(Err(error)) | Err(error) = ended {
+
+        let builder = std::thread::Builder::new().name("quicraft-files".to_owned());
+        let thread = builder.spawn(move || {
+            let ended = match catch_panic(|| Ok(self.run(&stop))) {
+                Ok(result) => result,
+                Err(panic) => Err(LogStoreError::io("check", &self.folder)(panic)),
+            };
+            if let Err(error) = ended {
                 tracing::error!(target: "quicraft::log_store", "log store has failed: {error}");
                 drop(self.shared.failure.set(error));
             }
@@ -118,7 +121,9 @@ impl Presence {
         if location != Location::Lost {
             *lock(&self.shared.unrestored) = None;
         }
-        match (std::mem::replace(&mut self.last, location), location) {
+
+        let previous = std::mem::replace(&mut self.last, location);
+        match (previous, location) {
             (Location::Lost, Location::Lost) => {
                 if self.is_replaced().unwrap_or(true) {
                     return Err(LogStoreError::Vanished { path });
@@ -185,7 +190,8 @@ impl Presence {
             };
             let problem = format!("has been deleted, and cannot be written again: {error}");
             let lost = LostFile::new(&segment.path, problem);
-            if lock(&self.shared.unrestored).replace(lost.clone()).as_ref() != Some(&lost) {
+            let reported = lock(&self.shared.unrestored).replace(lost.clone());
+            if reported.as_ref() != Some(&lost) {
                 tracing::error!(target: "quicraft::log_store", "{lost}");
             }
             return;
@@ -217,13 +223,18 @@ fn check_contents(disk: &dyn Disk, shared: &Shared) -> Result<(), LostFile> {
         };
         return Err(LostFile::new(&segment.path, problem));
     }
-    let unrestored = lock(&shared.unrestored).clone();
-    unrestored.map_or(Ok(()), Err)?;
+
+    if let Some(lost) = lock(&shared.unrestored).clone() {
+        return Err(lost);
+    }
+
     check_access(&disk.path(""))?;
-    let names = disk.names().unwrap_or_default().into_iter();
-    // Other entries, such as `lost+found`, do not belong to the store.
-    let mut files = names
-        .map(|name| disk.path(&name))
-        .filter(|path| path.is_file());
-    files.try_for_each(|path| check_access(&path))
+    for name in disk.names().unwrap_or_default() {
+        let path = disk.path(&name);
+        // Other entries, such as `lost+found`, do not belong to the store.
+        if path.is_file() {
+            check_access(&path)?;
+        }
+    }
+    Ok(())
 }

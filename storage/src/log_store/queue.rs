@@ -16,13 +16,16 @@ type Callback = Box<dyn FnOnce(Result<(), LogStoreError>) + Send>;
 pub(super) struct Done(Option<Callback>);
 
 impl Done {
-    pub(super) fn tell(tell: impl FnOnce(Result<(), LogStoreError>) + Send + 'static) -> Self {
-        Self(Some(Box::new(tell)))
+    /// No callback, for a write that nothing waits for.
+    pub(super) const NONE: Self = Self(None);
+
+    pub(super) fn new(callback: impl FnOnce(Result<(), LogStoreError>) + Send + 'static) -> Self {
+        Self(Some(Box::new(callback)))
     }
 
     pub(super) fn complete(&mut self, result: Result<(), LogStoreError>) {
-        if let Some(tell) = self.0.take() {
-            tell(result);
+        if let Some(callback) = self.0.take() {
+            callback(result);
         }
     }
 }
@@ -50,15 +53,19 @@ impl Queued {
     /// Purge and commit records need no sync. A crash can lose such a record only together with all
     /// later records, and openraft then repeats the purge or commit.
     pub(super) fn is_durable(&self) -> bool {
-        let mut kinds = self.records.iter().map(|record| record.kind);
-        kinds.any(|kind| !matches!(kind, Kind::Committed | Kind::Purge))
+        self.records
+            .iter()
+            .any(|record| !matches!(record.kind, Kind::Committed | Kind::Purge))
     }
 }
 
 /// Returns the total size of the entries in `records`. Other records are small enough to ignore.
 pub(super) fn entry_bytes(records: &[Record]) -> usize {
-    let entries = records.iter().filter(|record| record.kind == Kind::Entry);
-    entries.map(|entry| entry.body.len()).sum()
+    records
+        .iter()
+        .filter(|record| record.kind == Kind::Entry)
+        .map(|entry| entry.body.len())
+        .sum()
 }
 
 /// A message for the writer thread.

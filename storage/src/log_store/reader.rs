@@ -73,8 +73,10 @@ impl<C> GroupLogReader<C> {
         what: &'static str,
         record: Option<Record>,
     ) -> Result<Option<T>, LogStoreError> {
-        let value = record.map(|record| decode(&record.body)).transpose();
-        value.map_err(LogStoreError::unreadable(self.group.id, what))
+        record
+            .map(|record| decode(&record.body))
+            .transpose()
+            .map_err(LogStoreError::unreadable(self.group.id, what))
     }
 }
 
@@ -87,7 +89,7 @@ impl<C: RaftTypeConfig> GroupLogReader<C> {
         limit: usize,
     ) -> Result<Vec<EntryOf<C>>, LogStoreError> {
         let found = self.group.find(&self.shared, &range, limit)?;
-        if found.iter().all(|one| matches!(one, Found::Held(_))) {
+        if found.iter().all(|entry| matches!(entry, Found::Held(_))) {
             return self.load(found);
         }
         let reader = self.clone();
@@ -98,12 +100,16 @@ impl<C: RaftTypeConfig> GroupLogReader<C> {
 
     fn load(&self, found: Vec<Found>) -> Result<Vec<EntryOf<C>>, LogStoreError> {
         let group = self.group.id;
-        let entries = found.into_iter().map(|one| {
-            let bytes = one.load(group).inspect_err(|error| self.report(error))?;
-            let entry = sharing(&bytes, decode_entry::<C>);
-            entry.map_err(LogStoreError::unreadable(group, "log entry"))
-        });
-        entries.collect()
+        let mut entries = Vec::with_capacity(found.len());
+        for location in found {
+            let bytes = location
+                .load(group)
+                .inspect_err(|error| self.report(error))?;
+            let entry = sharing(&bytes, decode_entry::<C>)
+                .map_err(LogStoreError::unreadable(group, "log entry"))?;
+            entries.push(entry);
+        }
+        Ok(entries)
     }
 }
 
@@ -163,13 +169,19 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for GroupLogReader<C> {
         let start = start.max(self.indexes().start);
         let pieces = stream::try_unfold((self.clone(), start), move |(reader, start)| async move {
             let piece = reader.read(start..end, READ_BYTES).await?;
-            if piece.first().is_some_and(|first| first.index() != start) {
-                let (group, index) = (reader.group.id, start);
-                return Err(LogStoreError::Hole { group, index }.into());
+            let Some(first) = piece.first() else {
+                return Ok(None);
+            };
+            if first.index() != start {
+                return Err(io::Error::from(LogStoreError::Hole {
+                    group: reader.group.id,
+                    index: start,
+                }));
             }
+
             let next = start + piece.len() as u64;
-            let piece = stream::iter(piece.into_iter().map(Ok));
-            Ok::<_, io::Error>((next > start).then_some((piece, (reader, next))))
+            let entries = stream::iter(piece.into_iter().map(Ok));
+            Ok(Some((entries, (reader, next))))
         });
         Box::pin(pieces.try_flatten())
     }

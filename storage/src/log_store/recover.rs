@@ -29,8 +29,8 @@ pub(super) struct Recovered {
 }
 
 fn names(disk: &dyn Disk) -> Result<Vec<String>, LogStoreError> {
-    let names = disk.names();
-    names.map_err(LogStoreError::io("list", disk.path("")))
+    disk.names()
+        .map_err(LogStoreError::io("list", disk.path("")))
 }
 
 /// Reads the directory without modifying it.
@@ -39,18 +39,23 @@ pub(super) fn read(disk: &dyn Disk) -> Result<Recovered, LogStoreError> {
     // Read the watermark first, because a store may be extending the log concurrently.
     let watermark = Watermark::read(disk)?;
     let listed = names(disk)?.iter().filter_map(|name| number_of(name)).max();
-    let Some(last) = listed.max(watermark.map(|it| it.segment)) else {
+    let Some(last) = listed.max(watermark.map(|position| position.segment)) else {
         return Ok(recovered);
     };
+
     let newest = open(disk, last)?;
-    let older = (newest.header.oldest..last).map(|number| open(disk, number));
-    let mut segments = older.collect::<Result<Vec<_>, _>>()?;
+    let mut segments = Vec::new();
+    for number in newest.header.oldest..last {
+        segments.push(open(disk, number)?);
+    }
     segments.push(newest);
+
     let mut segments = segments.into_iter().peekable();
     while let Some(segment) = segments.next() {
         let sealed = segments.peek().map(|next| next.header.previous_end);
         recovered.replay(segment, sealed, watermark)?;
     }
+
     recovered.groups.retain(|_, written| !written.is_empty());
     for (&group, written) in &recovered.groups {
         if let Some(index) = written.hole() {
@@ -71,13 +76,15 @@ fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
         }
         Err(error) => return Err(LogStoreError::io("open", &path)(error)),
     };
+
+    // A file that is too short leaves the bytes zero, which is not a valid header.
     let mut bytes = [0; HEADER_BYTES];
-    let read = match file.size() {
-        Ok(size) if size < HEADER_BYTES as u64 => Ok(()),
-        Ok(_) => file.read(0, &mut bytes),
-        Err(error) => Err(error),
-    };
-    read.map_err(LogStoreError::io("read", &path))?;
+    let size = file.size().map_err(LogStoreError::io("read", &path))?;
+    if size >= HEADER_BYTES as u64 {
+        file.read(0, &mut bytes)
+            .map_err(LogStoreError::io("read", &path))?;
+    }
+
     match Header::read(&bytes) {
         Ok(header) if header.number == number && (1..=number).contains(&header.oldest) => {
             Ok(Arc::new(Segment::new(header, path, file)))
@@ -89,6 +96,16 @@ fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
             group: None,
         }),
     }
+}
+
+/// Reads a segment into memory. `sealed` is its end offset, if a later segment exists.
+fn read_segment(segment: &Segment, sealed: Option<u32>) -> io::Result<Bytes> {
+    // No valid segment is longer than this, so any excess is ignored.
+    let size = u32::try_from(segment.file().size()?).unwrap_or(u32::MAX);
+    let length = sealed.map_or(size, |end| end.min(size));
+    let mut bytes = large_buffer::zeroed(to_usize(length));
+    segment.file().read(0, &mut bytes)?;
+    Ok(Bytes::from(bytes))
 }
 
 impl Recovered {
@@ -105,16 +122,13 @@ impl Recovered {
             opening_end,
             ..
         } = segment.header;
-        let read = || -> io::Result<Bytes> {
-            // No valid segment is longer than this, so any excess is ignored.
-            let size = u32::try_from(segment.file().size()?).unwrap_or(u32::MAX);
-            let mut bytes = large_buffer::zeroed(to_usize(sealed.unwrap_or(u32::MAX).min(size)));
-            segment.file().read(0, &mut bytes)?;
-            Ok(Bytes::from(bytes))
+        let bytes =
+            read_segment(&segment, sealed).map_err(LogStoreError::io("read", &segment.path))?;
+
+        let recorded = match watermark {
+            Some(position) if position.segment == number => position.offset,
+            _ => 0,
         };
-        let bytes = read().map_err(LogStoreError::io("read", &segment.path))?;
-        let watermark = watermark.filter(|it| it.segment == number);
-        let recorded = watermark.map_or(0, |it| it.offset);
         let synced = to_usize(sealed.unwrap_or(opening_end).max(recorded));
         let ended = scan(&bytes, salt, synced, |record, offset| {
             let place = Place {
@@ -124,8 +138,9 @@ impl Recovered {
             };
             let written = self.groups.entry(record.group).or_default();
             written.apply(record, place, &mut self.usage);
-        });
-        let ended = ended.map_err(|damage| segment.damaged(damage))?;
+        })
+        .map_err(|damage| segment.damaged(damage))?;
+
         let records = ended.end.saturating_sub(to_usize(opening_end));
         self.usage.written(number, records);
         self.segments.insert(number, segment);
@@ -150,17 +165,20 @@ impl Recovered {
             None => Journal::create(Arc::clone(disk), 1, 1, 0, &[], ahead)?,
         };
         // The newest segment may have been renamed just before a crash, so sync the directory.
-        let synced = disk.sync();
-        synced.map_err(LogStoreError::io("sync", disk.path("")))?;
+        disk.sync()
+            .map_err(LogStoreError::io("sync", disk.path("")))?;
         let current = Arc::clone(&journal.current);
         self.segments.insert(current.header.number, current);
-        let is_old = |name: &String| match number_of(name) {
-            Some(number) => !self.segments.contains_key(&number),
-            None => name.strip_suffix(".new").and_then(number_of).is_some(),
-        };
-        for old in names(&**disk)?.iter().filter(|name| is_old(name)) {
-            let removed = disk.remove(old);
-            removed.map_err(LogStoreError::io("delete", disk.path(old)))?;
+
+        for name in names(&**disk)? {
+            let is_obsolete = match number_of(&name) {
+                Some(number) => !self.segments.contains_key(&number),
+                None => name.strip_suffix(".new").and_then(number_of).is_some(),
+            };
+            if is_obsolete {
+                disk.remove(&name)
+                    .map_err(LogStoreError::io("delete", disk.path(&name)))?;
+            }
         }
         Ok(journal)
     }
@@ -178,13 +196,12 @@ impl Recovered {
                 "truncated a write that was torn by a crash",
             );
         }
+
         // Rewrite possibly unsynced data before anything relies on it. After a failed sync it may
         // exist only in the page cache, and another sync would not write it.
-        let repair = || {
-            file.cut(end as u64)?;
-            file.write(synced as u64, &self.maybe_unsynced)?;
-            file.sync()
-        };
-        repair().map_err(LogStoreError::io("repair", path))
+        file.cut(end as u64)
+            .and_then(|()| file.write(synced as u64, &self.maybe_unsynced))
+            .and_then(|()| file.sync())
+            .map_err(LogStoreError::io("repair", path))
     }
 }

@@ -68,7 +68,14 @@ impl Segment {
         let mut file = self.file.write().unwrap_or_else(PoisonError::into_inner);
         let name = name(self.header.number);
         let partial = format!("{name}.new");
-        let copy = copy_to(&**file, disk, &partial).inspect_err(|_| drop(disk.remove(&partial)))?;
+        let copy = match copy_to(&**file, disk, &partial) {
+            Ok(copy) => copy,
+            Err(error) => {
+                // If this fails too, the next start removes the file.
+                drop(disk.remove(&partial));
+                return Err(error);
+            }
+        };
         disk.rename(&partial, &name)?;
         // The name leads to the copy from here on, even if the sync fails.
         *file = copy;
@@ -113,11 +120,12 @@ impl Segment {
         place: Place,
     ) -> Result<Bytes, LogStoreError> {
         let mut bytes = vec![0; to_usize(place.size)];
-        let read = self.file().read(place.offset.into(), &mut bytes);
-        read.map_err(LogStoreError::io("read", &self.path))?;
+        self.file()
+            .read(place.offset.into(), &mut bytes)
+            .map_err(LogStoreError::io("read", &self.path))?;
         match Record::read(&bytes.into(), self.header.salt, place.offset) {
             Ok((record, _))
-                if (record.kind, record.group, record.index) == (Kind::Entry, group, index) =>
+                if record.kind == Kind::Entry && record.group == group && record.index == index =>
             {
                 Ok(record.body)
             }

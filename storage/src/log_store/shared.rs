@@ -43,10 +43,12 @@ impl Shared {
         groups: BTreeMap<GroupId, Written>,
         segments: BTreeMap<u32, Arc<Segment>>,
     ) -> Self {
-        let groups = groups.into_iter();
-        let groups = groups.map(|(id, written)| (id, Arc::new(Group::new(id, written))));
+        let groups = groups
+            .into_iter()
+            .map(|(id, written)| (id, Arc::new(Group::new(id, written))))
+            .collect();
         Self {
-            groups: Mutex::new(groups.collect()),
+            groups: Mutex::new(groups),
             segments: Mutex::new(segments),
             ..Self::default()
         }
@@ -54,8 +56,7 @@ impl Shared {
 
     /// Returns the error for calls made after the writer has stopped.
     pub(super) fn ended(&self) -> LogStoreError {
-        let failure = self.failure.get().cloned();
-        failure.unwrap_or(LogStoreError::Closed)
+        self.failure.get().cloned().unwrap_or(LogStoreError::Closed)
     }
 
     /// Returns the group with this ID, or `None` if the group has no stored data and has not been
@@ -66,30 +67,37 @@ impl Shared {
 
     /// Returns the IDs of all groups that have stored data, in ascending order.
     pub(super) fn stored(&self) -> Vec<GroupId> {
-        let groups = lock(&self.groups);
-        let stored = groups.values().filter(|group| !group.is_empty());
-        stored.map(|group| group.id).collect()
+        lock(&self.groups)
+            .values()
+            .filter(|group| !group.is_empty())
+            .map(|group| group.id)
+            .collect()
     }
 
     /// Gives the caller exclusive use of a group, creating the group if it does not exist.
     pub(super) fn lend(&self, id: GroupId) -> Result<Lent, LogStoreError> {
         let mut groups = lock(&self.groups);
-        let group = groups.entry(id);
-        let group = group.or_insert_with(|| Arc::new(Group::new(id, Written::default())));
+        let group = groups
+            .entry(id)
+            .or_insert_with(|| Arc::new(Group::new(id, Written::default())));
         if group.is_lent.swap(true, Ordering::AcqRel) {
             return Err(LogStoreError::GroupInUse { group: id });
         }
-        Ok(Lent(Arc::clone(group)))
+        Ok(Lent {
+            group: Arc::clone(group),
+        })
     }
 }
 
 /// A guard that grants exclusive use of a group until it is dropped.
 #[derive(Debug)]
-pub(super) struct Lent(pub(super) Arc<Group>);
+pub(super) struct Lent {
+    pub(super) group: Arc<Group>,
+}
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        self.0.is_lent.store(false, Ordering::Release);
+        self.group.is_lent.store(false, Ordering::Release);
     }
 }
 
@@ -114,8 +122,11 @@ pub(super) struct State {
 #[derive(Debug)]
 pub(super) enum Found {
     Held(Bytes),
-    /// An entry on disk: its segment, log index and location.
-    Stored(Arc<Segment>, u64, Place),
+    Stored {
+        segment: Arc<Segment>,
+        index: u64,
+        place: Place,
+    },
 }
 
 impl Group {
@@ -145,18 +156,21 @@ impl Group {
         limit: usize,
     ) -> Result<Vec<Found>, LogStoreError> {
         let state = lock(&self.state);
-        let there = &state.tail.range;
-        let (mut found, mut bytes) = (Vec::new(), 0_usize);
-        for index in range.start.max(there.start)..range.end.min(there.end) {
-            let one = match state.tail.get(index) {
+        let start = range.start.max(state.tail.range.start);
+        let end = range.end.min(state.tail.range.end);
+
+        let mut found = Vec::new();
+        let mut bytes = 0_usize;
+        for index in start..end {
+            let location = match state.tail.get(index) {
                 Some(entry) => Found::Held(entry.clone()),
                 None => self.stored(&state.written, shared, index)?,
             };
-            bytes = bytes.saturating_add(one.size());
+            bytes = bytes.saturating_add(location.size());
             if bytes > limit && !found.is_empty() {
                 break;
             }
-            found.push(one);
+            found.push(location);
         }
         Ok(found)
     }
@@ -168,13 +182,22 @@ impl Group {
         shared: &Shared,
         index: u64,
     ) -> Result<Found, LogStoreError> {
-        let group = self.id;
-        let hole = || LogStoreError::Hole { group, index };
+        let hole = || LogStoreError::Hole {
+            group: self.id,
+            index,
+        };
         let place = written.places.get(index).ok_or_else(hole)?;
         // A segment is deleted only after its last entry is removed, which needs the group lock
         // that the caller holds.
-        let segment = lock(&shared.segments).get(&place.segment).cloned();
-        Ok(Found::Stored(segment.ok_or_else(hole)?, index, place))
+        let segment = lock(&shared.segments)
+            .get(&place.segment)
+            .cloned()
+            .ok_or_else(hole)?;
+        Ok(Found::Stored {
+            segment,
+            index,
+            place,
+        })
     }
 }
 
@@ -183,7 +206,7 @@ impl Found {
     fn size(&self) -> usize {
         match self {
             Self::Held(entry) => entry.len(),
-            Self::Stored(_, _, place) => to_usize(place.size).saturating_sub(HEAD_BYTES),
+            Self::Stored { place, .. } => to_usize(place.size).saturating_sub(HEAD_BYTES),
         }
     }
 
@@ -191,7 +214,11 @@ impl Found {
     pub(super) fn load(self, group: GroupId) -> Result<Bytes, LogStoreError> {
         match self {
             Self::Held(entry) => Ok(entry),
-            Self::Stored(segment, index, place) => segment.entry(group, index, place),
+            Self::Stored {
+                segment,
+                index,
+                place,
+            } => segment.entry(group, index, place),
         }
     }
 }

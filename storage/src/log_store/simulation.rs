@@ -22,8 +22,11 @@ pub fn open(
 ) -> Result<(LogStore, ManualWriter), LogStoreError> {
     options.check()?;
     let (store, writer) = LogStore::recover(disk, options)?;
-    let batch = Batch::default();
-    Ok((store, ManualWriter { writer, batch }))
+    let writer = ManualWriter {
+        writer,
+        batch: Batch::default(),
+    };
+    Ok((store, writer))
 }
 
 /// Does the work of the writer thread, one batch at a time. Dropping it fails all queued writes.
@@ -71,7 +74,14 @@ pub fn cached_entries(store: &LogStore, group: GroupId, range: Range<u64>) -> Ve
         return Vec::new();
     };
     let state = lock(&group.state);
-    let range = range.start.max(state.tail.range.start)..range.end.min(state.tail.range.end);
-    let entries = range.filter_map(|index| Some((index, state.tail.get(index)?.clone())));
-    entries.collect()
+    let start = range.start.max(state.tail.range.start);
+    let end = range.end.min(state.tail.range.end);
+
+    let mut entries = Vec::new();
+    for index in start..end {
+        if let Some(entry) = state.tail.get(index) {
+            entries.push((index, entry.clone()));
+        }
+    }
+    entries
 }

@@ -42,14 +42,16 @@ pub struct GroupLog<C> {
 
 impl<C> Debug for GroupLog<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("GroupLog").field(&self.lent.0.id).finish()
+        f.debug_tuple("GroupLog")
+            .field(&self.lent.group.id)
+            .finish()
     }
 }
 
 impl<C: RaftTypeConfig> GroupLog<C> {
     pub(super) fn new(store: Arc<Inner>, lent: Lent) -> Self {
         Self {
-            reader: GroupLogReader::new(Arc::clone(&store.shared), Arc::clone(&lent.0)),
+            reader: GroupLogReader::new(Arc::clone(&store.shared), Arc::clone(&lent.group)),
             store,
             lent,
             entry_bytes_max: ENTRY_BYTES_MAX,
@@ -59,7 +61,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
     /// Returns the sizes of this log, for the manager's `GroupSpec::with_log_sizes`.
     pub fn sizes(&self) -> Arc<dyn LogSizes> {
         Arc::new(GroupLogSizes {
-            group: Arc::downgrade(&self.lent.0),
+            group: Arc::downgrade(&self.lent.group),
             shared: Arc::downgrade(&self.store.shared),
             disk: self.store.disk.clone(),
         })
@@ -68,7 +70,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
     pub(crate) fn progress(&self) -> LogProgress {
         LogProgress {
             store: Arc::downgrade(&self.store),
-            group: Arc::clone(&self.lent.0),
+            group: Arc::clone(&self.lent.group),
         }
     }
 
@@ -80,16 +82,20 @@ impl<C: RaftTypeConfig> GroupLog<C> {
         last: Option<&Record>,
         buffer: &mut BytesMut,
     ) -> Result<Record, LogStoreError> {
-        let (group, index) = (self.lent.0.id, entry.index());
+        let group = self.lent.group.id;
+        let index = entry.index();
         let next = match last {
             Some(last) => Some(last.index + 1),
-            None => lock(&self.lent.0.state).tail.next(),
+            None => lock(&self.lent.group.state).tail.next(),
         };
-        if let Some(next) = next.filter(|&next| next != index) {
+        if let Some(next) = next
+            && next != index
+        {
             return Err(LogStoreError::OutOfOrder { group, index, next });
         }
-        let unwritable = LogStoreError::unwritable(group, "log entry");
-        let body = encode_entry::<C>(entry, buffer).map_err(unwritable)?;
+
+        let body = encode_entry::<C>(entry, buffer)
+            .map_err(LogStoreError::unwritable(group, "log entry"))?;
         let bytes = body.len();
         if bytes > self.entry_bytes_max {
             return Err(LogStoreError::EntryTooLarge {
@@ -106,12 +112,15 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     type LogReader = GroupLogReader<C>;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
-        let purged = lock(&self.lent.0.state).tail.purged.clone();
+        let purged = lock(&self.lent.group.state).tail.purged.clone();
         let last_purged_log_id = self.reader.value("purged log id", purged)?;
+
         let end = self.reader.indexes().end;
-        let last = end.saturating_sub(1)..end;
-        let last = self.reader.read(last, usize::MAX).await?;
-        let last_log_id = last.last().map(|entry| entry.log_id());
+        let entries = self
+            .reader
+            .read(end.saturating_sub(1)..end, usize::MAX)
+            .await?;
+        let last_log_id = entries.last().map(|entry| entry.log_id());
         Ok(LogState {
             last_log_id: last_log_id.or_else(|| last_purged_log_id.clone()),
             last_purged_log_id,
@@ -123,26 +132,22 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
-        let group = &self.lent.0;
-        let vote = encode(vote).map_err(LogStoreError::unwritable(group.id, "vote"))?;
-        let vote = Record::new(Kind::Vote, group.id, 0, vote);
-        Ok(self.store.write(group, vote, None).await?)
+        let group = &self.lent.group;
+        let body = encode(vote).map_err(LogStoreError::unwritable(group.id, "vote"))?;
+        let record = Record::new(Kind::Vote, group.id, 0, body);
+        Ok(self.store.write(group, record, None).await?)
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
-        let group = &self.lent.0;
-        let unwritable = LogStoreError::unwritable(group.id, "committed log id");
-        let committed = encode(&committed).map_err(unwritable)?;
-        let committed = Record::new(Kind::Committed, group.id, 0, committed);
-        let no_callback = Done::tell(drop);
-        Ok(self
-            .store
-            .queue(group, vec![committed], no_callback)
-            .await?)
+        let group = &self.lent.group;
+        let body =
+            encode(&committed).map_err(LogStoreError::unwritable(group.id, "committed log id"))?;
+        let record = Record::new(Kind::Committed, group.id, 0, body);
+        Ok(self.store.queue(group, vec![record], Done::NONE).await?)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
-        let committed = lock(&self.lent.0.state).tail.committed.clone();
+        let committed = lock(&self.lent.group.state).tail.committed.clone();
         let committed = self.reader.value("committed log id", committed)?;
         Ok(committed.flatten())
     }
@@ -152,15 +157,16 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         I: IntoIterator<Item = EntryOf<C>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let group = &self.lent.0;
-        let (mut part, mut bytes) = (Vec::new(), 0);
+        let group = &self.lent.group;
+        let mut part = Vec::new();
+        let mut bytes = 0;
         let mut buffer = BytesMut::with_capacity(256);
         for entry in entries {
             let entry = self.entry(&entry, part.last(), &mut buffer)?;
             // Queue a long append in parts, so that each part fits in the queue.
             if !part.is_empty() && bytes + entry.body.len() > APPEND_BYTES {
-                let (part, no_callback) = (std::mem::take(&mut part), Done::tell(drop));
-                self.store.queue(group, part, no_callback).await?;
+                let full_part = std::mem::take(&mut part);
+                self.store.queue(group, full_part, Done::NONE).await?;
                 bytes = 0;
             }
             bytes += entry.body.len();
@@ -170,12 +176,12 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
             flushed.io_completed(Ok(()));
             return Ok(());
         }
-        let done = Done::tell(|result| flushed.io_completed(result.map_err(io::Error::from)));
+        let done = Done::new(|result| flushed.io_completed(result.map_err(io::Error::from)));
         Ok(self.store.queue(group, part, done).await?)
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
-        let group = &self.lent.0;
+        let group = &self.lent.group;
         let from = last.map_or(0, |last| last.index + 1);
         let truncate = Record::new(Kind::Truncate, group.id, from, Bytes::new());
         // Wait for the disk: openraft may install a snapshot next, and the entries that it replaces
@@ -184,12 +190,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     async fn purge(&mut self, upto: LogIdOf<C>) -> io::Result<()> {
-        let group = &self.lent.0;
-        let unwritable = LogStoreError::unwritable(group.id, "purged log id");
-        let purged = encode(&upto).map_err(unwritable)?;
-        let purge = Record::new(Kind::Purge, group.id, upto.index, purged);
-        let no_callback = Done::tell(drop);
-        Ok(self.store.queue(group, vec![purge], no_callback).await?)
+        let group = &self.lent.group;
+        let body = encode(&upto).map_err(LogStoreError::unwritable(group.id, "purged log id"))?;
+        let record = Record::new(Kind::Purge, group.id, upto.index, body);
+        Ok(self.store.queue(group, vec![record], Done::NONE).await?)
     }
 }
 
@@ -203,8 +207,10 @@ struct GroupLogSizes {
 
 impl LogSizes for GroupLogSizes {
     fn bytes(&self, indexes: Range<u64>) -> u64 {
-        let group = self.group.upgrade();
-        group.map_or(0, |group| lock(&group.state).written.places.bytes(indexes))
+        match self.group.upgrade() {
+            Some(group) => lock(&group.state).written.places.bytes(indexes),
+            None => 0,
+        }
     }
 
     fn disk(&self) -> &DiskWatch {
@@ -212,7 +218,9 @@ impl LogSizes for GroupLogSizes {
     }
 
     fn release_cache(&self) {
-        if let Some((group, shared)) = self.group.upgrade().zip(self.shared.upgrade()) {
+        if let Some(group) = self.group.upgrade()
+            && let Some(shared) = self.shared.upgrade()
+        {
             lock(&group.state).tail.evict(&shared.held, 0);
         }
     }

@@ -52,11 +52,14 @@ impl Wakeup {
     /// Makes the writer take everything that has been queued so far, no later than `when`.
     pub(super) fn wake(self: &Arc<Self>, when: When) {
         if when == When::Now {
-            return self.send(None);
+            self.send(None);
+            return;
         }
         if self.is_scheduled(when).swap(true, Ordering::AcqRel) {
             return;
         }
+
+        // Without a runtime, dropping this value wakes the writer immediately.
         let mut scheduled = Scheduled {
             wakeup: Arc::downgrade(self),
             when,

@@ -35,7 +35,10 @@ impl Watermark {
     pub(super) fn read(disk: &dyn Disk) -> Result<Option<Position>, LogStoreError> {
         let path = disk.path(WATERMARK);
         let mut bytes = [0; POSITION_BYTES];
-        let position = match disk.open(WATERMARK).and_then(|it| it.read(0, &mut bytes)) {
+        let position = match disk
+            .open(WATERMARK)
+            .and_then(|file| file.read(0, &mut bytes))
+        {
             Ok(()) => Position::read(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => None,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -68,16 +71,17 @@ impl Watermark {
         };
         watermark.raise(synced)?;
         watermark.sync()?;
-        let listed = disk.sync();
-        listed.map_err(LogStoreError::io("sync", disk.path("")))?;
+        disk.sync()
+            .map_err(LogStoreError::io("sync", disk.path("")))?;
         Ok(watermark)
     }
 
     /// Records that the log has been synced up to `synced`. Does not wait for the disk.
     pub(super) fn raise(&mut self, synced: Position) -> Result<(), LogStoreError> {
         if self.written != Some(synced) {
-            let written = self.file.write(0, &synced.bytes());
-            written.map_err(LogStoreError::io("write", &self.path))?;
+            self.file
+                .write(0, &synced.bytes())
+                .map_err(LogStoreError::io("write", &self.path))?;
             self.written = Some(synced);
         }
         Ok(())
@@ -85,7 +89,8 @@ impl Watermark {
 
     /// Makes the last recorded position durable.
     pub(super) fn sync(&self) -> Result<(), LogStoreError> {
-        let synced = self.file.sync();
-        synced.map_err(LogStoreError::io("sync", &self.path))
+        self.file
+            .sync()
+            .map_err(LogStoreError::io("sync", &self.path))
     }
 }

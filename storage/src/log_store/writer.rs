@@ -43,6 +43,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// Adds the next message from the queue, or `None` if the queue is closed.
     fn add(&mut self, message: Option<Message>) {
         match message {
             Some(Message::Work(queued)) => {
@@ -72,12 +73,15 @@ impl Writer {
 
     /// Writes until a stop message arrives, all senders are dropped, or a write fails.
     pub(super) fn run(mut self) {
-        let ended = catch_panic(|| Ok(self.work()));
-        let ended = ended.map_err(LogStoreError::io("write", self.ledger.watch.path()));
-        if let Ok(Err(error)) | Err(error) = ended {
+        let ended = match catch_panic(|| Ok(self.work())) {
+            Ok(result) => result,
+            Err(panic) => Err(LogStoreError::io("write", self.ledger.watch.path())(panic)),
+        };
+        if let Err(error) = ended {
             tracing::error!(target: "quicraft::log_store", "log store stopped writing: {error}");
             drop(self.ledger.shared.failure.set(error));
         }
+
         // Callers that already reserved a queue slot will still send, and must receive an error.
         self.receiver.close();
         while let Some(message) = self.receiver.blocking_recv() {
@@ -104,7 +108,8 @@ impl Writer {
 
     /// Waits until a write is due, and takes its operations from the queue.
     pub(super) fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Batch> {
-        let (mut batch, is_carrying) = (Batch::default(), self.ledger.is_carrying());
+        let mut batch = Batch::default();
+        let is_carrying = self.ledger.is_carrying();
         loop {
             if !self.is_behind && !is_carrying {
                 match ready!(self.woken.poll_recv(context)) {
@@ -124,8 +129,9 @@ impl Writer {
     fn fill(&mut self, batch: &mut Batch) {
         while !batch.is_full() {
             match self.receiver.try_recv() {
+                Ok(message) => batch.add(Some(message)),
+                Err(TryRecvError::Disconnected) => batch.add(None),
                 Err(TryRecvError::Empty) => break,
-                message => batch.add(message.ok()),
             }
         }
         self.is_behind = batch.is_full();
@@ -156,12 +162,19 @@ impl Writer {
             }
             return Err(error);
         }
+
         let synced = work.iter().filter(|queued| queued.is_durable()).count();
+        let is_sync_shared = synced > 1;
         if synced > 0 {
-            self.is_busy.store(synced > 1, Ordering::Relaxed);
+            self.is_busy.store(is_sync_shared, Ordering::Relaxed);
         }
+
         let callbacks = work.iter_mut().map(|queued| mem::take(&mut queued.done));
-        let runtime = runtime.filter(|_| synced > 1 && !is_last);
+        let runtime = if is_sync_shared && !is_last {
+            runtime
+        } else {
+            None
+        };
         self.completions.complete(callbacks, runtime);
         // This comes after the notifications, so that it does not delay them.
         self.ledger.raise_watermark()

@@ -63,8 +63,8 @@ impl Header {
             opening_end: fields.get_u32_le(),
             salt: fields.get_u32_le(),
         };
-        let is_whole = fields.get_u32_le() == sum(0, &bytes[..HEADER_BYTES - 4]);
-        if version == VERSION && is_whole {
+        let is_intact = fields.get_u32_le() == sum(0, &bytes[..HEADER_BYTES - 4]);
+        if version == VERSION && is_intact {
             Ok(header)
         } else {
             Err(NoHeader::Damaged)

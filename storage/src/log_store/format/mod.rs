@@ -26,12 +26,12 @@ fn sum(seed: u32, bytes: &[u8]) -> u32 {
 
 /// Converts an offset or length to the `u32` that is stored on disk. The value always fits, because
 /// a segment never grows beyond `u32::MAX` bytes.
-pub(super) fn to_u32(place: usize) -> u32 {
-    u32::try_from(place).unwrap_or(u32::MAX)
+pub(super) fn to_u32(value: usize) -> u32 {
+    u32::try_from(value).unwrap_or(u32::MAX)
 }
 
 /// Converts a stored offset or length to `usize`, which has at least 32 bits on every platform that
 /// openraft supports.
-pub(super) fn to_usize(place: u32) -> usize {
-    usize::try_from(place).unwrap_or(usize::MAX)
+pub(super) fn to_usize(value: u32) -> usize {
+    usize::try_from(value).unwrap_or(usize::MAX)
 }

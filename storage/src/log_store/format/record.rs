@@ -90,17 +90,21 @@ impl Head {
         let mut fields = bytes.get(..HEAD_BYTES)?;
         // This check and the next reject most invalid bytes more cheaply than the checksum does.
         let kind = Kind::of(fields[16])?;
-        let own = fields.get_u32_le();
+        let head_sum = fields.get_u32_le();
         let summed = fields;
-        let (body_sum, length) = (fields.get_u32_le(), fields.get_u32_le());
+        let body_sum = fields.get_u32_le();
+        let length = fields.get_u32_le();
         let synced = fields.get_u32_le();
-        if synced > offset || own != sum(salt ^ offset, summed) {
+        if synced > offset || head_sum != sum(salt ^ offset, summed) {
             return None;
         }
+
+        // Skip the kind, which was read above.
         fields.advance(1);
         let group = GroupId::new(fields.get_u64_le());
+        let index = fields.get_u64_le();
         Some(Self {
-            record: Record::new(kind, group, fields.get_u64_le(), Bytes::new()),
+            record: Record::new(kind, group, index, Bytes::new()),
             synced,
             length,
             body_sum,
@@ -136,8 +140,8 @@ impl Record {
         into.put_u8(self.kind as u8);
         into.put_u64_le(self.group.get());
         into.put_u64_le(self.index);
-        let own = sum(salt ^ offset, &into[start + 4..]);
-        into[start..start + 4].copy_from_slice(&own.to_le_bytes());
+        let head_sum = sum(salt ^ offset, &into[start + 4..]);
+        into[start..start + 4].copy_from_slice(&head_sum.to_le_bytes());
         into.put_slice(&self.body);
     }
 
@@ -146,10 +150,18 @@ impl Record {
     ///
     /// Also returns the offset up to which the file was synced when the record was written.
     pub(crate) fn read(bytes: &Bytes, salt: u32, offset: u32) -> Result<(Self, u32), Damage> {
-        let damage = |group| Damage { offset, group };
-        let head = Head::read(bytes, salt, offset).ok_or_else(|| damage(None))?;
-        let Head { mut record, .. } = head;
-        let damage = damage((record.kind != Kind::Mark).then_some(record.group));
+        let Some(head) = Head::read(bytes, salt, offset) else {
+            return Err(Damage {
+                offset,
+                group: None,
+            });
+        };
+        let mut record = head.record;
+
+        let damage = Damage {
+            offset,
+            group: (record.kind != Kind::Mark).then_some(record.group),
+        };
         let end = HEAD_BYTES.saturating_add(to_usize(head.length));
         let body = bytes.get(HEAD_BYTES..end).ok_or(damage)?;
         if sum(0, body) != head.body_sum {

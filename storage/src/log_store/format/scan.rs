@@ -46,6 +46,7 @@ pub(crate) fn scan(
             Err(damage) => break damage,
         }
     };
+
     let rest = bytes.get(end..).unwrap_or_default();
     if end < synced || was_synced_past(rest, salt, end) {
         return Err(damage);
@@ -61,11 +62,14 @@ pub(crate) fn scan(
 /// Returns whether a record header anywhere in `rest` reports that the file was synced beyond the
 /// offset `end`. `rest` holds the bytes of the file from `end` onwards.
 fn was_synced_past(rest: &[u8], salt: u32, end: usize) -> bool {
-    let mut heads = (end..).zip(rest.windows(HEAD_BYTES));
-    heads.any(|(offset, head)| {
-        let head = Head::read(head, salt, to_u32(offset));
-        head.is_some_and(|head| to_usize(head.synced) > end)
-    })
+    for (offset, bytes) in (end..).zip(rest.windows(HEAD_BYTES)) {
+        if let Some(head) = Head::read(bytes, salt, to_u32(offset))
+            && to_usize(head.synced) > end
+        {
+            return true;
+        }
+    }
+    false
 }
 
 #[cfg(test)]

@@ -37,8 +37,9 @@ pub(crate) struct Places {
 impl Places {
     /// Returns the number of slots before the slot for `index`.
     fn before(&self, index: u64) -> usize {
-        let before = usize::try_from(index.saturating_sub(self.first));
-        before.unwrap_or(usize::MAX).min(self.places.len())
+        usize::try_from(index.saturating_sub(self.first))
+            .unwrap_or(usize::MAX)
+            .min(self.places.len())
     }
 
     /// Sets the location of the entry at `index`, and returns its previous location.
@@ -57,30 +58,36 @@ impl Places {
             }
             self.places.push_back(Place::default());
         }
-        let at = self.before(index);
-        let old = std::mem::replace(&mut self.places[at], place);
+
+        let slot = self.before(index);
+        let old = std::mem::replace(&mut self.places[slot], place);
         self.bytes = self.bytes + u64::from(place.size) - u64::from(old.size);
-        Some(old).filter(Place::exists)
+        old.exists().then_some(old)
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<Place> {
-        let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        self.places.get(at).copied().filter(Place::exists)
+        let slot = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        self.places.get(slot).copied().filter(Place::exists)
     }
 
     /// Returns the total size in bytes of the records of the entries in `indexes`.
     pub(crate) fn bytes(&self, indexes: Range<u64>) -> u64 {
-        let (start, end) = (self.before(indexes.start), self.before(indexes.end));
-        let (end, length) = (end.max(start), self.places.len());
+        let start = self.before(indexes.start);
+        let end = self.before(indexes.end).max(start);
+        let length = self.places.len();
         // A log can have millions of entries, and callers ask for either few or most of them.
-        match end - start <= length / 2 {
-            true => self.sum(start..end),
-            false => self.bytes - self.sum(0..start) - self.sum(end..length),
+        if end - start <= length / 2 {
+            self.sum(start..end)
+        } else {
+            self.bytes - self.sum(0..start) - self.sum(end..length)
         }
     }
 
     fn sum(&self, slots: Range<usize>) -> u64 {
-        self.places.range(slots).map(|it| u64::from(it.size)).sum()
+        self.places
+            .range(slots)
+            .map(|place| u64::from(place.size))
+            .sum()
     }
 
     /// Returns the memory that the map takes, in bytes.
@@ -98,9 +105,10 @@ impl Places {
     /// Removes the entries in `indexes`, and returns their locations. The range must be at the
     /// start or the end of the log.
     pub(crate) fn remove(&mut self, indexes: Range<u64>) -> Vec<Place> {
-        let (start, end) = (self.before(indexes.start), self.before(indexes.end));
+        let start = self.before(indexes.start);
+        let end = self.before(indexes.end);
         self.bytes -= self.sum(start..end);
-        let gone = self
+        let removed = self
             .places
             .drain(start..end)
             .filter(Place::exists)
@@ -110,14 +118,15 @@ impl Places {
         }
         // Release the memory of a log that used to be long.
         self.places.shrink_to(2 * self.places.len());
-        gone
+        removed
     }
 
     /// Returns the indexes of the entries that are stored in `segment`.
     pub(crate) fn in_segment(&self, segment: u32) -> impl Iterator<Item = u64> {
-        let places = (self.first..).zip(&self.places);
-        let there = places.filter(move |(_, place)| place.segment == segment && place.exists());
-        there.map(|(index, _)| index)
+        (self.first..)
+            .zip(&self.places)
+            .filter(move |(_, place)| place.segment == segment && place.exists())
+            .map(|(index, _)| index)
     }
 }
 

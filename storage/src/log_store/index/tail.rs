@@ -46,12 +46,13 @@ impl Tail {
     /// Creates the in-memory state of a log that was just recovered from disk. The cache starts
     /// empty.
     pub(crate) fn of(written: &Written) -> Self {
-        let behind_purged = written.purged.as_ref().map_or(0, |purged| purged.index + 1);
-        let ends = written.places.ends();
+        let after_purged = written.purged.as_ref().map_or(0, |purged| purged.index + 1);
+        let range = match written.places.ends() {
+            Some((first, last)) => first..last + 1,
+            None => after_purged..after_purged,
+        };
         Self {
-            range: ends.map_or(behind_purged..behind_purged, |(first, last)| {
-                first..last + 1
-            }),
+            range,
             purged: written.purged.clone(),
             committed: written.committed.clone(),
             ..Self::default()
@@ -61,7 +62,8 @@ impl Tail {
     /// Returns the index that the next entry must have, or `None` if the log is new and any index
     /// is allowed.
     pub(crate) fn next(&self) -> Option<u64> {
-        (!self.range.is_empty() || self.purged.is_some()).then_some(self.range.end)
+        let is_new = self.range.is_empty() && self.purged.is_none();
+        if is_new { None } else { Some(self.range.end) }
     }
 
     /// Updates the log's bounds and cache for a record that is being queued for writing.
@@ -100,12 +102,17 @@ impl Tail {
                     self.purged = Some(record.clone());
                 }
             }
-            Kind::Delete => (*range, self.purged, self.committed) = (0..0, None, None),
+            Kind::Delete => {
+                *range = 0..0;
+                self.purged = None;
+                self.committed = None;
+            }
         }
-        self.held.retain(|it| {
-            let stays = self.range.contains(&it.index);
+
+        self.held.retain(|cached| {
+            let stays = self.range.contains(&cached.index);
             if !stays {
-                held.fetch_sub(it.cost(), Ordering::Relaxed);
+                held.fetch_sub(cached.cost(), Ordering::Relaxed);
             }
             stays
         });
@@ -121,8 +128,8 @@ impl Tail {
 
     /// Returns the entry at `index`, if it is cached.
     pub(crate) fn get(&self, index: u64) -> Option<&Bytes> {
-        let place = index.checked_sub(self.held.front()?.index)?;
-        let held = self.held.get(usize::try_from(place).ok()?)?;
+        let slot = index.checked_sub(self.held.front()?.index)?;
+        let held = self.held.get(usize::try_from(slot).ok()?)?;
         Some(&held.entry)
     }
 
@@ -140,11 +147,13 @@ impl Tail {
     }
 
     /// Evicts this group's oldest cached entries until the cache size of all groups, `held`, is at
-    /// most `most` bytes. Entries that are not written yet are never evicted.
-    pub(crate) fn evict(&mut self, held: &AtomicUsize, most: usize) {
-        while held.load(Ordering::Relaxed) > most && self.oldest().is_some() {
-            let gone = self.held.pop_front().map_or(0, |it| it.cost());
-            held.fetch_sub(gone, Ordering::Relaxed);
+    /// most `limit` bytes. Entries that are not written yet are never evicted.
+    pub(crate) fn evict(&mut self, held: &AtomicUsize, limit: usize) {
+        while held.load(Ordering::Relaxed) > limit
+            && self.oldest().is_some()
+            && let Some(evicted) = self.held.pop_front()
+        {
+            held.fetch_sub(evicted.cost(), Ordering::Relaxed);
         }
         self.shrink();
     }

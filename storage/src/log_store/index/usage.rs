@@ -63,11 +63,10 @@ impl Usage {
     /// Returns the number of the oldest segment that is still needed. The segment `current`, which
     /// is being written, is always needed.
     pub(crate) fn oldest(&self, current: u32) -> u32 {
-        let needed = self
-            .segments
+        self.segments
             .range(..current)
-            .find(|(_, bytes)| bytes.live > 0);
-        needed.map_or(current, |(&segment, _)| segment)
+            .find(|(_, bytes)| bytes.live > 0)
+            .map_or(current, |(&segment, _)| segment)
     }
 
     /// Returns the number of segments that still exist but can be deleted.
@@ -77,8 +76,10 @@ impl Usage {
 
     /// Returns the size in bytes of the segments that still exist but can be deleted.
     pub(crate) fn idle_bytes(&self, current: u32) -> u64 {
-        let idle = self.segments.range(..self.oldest(current));
-        idle.map(|(_, bytes)| bytes.written).sum()
+        self.segments
+            .range(..self.oldest(current))
+            .map(|(_, bytes)| bytes.written)
+            .sum()
     }
 
     /// Tolerates little obsolete data in the segments before `current`. Later segments keep the
@@ -107,14 +108,19 @@ impl Usage {
     /// [trimmed](Self::trim) segment.
     pub(crate) fn to_carry(&self, current: u32, segment_bytes: u64) -> Option<u32> {
         let oldest = self.oldest(current);
-        let sum =
-            |part: fn(&Bytes) -> u64| self.segments.range(oldest..).map(|(_, it)| part(it)).sum();
-        let (written, live): (u64, u64) = (sum(|it| it.written), sum(|it| it.live));
-        let most = match oldest < self.trim_before {
-            true => live + live / TRIMMED_DIVISOR,
-            false => 2 * live + SPARE_SEGMENTS * segment_bytes,
+        let mut written = 0;
+        let mut live = 0;
+        for (_, bytes) in self.segments.range(oldest..) {
+            written += bytes.written;
+            live += bytes.live;
+        }
+
+        let tolerated = if oldest < self.trim_before {
+            live + live / TRIMMED_DIVISOR
+        } else {
+            2 * live + SPARE_SEGMENTS * segment_bytes
         };
-        (oldest < current && written > most).then_some(oldest)
+        (oldest < current && written > tolerated).then_some(oldest)
     }
 }
 

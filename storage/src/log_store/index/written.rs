@@ -21,11 +21,6 @@ pub(crate) struct Written {
 impl Written {
     /// Applies one record that is stored at `place`.
     pub(crate) fn apply(&mut self, record: &Record, place: Place, usage: &mut Usage) {
-        let kept = || {
-            // Copy the body, because it may be a slice that would keep a whole segment in memory.
-            let body = Bytes::copy_from_slice(&record.body);
-            Some(Record::new(record.kind, record.group, record.index, body))
-        };
         match record.kind {
             Kind::Mark => {}
             // Any entry that this one replaces was truncated earlier, or is the same entry.
@@ -38,11 +33,11 @@ impl Written {
                 usage.remove(self.places.remove(0..record.index.saturating_add(1)));
                 let former = self.purged.as_ref();
                 if former.is_none_or(|former| former.index < record.index) {
-                    self.purged = kept();
+                    self.purged = Some(deep_copy(record));
                 }
             }
-            Kind::Vote => self.vote = kept(),
-            Kind::Committed => self.committed = kept(),
+            Kind::Vote => self.vote = Some(deep_copy(record)),
+            Kind::Committed => self.committed = Some(deep_copy(record)),
             Kind::Delete => {
                 usage.remove(self.places.remove(0..u64::MAX));
                 *self = Self::default();
@@ -53,8 +48,9 @@ impl Written {
     /// Returns the group's latest purge, vote and commit records. Each segment starts with these
     /// records for all groups.
     pub(crate) fn state(&self) -> impl Iterator<Item = &Record> {
-        let state = [&self.purged, &self.vote, &self.committed];
-        state.into_iter().flatten()
+        [&self.purged, &self.vote, &self.committed]
+            .into_iter()
+            .flatten()
     }
 
     /// Returns whether nothing is stored for the group.
@@ -65,9 +61,18 @@ impl Written {
     /// Returns the first index of a gap in the log, or `None` if the log has no gap.
     pub(crate) fn hole(&self) -> Option<u64> {
         let (first, last) = self.places.ends()?;
-        let start = self.purged.as_ref().map_or(first, |it| it.index + 1);
+        let start = self
+            .purged
+            .as_ref()
+            .map_or(first, |purged| purged.index + 1);
         (start..last).find(|&index| self.places.get(index).is_none())
     }
+}
+
+/// Copies a record and its body, which may be a slice that would keep a whole segment in memory.
+fn deep_copy(record: &Record) -> Record {
+    let body = Bytes::copy_from_slice(&record.body);
+    Record::new(record.kind, record.group, record.index, body)
 }
 
 #[cfg(test)]

@@ -148,7 +148,7 @@ fn a_lost_end_is_refused_after_the_process_was_killed() {
     let copies = [vec![vote], vec![]].map(|records| {
         let (copy, copied) = std::sync::mpsc::channel();
         let (mut work, disk) = (queued(&shared, 1, 0, records), Arc::clone(&disk));
-        work.done = Done::tell(move |_| copy.send(disk.crash(Crash::Process, 0)).unwrap());
+        work.done = Done::new(move |_| copy.send(disk.crash(Crash::Process, 0)).unwrap());
         sender.blocking_send(Message::Work(work)).unwrap();
         copied.recv().unwrap()
     });

@@ -107,10 +107,10 @@ pub(super) fn queued(
     let records = records.into_iter();
     let records = records.map(|(kind, index, body)| Record::new(kind, id, index, body));
     Queued {
-        group: group.unwrap_or_else(|| Arc::clone(&shared.lend(id).unwrap().0)),
+        group: group.unwrap_or_else(|| Arc::clone(&shared.lend(id).unwrap().group)),
         records: records.collect(),
         append,
-        done: Done::tell(drop),
+        done: Done::NONE,
         _permit: None,
     }
 }

@@ -203,7 +203,7 @@ async fn store_whose_parent_is_renamed_keeps_starting_and_deleting_segments() {
     let mut log = store.group::<Types>(7.into()).unwrap();
     let id = |index| log_id::<Types>(1, 1, index);
     for index in 0..10 {
-        let entries = (0..1_000).map(|it| RaftEntry::new_blank(id(1_000 * index + it)));
+        let entries = (0..1_000).map(|offset| RaftEntry::new_blank(id(1_000 * index + offset)));
         log.blocking_append(entries).await.unwrap();
         log.purge(id(1_000 * index + 998)).await.unwrap();
         presence.check().unwrap();

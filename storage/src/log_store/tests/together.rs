@@ -36,7 +36,7 @@ fn all_groups_that_wait_share_one_sync() {
         let mut queued = append(&shared, group, 0, 4, group);
         let results = results.clone();
         let at = Arc::clone(&disk);
-        queued.done = Done::tell(move |result| results.send((result.is_ok(), at.syncs())).unwrap());
+        queued.done = Done::new(move |result| results.send((result.is_ok(), at.syncs())).unwrap());
         sender.try_send(Message::Work(queued)).unwrap();
     }
     drop(sender);
@@ -112,7 +112,7 @@ fn a_store_that_failed_writes_nothing_more() {
     for mark in 1..=4_100 {
         let mut queued = append(&shared, 1, mark - 1, 1, mark);
         let results = results.clone();
-        queued.done = Done::tell(move |result| results.send(result).unwrap());
+        queued.done = Done::new(move |result| results.send(result).unwrap());
         sender.try_send(Message::Work(queued)).unwrap();
     }
     drop(sender);
@@ -142,7 +142,7 @@ async fn work_queued_after_stop_is_refused() {
     sender.closed().await;
     let (results, ends) = std::sync::mpsc::channel();
     let mut queued = append(&shared, 1, 0, 1, 1);
-    queued.done = Done::tell(move |result| results.send(result).unwrap());
+    queued.done = Done::new(move |result| results.send(result).unwrap());
     place.send(Message::Work(queued));
     let refused = ends.recv().unwrap().unwrap_err();
     assert!(matches!(refused, LogStoreError::Closed), "{refused}");

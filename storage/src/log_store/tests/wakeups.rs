@@ -113,7 +113,7 @@ fn callbacks_run_in_order_and_survive_their_runtime() {
     let callbacks = |numbers: [u8; 2]| {
         let callback = |number| {
             let order = Arc::clone(&order);
-            Done::tell(move |result| order.lock().unwrap().push(result.map(|()| number).unwrap()))
+            Done::new(move |result| order.lock().unwrap().push(result.map(|()| number).unwrap()))
         };
         numbers.map(callback).into_iter()
     };
